@@ -1,1 +1,3 @@
-"""The composition root: builds nodes, clusters and benchmarks out of services and a world. Only this layer knows them all."""
+"""The composition root. It builds a node from the log, the services and an environment, and is the only layer that knows them
+all.
+"""

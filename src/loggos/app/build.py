@@ -1,6 +1,6 @@
-"""The composition root: one node out of parts and a world. The only place that knows services, worlds and the log together.
+"""Builds a node from its components and an environment.
 
-The simulated, the embedded and the real node differ only in the world they are given; a planted bug differs only in the parts.
+Simulated, embedded and real nodes differ only in their environment. A node with a planted bug differs only in its components.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ from loggos.node.replica import Logger, Replica
 
 @dataclass(frozen=True, slots=True)
 class Components:
-    """What a node is made of. `services`: the same ones on all nodes of a release, whatever their configurations name."""
+    """The classes that a node is built from.
+
+    `services` is the same on all nodes of a release, whichever of them are configured.
+    """
 
     member: MemberComponents = field(default_factory=MemberComponents)
     member_type: type[ClusterMember] = ClusterMember
@@ -39,7 +42,7 @@ class Components:
 
 
 class Node:
-    """A running node. `members`: the parts of its cell. `room`: for connections."""
+    """One node: its cluster member and its services. `members` is the state machine of the data processes' registrations."""
 
     def __init__(
         self,
@@ -64,14 +67,16 @@ class Node:
         served = [service for service in data_services if service.NAME in config.services]
         if served:
             from loggos.app.data_process_supervisor import (
-                DataProcessService,  # here: most nodes have none, and start sooner without
+                DataProcessService,  # imported late, so that a node without one starts faster
             )
 
             self.services.append(DataProcessService(context, served, members))
 
     async def start(self) -> None:
-        """Returns when clients can connect; a leader may not be known yet. ConfigError, DamageError: nothing was
-        overwritten. OSError: a port is taken."""
+        """Start the node, and return once clients can connect. A leader may not be known yet.
+
+        Raises ConfigError or DamageError without having overwritten any data, and OSError if a port is taken.
+        """
         await self.member.start(self._attach)
         for service in self.services:
             await service.open()
@@ -89,26 +94,28 @@ class Node:
 
     @property
     def machine(self) -> CoordinationStateMachine:
+        """The coordination state machine."""
         return self.coordination.machine
 
     @property
     def service(self) -> CoordinationService | None:
+        """The coordination service, or None before the node has started."""
         return self.coordination.service
 
     @property
     def zookeeper_port(self) -> int:
-        """The real one, also when the configuration asked for any."""
+        """The port that the ZooKeeper server listens on, also if the configuration has port 0."""
         return self.coordination.port
 
     @property
     def is_serving(self) -> bool:
-        """A leader is known, and this node is a member in good standing that has applied what it knows to be chosen."""
+        """Whether the ZooKeeper server is listening and a leader is known."""
         replica = self.member.replica
         return self.coordination.listener is not None and replica is not None and bool(replica.leader)
 
     @property
     def is_open(self) -> bool:
-        """Does it serve all that its configuration names?"""
+        """Whether every configured service is serving."""
         return self.is_serving and all(service.is_serving for service in self.services)
 
     @property
@@ -118,18 +125,18 @@ class Node:
 
     @property
     def refuses_writes(self) -> str:
-        """Why; "" while it takes them."""
+        """Why the node rejects writes, or "" if it accepts them."""
         replica = self.member.replica
         return replica.write_rejection_reason if replica is not None else ""
 
     @property
     def is_leader(self) -> bool:
-        """Does this node lead, as far as it knows?"""
+        """Whether this node considers itself the leader."""
         replica = self.member.replica
         return replica is not None and replica.leader == self.config.node
 
     def status(self) -> dict[str, Any]:
-        """For `loggos status` and the console: JSON-able."""
+        """Return the node's status as JSON-compatible values, for `loggos status` and the console."""
         replica = self.member.replica
         if replica is None:
             return {"node": self.config.id, "cell": self.config.cell, "role": "starting", "leader": 0}
@@ -156,7 +163,7 @@ class Node:
         }
 
     def full_digest(self) -> dict[str, Any]:
-        """The newest digest of the whole state that this node has made, its slot, and the newest slot that a quorum agreed on."""
+        """Return this node's newest digest of the whole state, its slot, and the newest slot on whose digest a quorum agreed."""
         replica = self.member.replica
         full = replica.consistency.full if replica is not None else None
         slot, digest = (full and full.newest) or (0, 0)
@@ -164,8 +171,10 @@ class Node:
         return {"full_digest": shown, "full_slot": int(slot), "full_agreed_slot": int(full.agreed_slot) if full else 0}
 
     def scrub(self) -> dict[str, Any]:
-        """Begin to make a digest of the whole state as it is now, in steps beside the log, and tell what `full_digest` tells: ask
-        again until its slot has come."""
+        """Start an incremental digest of the current state, and return the current slot together with `full_digest`.
+
+        The caller polls until `full_slot` has reached that slot.
+        """
         replica = self.member.replica
         if replica is None or replica.stopped:
             return {"slot": 0, **self.full_digest()}
@@ -173,7 +182,7 @@ class Node:
         return {"slot": int(replica.registry.slot), **self.full_digest()}
 
     async def stop(self, grace_s: float = 0.3) -> None:
-        """Graceful: leadership is handed back first, clients are disconnected, nothing is lost."""
+        """Stop gracefully: hand over leadership, disconnect the clients, and stop the services. No acknowledged write is lost."""
         replica = self.member.replica
         if replica is not None and not replica.stopped and replica.leader == self.config.node and len(self.config.voters) > 1:
             replica.resign("planned stop")
@@ -191,7 +200,7 @@ async def start_node(
     fatal: Callable[[BaseException], None],
     components: Components | None = None,
 ) -> Node:
-    """A node that serves clients (see Node.start for what it raises)."""
+    """Build and start a node. Raises the same errors as `Node.start`."""
     node = Node(config, env, log, fatal, components or Components())
     await node.start()
     return node

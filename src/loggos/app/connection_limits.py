@@ -1,7 +1,7 @@
-"""How many connections the doors of a node hold at once: shares of the descriptors that its process may have open.
+"""The connection limits of a node's listeners, derived from the number of file descriptors that its process may open.
 
-The doors together never take what the node itself needs: its journal, its snapshots, the connections with its peers. Each door
-has a share of its own, so that none can starve another. Pure.
+The listeners together never use the descriptors that the node needs for its journal, snapshots and peers. Each listener has its
+own share, so that none can starve another.
 """
 
 from __future__ import annotations
@@ -25,8 +25,11 @@ from loggos.base.limits import (
 
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:
-    """`clients`: of the ZooKeeper port, `clients_per_address` of them from one address. `newcomers`: of the peer port, that have
-    not said who they are."""
+    """The connection limits of the control process.
+
+    `clients` applies to the ZooKeeper port, and `clients_per_address` to one address on it. `peer_handshakes` limits the
+    connections to the peer port that have not identified themselves yet.
+    """
 
     clients: int = CONNECTIONS_MAX
     clients_per_address: int = CONNECTIONS_PER_ADDRESS_MAX
@@ -35,7 +38,7 @@ class ConnectionLimits:
 
 
 def connection_limits(descriptors: int, peers: int) -> ConnectionLimits:
-    """The shares of a process that may have so many descriptors. ConfigError: too few for a node."""
+    """Return the limits for a process that may open this many descriptors. Raises ConfigError if they are too few for a node."""
     least = math.ceil((_reserved_descriptors(peers) + CONNECTIONS_MIN) / (1 - 2 / MINOR_LISTENER_SHARE))
     if descriptors < least:
         raise ConfigError(
@@ -50,13 +53,15 @@ def connection_limits(descriptors: int, peers: int) -> ConnectionLimits:
 
 
 def descriptors_for_all(peers: int) -> int:
-    """How many descriptors leave every door all the room that it can use."""
+    """Return the number of descriptors with which every listener gets its full limit."""
     return _reserved_descriptors(peers) + CONSOLE_CONNECTIONS_MAX + PEER_HANDSHAKES_MAX + CONNECTIONS_MAX
 
 
 def data_process_limits(descriptors: int | None, wanted: Mapping[str, int], files: int = 0) -> dict[str, int]:
-    """Of a data process that may have so many (None: as many as it likes), for the doors of its services: each gets what it can
-    use, or as large a part of that as all others. `files`: so many may be open, too."""
+    """Return the connection limit of each service of a data process that may open `descriptors` (None for no limit).
+
+    Each service gets what it wants, or else all get the same fraction of that. `files` descriptors are reserved for open files.
+    """
     total = sum(wanted.values())
     if descriptors is None or descriptors - DESCRIPTORS_RESERVED - files >= total:
         return dict(wanted)

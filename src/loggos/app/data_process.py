@@ -1,8 +1,8 @@
-"""A node's data process: what its services do beside the cell. Its own process starts it and starts it again (data_process_supervisor.py).
+"""A node's data process, which runs the data services outside the control process.
 
-It follows the log through the node's local socket, registers as a part of the cell, and opens the doors of every service that the
-node's configuration names. When its copy of the state can no longer be trusted it ends at once; when it is asked to end it first
-hands over what it has.
+The control process starts and restarts it (data_process_supervisor.py). It replicates the log through the node's local socket,
+registers with the cluster, and opens the listeners of every configured service. If its copy of the state can no longer be
+trusted, it exits at once. If it is asked to stop, it first hands its work over to other nodes.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _ID_BYTES: Final = 8
 
 
 class DataProcessArguments(msgspec.Struct, frozen=True):
-    """What the data process is told. `services`: classes by "module:name"."""
+    """The arguments of the data process. `services` names classes as "module:name"."""
 
     config: NodeConfig
     life: int
@@ -47,6 +47,7 @@ class DataProcessArguments(msgspec.Struct, frozen=True):
 
 
 def import_name(kind: type[DataService]) -> str:
+    """Return the "module:name" by which the data process imports a service class."""
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
@@ -57,18 +58,19 @@ def _service(name: str) -> type[DataService]:
 
 
 async def data_process(env: Environment, encoded: bytes) -> None:
-    """The program (ports.Program)."""
+    """Run the data process with JSON-encoded `DataProcessArguments`. This is an `interfaces.Program`."""
     await DataProcess(env, msgspec.json.decode(encoded, type=DataProcessArguments)).run()
 
 
 class DataProcess:
-    """One life of it."""
+    """One incarnation of the data process."""
 
     def __init__(self, env: Environment, arguments: DataProcessArguments) -> None:
         self._env, self._arguments = env, arguments
         self._failed: asyncio.Future[None] = env.loop.create_future()
 
     async def run(self) -> None:
+        """Serve until the task is cancelled or the connection to the log fails fatally."""
         config, services = self._arguments.config, [_service(name) for name in self._arguments.services]
         members, machines = MembersStateMachine(), [service.MACHINE() for service in services]
         log = self._make_log([members, *machines])
@@ -99,7 +101,7 @@ class DataProcess:
             registration.stop()
 
     async def _report_metrics(self, log: Log, registration: RegistrationManager, metrics: Sequence[MetricSet]) -> None:
-        """Tell the node's own process what the services here measure."""
+        """Periodically send the services' metrics to the control process."""
         node = self._arguments.config.node
         while True:
             read = tuple(metric for each in metrics for metric in each.read())
@@ -108,7 +110,7 @@ class DataProcess:
             await asyncio.sleep(METRICS_REPORT_MS / 1000)
 
     def _connection_limits(self, services: Sequence[type[DataService]]) -> dict[str, int]:
-        """How many connections each service may have."""
+        """Return the connection limit of each service."""
         descriptors = self._env.descriptors()
         files = sum([service.files_max(self._env) for service in services])
         wanted = {service.NAME: service.CONNECTIONS_MAX for service in services}
@@ -136,11 +138,11 @@ class DataProcess:
 
 
 async def directory_id(env: Environment) -> int:
-    """What this process's data directory is known by: drawn when it is new, so one that was lost and made anew has another."""
+    """Return the id of the data directory, creating it if needed. A directory that was lost and recreated gets a new id."""
     names = await env.disk.list("")
     file = await env.disk.open(DIRECTORY_ID, create=DIRECTORY_ID not in names)
     stored = await file.read(0, _ID_BYTES)
-    if len(stored) < _ID_BYTES:  # new, or it was not finished
+    if len(stored) < _ID_BYTES:  # the file is new, or its write was interrupted
         stored = env.entropy.token(_ID_BYTES)
         await file.write_sync(0, [stored])
         await env.disk.sync_dir("")
@@ -149,11 +151,11 @@ async def directory_id(env: Environment) -> int:
 
 
 async def reset_directory_id(env: Environment) -> None:
-    """The next process is known by another id: whoever counted on what lies here does so no more."""
+    """Delete the directory's id, so that the cluster treats the data of the next incarnation as lost."""
     await env.disk.remove(DIRECTORY_ID)
     await env.disk.sync_dir("")
 
 
 def arguments(**fields: Any) -> bytes:
-    """What `data_process` is given."""
+    """Encode the arguments of `data_process`."""
     return msgspec.json.encode(DataProcessArguments(**fields))

@@ -1,5 +1,7 @@
-"""The cell's side of a node's data process: the log that it follows, and its life. Only nodes whose configuration names a data
-service have one."""
+"""The control process's side of the data process: it serves the log to that process, supervises it, and receives its metrics.
+
+Only nodes that have a data service in their configuration run a data process.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ SOCKET: Final = "log.sock"
 
 
 class MetricsReceiver(BaseLogListener):
-    """Hears what this node's data process measures."""
+    """Receives the metrics that this node's data process reports."""
 
     def __init__(self, context: ServiceContext, replica: Replica) -> None:
         self._node, self._clock = context.config.node, context.env.clock
@@ -41,19 +43,19 @@ class MetricsReceiver(BaseLogListener):
             self._metrics, self._received_s = report.metrics, self._clock.monotonic()
 
     def newest(self) -> tuple[Metric, ...]:
-        """None while it says nothing."""
+        """Return the last reported metrics, or none if the report is too old."""
         return self._metrics if (self._clock.monotonic() - self._received_s) * 1000 < METRICS_AGE_MS_MAX else ()
 
 
 class DataProcessService(NodeService):
-    """`served`: the services that this node's configuration names."""
+    """Runs the node's data process. `served` are the data services in the node's configuration."""
 
     def __init__(self, context: ServiceContext, served: Sequence[DataService], members: MembersNodeService) -> None:
         self._context, self._served, self._members = context, served, members
         self._path = os.path.join(context.config.data, SOCKET)
 
     def attach(self, replica: Replica) -> None:
-        """After the members."""
+        """Create the log server and the supervisor. The members service must be attached first."""
         context = self._context
         codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), COORDINATION: CODEC}
         codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
@@ -70,7 +72,7 @@ class DataProcessService(NodeService):
 
     @property
     def is_serving(self) -> bool:
-        """Are the doors of its data process open?"""
+        """Whether the current incarnation of the data process is registered as live, with its listeners open."""
         registration = self._context.members.registrations.get((self._context.config.id, KIND))
         return (
             registration is not None

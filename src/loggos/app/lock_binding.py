@@ -1,8 +1,8 @@
-"""What ties a data service's work to locks of coordination, though its process has no copy of the tree.
+"""Binds a data service's work to a coordination lock, although the data process has no copy of the tree.
 
-A service asks for a lock's very node, by path and token, for a holder that it names in its own words. On every node its
-machine hears at the same index that the lock is bound, and later that it is gone (base/events.py): it remembers what hangs on
-which token.
+The service names the lock by its path and fencing token, and names the holder in its own format. On every node, the service's
+state machine learns at the same index that the lock is bound, and later that it is gone (base/events.py). That state machine
+records what depends on each token.
 """
 
 from __future__ import annotations
@@ -24,13 +24,17 @@ BindCallback = Callable[[bool | None], None]
 
 
 class LockBinder:
-    """Of one data process, for all its services."""
+    """Proposes BIND commands for all services of one data process."""
 
     def __init__(self, log: RemoteLog) -> None:
         self._log = log
 
     def bind(self, path: bytes, token: int, holder: bytes, on_done: BindCallback) -> None:
-        """`answer(True)`: it is bound, and the service's machine here has heard it. `answer(False)`: that lock is gone.
-        `answer(None)`: it is unknown which, ask again. OverloadedError, NotReadyError: nothing was asked."""
+        """Bind `holder` to a lock, and call `on_done` with the result.
+
+        True means that the lock is bound and the local state machine has applied that. False means that the lock is gone. None
+        means that the outcome is unknown, and the caller should retry. Raises OverloadedError or NotReadyError if nothing was
+        proposed.
+        """
         on_outcome = lambda outcome: on_done(None if outcome is None else outcome.codes == _BOUND)
         self._log.propose(COORDINATION, encode_bind(path, token, holder), on_outcome)

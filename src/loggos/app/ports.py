@@ -1,4 +1,4 @@
-"""Ports on this machine: which of its ports a node of a local cluster takes, and whether a port is free."""
+"""TCP ports: their layout for the nodes of a local cluster, and a check whether a port is free."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ import socket
 from typing import Final
 
 PORTS_PER_NODE: Final = 10
-ZOOKEEPER, KAFKA, WEBHDFS, CONSOLE, PEER, DATA = range(6)  # offsets of a node's ports from its first
+ZOOKEEPER, KAFKA, WEBHDFS, CONSOLE, PEER, DATA = range(6)  # the offsets from a node's first port
 
 
 def try_listening(host: str, port: int) -> None:
-    """OSError if this process could not listen there now: bound as the node will bind, and let go at once."""
+    """Bind to the address as a node would, and release it at once. Raises OSError if that fails."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     for family, kind, protocol, _, address in found:
         try:
             probe = socket.socket(family, kind, protocol)
         except OSError:
-            continue  # a family that this machine does not have: the node will do without it too
+            continue  # this host lacks the address family, and the node will skip it too
         with probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if family == socket.AF_INET6:
@@ -25,6 +25,7 @@ def try_listening(host: str, port: int) -> None:
 
 
 def is_free(host: str, port: int) -> bool:
+    """Return whether a node could listen on this address."""
     try:
         try_listening(host, port)
     except OSError:

@@ -1,6 +1,7 @@
-"""`loggos recover`: what is left in one node's data directory goes on as a new cell (docs/operations.md). Offline.
+"""Offline disaster recovery (`loggos recover`): the data directory of one surviving node becomes the start of a new cluster.
 
-Every session ends: whoever holds a lock by what only the lost nodes knew must learn that it is gone.
+All sessions are expired, because a client may hold a lock that only the lost nodes knew about, and it must learn that the lock is
+gone. See docs/operations.md.
 """
 
 from __future__ import annotations
@@ -51,20 +52,23 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RecoverySummary:
-    """What an operator should know first."""
+    """What a recovery would keep and lose. The operator confirms it before anything is changed."""
 
-    identity: Identity  # of the node, as it will be
+    identity: Identity  # the node's identity after the recovery
     znodes: int
     index: int
-    wall_ms: int  # when the last operation was done
+    wall_ms: int  # the time of the last recovered operation
     damages: Sequence[DamageError]
-    partitions_elsewhere: Sequence[str] = ()  # of which this node has no in-sync replica
-    blocks_elsewhere: int = 0  # of which this node has no replica
+    partitions_elsewhere: Sequence[str] = ()  # partitions without an in-sync replica on this node
+    blocks_elsewhere: int = 0  # blocks without a replica on this node
 
 
 def recover(data: Path, confirm: Callable[[RecoverySummary], bool], **overrides: Any) -> Path | None:
-    """Where the old data lies now; None: `agree` said no, and nothing was changed. `told`: `cell`, `node` and `voters`, where
-    they are not as the directory's identity says, or that is lost. ConfigError: it cannot be done, as while the node runs."""
+    """Recover a stopped node's data. Return where the old data is kept, or None if `confirm` declined and nothing changed.
+
+    `overrides` may set `cell`, `node` and `voters`, if they should differ from the stored identity or if that is lost. Raises
+    ConfigError if recovery is impossible, for example while the node runs.
+    """
     _check_directory(data)
     return run(lambda: _recover(data, confirm, overrides))
 
@@ -72,8 +76,8 @@ def recover(data: Path, confirm: Callable[[RecoverySummary], bool], **overrides:
 def rejoin(data: Path, confirm: Callable[[], bool]) -> Path | None:
     """Prepare a stopped node to join a cluster that was recovered on another node, with its blocks and partitions.
 
-    Returns where its old log is kept, or None if `agree` declined. Raises ConfigError while the node runs, and on the
-    recovered node itself.
+    Returns where its old log is kept, or None if `confirm` declined. Raises ConfigError while the node runs, and on the recovered
+    node itself.
     """
     _check_directory(data)
     return run(lambda: _rejoin(data, confirm))
@@ -100,7 +104,7 @@ async def _rejoin(data: Path, confirm: Callable[[], bool]) -> Path | None:
 
 
 async def _is_freshly_recovered(env: Environment) -> bool:
-    """Whether the node was recovered and has not started since. Without its state the nodes would found an empty cluster."""
+    """Return whether the node was recovered and has not started since. Without its state, an empty cluster would be created."""
     try:
         found = await identities.load(env.disk)
     except DamageError:
@@ -124,7 +128,8 @@ def _keep_replicas(data: Path, aside: Path) -> Path:
 async def _recover(data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]) -> Path | None:
     env = HostEnvironment(data)
     try:
-        is_made = identities.PATH in await env.disk.list(identities.RECOVERED)  # and was interrupted then
+        # an earlier recovery was interrupted after this step
+        is_made = identities.PATH in await env.disk.list(identities.RECOVERED)
         if not is_made and not await _build_recovered(env, data, confirm, overrides):
             return None
         return _keep_replicas(data, data / await install_recovered_state(env.disk))
@@ -135,9 +140,9 @@ async def _recover(data: Path, confirm: Callable[[RecoverySummary], bool], overr
 async def _build_recovered(
     env: Environment, data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]
 ) -> bool:
-    """The new directory, beside the old data. False: not agreed."""
+    """Write the recovered state to a directory next to the old data. Return False if `confirm` declined."""
     identity = new_identity(await _identity(env, overrides), env.entropy)
-    if identity.node not in identity.voters:  # the voters would not ask it for the state, and start an empty cluster
+    if identity.node not in identity.voters:  # the voters would not fetch its state, and would start an empty cluster
         raise ConfigError(f"this is the data of node {identity.node}, which is not among the new voters: add it to --voters")
     components = Components()
     machine, others = components.machine(), [service.MACHINE() for service in components.services]
@@ -145,7 +150,7 @@ async def _build_recovered(
     registry = StateMachineRegistry([machine, members, *others], lambda origin, epoch: False)
     damages = await read_state(env.disk, registry)
     for name in await identities.quarantine_directories(env.disk):
-        if not registry.slot:  # a node whose files are damaged puts them there and begins anew
+        if not registry.slot:  # a node that finds damaged files moves them there and starts empty
             damages = await _read_aside(data / name, registry)
     if not registry.slot:
         raise ConfigError(f"nothing can be read in {data}: {damages[0] if damages else 'it holds no data'}")
@@ -203,7 +208,7 @@ async def _identity(env: Environment, overrides: dict[str, Any]) -> Identity:
 
 
 def end_sessions(registry: StateMachineRegistry, machine: CoordinationStateMachine) -> None:
-    """As if all had expired: what they own goes."""
+    """Expire all sessions, which deletes their ephemerals."""
     items = [ExpireItem(session.id, session.last_seen) for session in machine.sessions.values()]
     if items:
         run = encode_run(MACHINE_ID, NO_NODE, 0, encode_expire(items))

@@ -1,4 +1,6 @@
-"""What a node tells operators beyond what its coordination service knows: the members of its cell, and how they fare."""
+"""Cluster information in ZooKeeper's formats: the content of /zookeeper/config, and the mntr values about followers and
+descriptors.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +17,12 @@ PORT_MAX: Final = 65_535
 
 
 def members_text(config: NodeConfig, client_addresses: Mapping[NodeId, str]) -> bytes:
-    """What /zookeeper/config says, in ZooKeeper's form. Clients that follow it connect to the addresses it names and to no other:
-    so it names all, or it is empty, as that of a node alone is. ZooKeeper has two ports for peers and refuses a line where they
-    are the same; here is one, and nobody dials the other."""
+    """Return the content of /zookeeper/config in ZooKeeper's format.
+
+    Clients that track it connect only to the addresses that it lists. So it lists all nodes or is empty, as it is for a
+    standalone server. ZooKeeper's format has two peer ports, which must differ. Loggos has only one, so the second is a
+    placeholder that is never dialled.
+    """
     if len(client_addresses) == 1 or not all(client_addresses.values()):
         return b""
     lines = []
@@ -29,11 +34,12 @@ def members_text(config: NodeConfig, client_addresses: Mapping[NodeId, str]) -> 
 
 
 def bracketed(host: str) -> str:
+    """Put an IPv6 address in brackets."""
     return f"[{host}]" if ":" in host else host
 
 
 def extra_monitor_values(config: NodeConfig, env: Environment, replica: Replica) -> dict[str, object]:
-    """Further lines of mntr, under ZooKeeper's names: descriptors of this process, and on a leader who follows it."""
+    """Return further mntr values under ZooKeeper's names: file descriptors, the quorum size, and a leader's followers."""
     found: dict[str, object] = {}
     descriptors = env.descriptors()
     if descriptors is not None:
@@ -43,7 +49,7 @@ def extra_monitor_values(config: NodeConfig, env: Environment, replica: Replica)
         following = [node for node in config.peer_addresses() if node != config.node and replica.mesh.is_up(node)]
         synced = [node for node in following if is_synced(replica, node)]
         found["learners"] = len(following)
-        found["followers"] = sum(str(node) in config.voters for node in following)  # what releases up to 3.5 said
+        found["followers"] = sum(str(node) in config.voters for node in following)  # the name up to ZooKeeper 3.5
         found["leader_uptime"] = int(replica.leader_tracker.term_elapsed_s * 1000)
         found["synced_non_voting_followers"] = 0
         found["synced_followers"] = sum(str(node) in config.voters for node in synced)
@@ -52,5 +58,5 @@ def extra_monitor_values(config: NodeConfig, env: Environment, replica: Replica)
 
 
 def is_synced(replica: Replica, node: NodeId) -> bool:
-    """Is the peer as far as this leader, but for what may be on its way?"""
+    """Return whether a follower has caught up with this leader, apart from one window of slots in flight."""
     return replica.engine.peer_chosen(node) + WINDOW_SLOTS >= replica.status.chosen

@@ -1,7 +1,7 @@
-"""A three-node cluster as processes, behind one interface: what benchmarks and the tour start, watch, hurt and stop.
+"""A common interface to three-node clusters of real processes, which the benchmarks and the tour start, monitor, fault and stop.
 
-Rules: only processes started here are signalled, by pid; every wait has a deadline; a cluster is found serving by opening a
-session on each node, never by reading logs. Which system it is, a subclass knows.
+Only processes that were started here are signalled, by pid. Every wait has a deadline. Readiness is detected by opening a session
+on each node, never by reading logs. A subclass implements one system, such as Loggos or ZooKeeper.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from loggos.host.processes import cpu_seconds, process_tree, rss_bytes, signal_t
 
 NODES: Final = 3
 HOST: Final = "127.0.0.1"
-PORT_RANGE: Final = range(20_000, 32_000, PORTS_PER_NODE * NODES)  # below Linux's ephemeral ports, so no client socket sits there
+PORT_RANGE: Final = range(20_000, 32_000, PORTS_PER_NODE * NODES)  # below Linux's ephemeral port range
 
 
 class ClusterError(LoggosError):
-    """A cluster did not start, did not come back, or its state cannot be read."""
+    """A cluster did not start, did not recover, or did not report its state."""
 
 
 def free_base_port(taken: Sequence[int] = ()) -> int:
-    """A port P, none of `taken`, such that P … P+29 are free on loopback now."""
+    """Return a port P that is not in `taken`, such that P to P+29 are free on loopback. Raises ConfigError if there is none."""
     start = os.getpid() % len(PORT_RANGE)
     for offset in range(len(PORT_RANGE)):
         base = PORT_RANGE[(start + offset) % len(PORT_RANGE)]
@@ -47,7 +47,7 @@ def free_base_port(taken: Sequence[int] = ()) -> int:
 
 
 class Cluster(ABC):
-    """Three nodes, numbered from 1. Subclasses start them and know their processes; the rest is the same for both systems."""
+    """Three nodes, numbered from 1. Subclasses start the nodes and know their processes."""
 
     name = ""
     label = ""
@@ -57,45 +57,47 @@ class Cluster(ABC):
         self.base_port = free_base_port() if base_port is None else base_port
         self.log: IO[bytes] | None = None
 
-    # --- what a subclass gives ---
+    # --- implemented by subclasses ----------------------------------------------------------------------------------------------
     @abstractmethod
     def spawn(self) -> None:
-        """Start all nodes on empty directories; return at once."""
+        """Start all nodes on empty directories, without waiting for them."""
 
     @abstractmethod
     def root_pid(self, node: int) -> int | None:
-        """The process whose tree is this node; None while it is not running."""
+        """Return the pid at the root of the node's process tree, or None if the node is not running."""
 
     @abstractmethod
     def restart(self, node: int) -> None:
-        """Bring a killed node back on its old data."""
+        """Restart a killed node on its existing data."""
 
     @abstractmethod
     def terminate(self) -> list[int]:
-        """Ask everything to stop; gives the pids that must go."""
+        """Ask all processes to stop, and return the pids to wait for."""
 
     def client_port(self, node: int) -> int:
+        """Return the node's ZooKeeper port."""
         return self.base_port + PORTS_PER_NODE * (node - 1)
 
     @abstractmethod
     def peer_ports(self, node: int) -> tuple[int, ...]:
-        """The ports on which this node hears the other nodes."""
+        """Return the ports on which the node listens for its peers."""
 
     @abstractmethod
     def fdatasync(self) -> dict[str, float] | None:
-        """What the leader says of its own journal syncs, in milliseconds; None if it does not tell."""
+        """Return the leader's statistics of its journal syncs in milliseconds, or None if it reports none."""
 
     @abstractmethod
     def settings(self) -> str:
-        """The settings that matter, for the reader of the report."""
+        """Describe the relevant settings, for the report."""
 
-    # --- the same for both ---
+    # --- common to all systems --------------------------------------------------------------------------------------------------
     @property
     def addresses(self) -> tuple[wire.Address, ...]:
+        """The ZooKeeper address of each node."""
         return tuple((HOST, self.client_port(node)) for node in range(1, NODES + 1))
 
     def start(self) -> float:
-        """Start and wait until all three nodes open sessions. Gives the seconds from spawn to that."""
+        """Start the cluster and wait until all nodes accept sessions. Return the seconds that this took."""
         self.directory.mkdir(parents=True, exist_ok=True)
         self.log = (self.directory / "output.log").open("ab")
         began = time.perf_counter()
@@ -104,7 +106,7 @@ class Cluster(ABC):
         return time.perf_counter() - began
 
     def wait_serving(self, nodes: range) -> None:
-        """Wait until each of `nodes` opens a session. ClusterError after the deadline, with the end of the output."""
+        """Wait until each of `nodes` accepts a session. After the deadline, raises ClusterError with the last lines of output."""
         waiting, deadline = list(nodes), time.monotonic() + BENCH_START_DEADLINE_S
         while waiting:
             waiting = [node for node in waiting if not self.is_serving(node)]
@@ -117,10 +119,10 @@ class Cluster(ABC):
 
     @abstractmethod
     def check_alive(self) -> None:
-        """ClusterError if what was started has ended by itself."""
+        """Raise ClusterError if a process has exited by itself."""
 
     def is_serving(self, node: int) -> bool:
-        """Does it open a session now?"""
+        """Return whether the node accepts a session."""
         try:
             wire.Session(self.addresses[node - 1], session_ms=4_000, timeout_s=2.0).close()
         except (OSError, wire.WireError):
@@ -128,15 +130,17 @@ class Cluster(ABC):
         return True
 
     def too_late(self, what: str) -> ClusterError:
+        """Return the error for a missed deadline, with the last lines of output."""
         return ClusterError(f"{self.label}: {what} after {BENCH_START_DEADLINE_S:.0f} s; {self.last_output()}")
 
     def last_output(self) -> str:
+        """Describe the last lines that the nodes printed."""
         path = self.directory / "output.log"
         lines = path.read_text("utf-8", "replace").splitlines() if path.exists() else []
         return "its last output: " + " | ".join(lines[-5:]) if lines else "it printed nothing"
 
     def state(self, node: int) -> dict[str, str]:
-        """What `srvr` says, as a dict; empty if the node does not answer it."""
+        """Return the node's `srvr` response as a dict, which is empty if the node does not respond."""
         try:
             text = wire.four_letter_word(self.addresses[node - 1], b"srvr", 1.0)
         except OSError:
@@ -145,7 +149,7 @@ class Cluster(ABC):
         return {key.strip(): value.strip() for key, _, value in pairs}
 
     def leader(self) -> int:
-        """The node that leads. ClusterError if none does within the deadline."""
+        """Return the leader's number. Raises ClusterError if there is none by the deadline."""
         deadline = time.monotonic() + BENCH_START_DEADLINE_S
         while time.monotonic() < deadline:
             for node in range(1, NODES + 1):
@@ -155,7 +159,7 @@ class Cluster(ABC):
         raise self.too_late("there is no leader")
 
     def wait_caught_up(self, node: int) -> None:
-        """Wait until a node that came back follows (or leads) and opens sessions."""
+        """Wait until a restarted node is a follower or the leader, and accepts sessions."""
         deadline = time.monotonic() + BENCH_START_DEADLINE_S
         while time.monotonic() < deadline:
             if self.state(node).get("Mode") in ("follower", "leader") and self.is_serving(node):
@@ -164,37 +168,40 @@ class Cluster(ABC):
         raise self.too_late(f"node {node} is not back")
 
     def version(self) -> str:
-        """Of this program, unless a subclass starts another."""
+        """Return the version of the system under test. The default is that of Loggos."""
         return f"{__version__}, Python {sys.version.split()[0]}"
 
     def pid_of(self, node: int) -> int:
+        """Return the node's root pid. Raises ClusterError if the node is not running."""
         pid = self.root_pid(node)
         if pid is None:
             raise ClusterError(f"{self.label}: node {node} is not running; {self.last_output()}")
         return pid
 
     def kill(self, node: int) -> None:
-        """SIGKILL to the node's whole process tree, at once."""
+        """Send SIGKILL to the node's process tree."""
         signal_tree(self.pid_of(node), signal.SIGKILL)
 
     def pause(self, node: int) -> None:
+        """Send SIGSTOP to the node's process tree."""
         signal_tree(self.pid_of(node), signal.SIGSTOP)
 
     def resume(self, node: int) -> None:
+        """Send SIGCONT to the node's process tree."""
         signal_tree(self.pid_of(node), signal.SIGCONT)
 
     def rss_bytes(self) -> list[int]:
-        """Resident memory of each running node's whole process tree."""
+        """Return the resident memory of each running node's process tree."""
         pids = [pid for node in range(1, NODES + 1) if (pid := self.root_pid(node)) is not None]
         return [sum(rss_bytes(process) for process in process_tree(pid)) for pid in pids]
 
     def cpu_seconds(self) -> float:
-        """CPU time (user and system) that the running nodes have used so far."""
+        """Return the CPU time (user and system) that the running nodes have used."""
         pids = [pid for node in range(1, NODES + 1) if (pid := self.root_pid(node)) is not None]
         return sum(cpu_seconds(process) for pid in pids for process in process_tree(pid))
 
     def stop(self) -> None:
-        """End everything that `start` or `restart` started; SIGKILL after the deadline."""
+        """Stop every process that `start` or `restart` started, with SIGKILL after the deadline."""
         processes = [process for pid in self.terminate() for process in process_tree(pid)]
         _, alive = psutil.wait_procs(processes, timeout=BENCH_STOP_DEADLINE_S)
         for process in alive:
@@ -210,7 +217,7 @@ class Cluster(ABC):
 
 
 class ProcessPerNode(Cluster):
-    """A cluster of which this process starts every node itself. `restart` enters what it starts into `processes`."""
+    """A cluster whose nodes are direct children of this process. `restart` must add what it starts to `processes`."""
 
     def __init__(self, directory: Path, *, base_port: int | None = None) -> None:
         super().__init__(directory, base_port=base_port)
@@ -231,10 +238,10 @@ class ProcessPerNode(Cluster):
 
     @abstractmethod
     def node_directory(self, node: int) -> Path:
-        """Where a node keeps its data."""
+        """Return the node's data directory."""
 
     def wipe(self, node: int) -> None:
-        """Take a killed node's data from it."""
+        """Delete the data of a killed node."""
         shutil.rmtree(self.node_directory(node))
 
     def terminate(self) -> list[int]:

@@ -1,1 +1,3 @@
-"""What a browser and a monitoring system see of one node: GET /metrics (OpenMetrics), /status (JSON), / (a page for people)."""
+"""A node's HTTP console: an overview page, /status (JSON), /metrics (OpenMetrics), health probes and
+ZooKeeper's admin commands.
+"""

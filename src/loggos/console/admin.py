@@ -1,8 +1,7 @@
-"""The commands of ZooKeeper's admin server, `/commands/NAME`, as JSON under the same keys: for health checks and dashboards that
-were made for ZooKeeper.
+"""The commands of ZooKeeper's AdminServer (`/commands/NAME`), with the same JSON keys, for existing health checks and dashboards.
 
-A command answers with HTTP 200 whatever happens, as there; what went wrong is in `error`. Those that write files or set trace
-masks are not here. Source: server/admin/Commands.java of Apache ZooKeeper 3.9.
+As in ZooKeeper, a command always returns HTTP 200, and reports a failure in `error`. Commands that write files or set trace masks
+are not supported. The output follows server/admin/Commands.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -24,10 +23,12 @@ CommandResult = dict[str, Any]
 
 
 def monitor(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the same values as mntr."""
     return words.monitor_values(server)
 
 
 def configuration(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the server's configuration."""
     options = server.service.options
     return {
         "client_port": server.port,
@@ -42,6 +43,7 @@ def configuration(node: Node, server: ZooKeeperServer) -> CommandResult:
 
 
 def connections(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return each connection with its session and statistics."""
     return {"connections": [{**_brief(one), **_of_session(one)} for one in server.connections], "secure_connections": []}
 
 
@@ -80,6 +82,7 @@ _SERVER_STATS: Final = (
 
 
 def server_stats(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the server's version and statistics."""
     values = words.monitor_values(server)
     found = {name: values[name] for name in _SERVER_STATS}
     found |= {"last_processed_zxid": server.service.index, "num_alive_client_connections": values["num_alive_connections"]}
@@ -87,16 +90,19 @@ def server_stats(node: Node, server: ZooKeeperServer) -> CommandResult:
 
 
 def stats(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the server's statistics and a list of its connections."""
     return {**server_stats(node, server), "connections": [_brief(one) for one in server.connections], "secure_connections": []}
 
 
 def leader(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the leader's id and address."""
     number = server.service.log.leader
     address, _ = node.config.peer_addresses().get(number, ("", 0))
     return {"is_leader": node.is_leader, "leader_id": int(number), "leader_ip": address}
 
 
 def voting_view(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the voters and their addresses."""
     clients = node.member.client_addresses()
     return {
         "current_config": {
@@ -112,45 +118,54 @@ def voting_view(node: Node, server: ZooKeeperServer) -> CommandResult:
 
 
 def zabstate(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return whether this node votes. Loggos does not use Zab, so the phase is always "broadcast"."""
     is_voter = str(node.config.id) in node.config.voters
     return {"voting": is_voter and not server.service.options.standalone, "zabstate": "broadcast"}
 
 
 def dump(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the ephemerals by session."""
     owners = [session for session in server.service.machine.sessions.values() if session.ephemerals]
     paths = {str(session.id): [_text(path) for path in session.ephemerals] for session in owners}
     return {"session_id_to_ephemeral_paths": paths}
 
 
 def environment(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the server's environment."""
     return {"zookeeper.version": words.version(server), **dict(server.service.options.environment)}
 
 
 def is_read_only(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Report that the server is not in read-only mode. Without a leader, `command` returns an error instead."""
     return {"read_only": False}
 
 
 def watches(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the watched paths by session."""
     found = server.service.watches.by_watcher()
     return {"session_id_to_watched_paths": {str(client.session): [_text(path) for path in paths] for client, paths in found}}
 
 
 def watches_by_path(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the watching sessions by path."""
     found = server.service.watches.by_path()
     return {"path_to_session_ids": {_text(path): [client.session for client in clients] for path, clients in found}}
 
 
 def watch_summary(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Return the number of watches."""
     summary = server.service.watches.summary()
     return {"num_connections": summary.connections, "num_paths": summary.paths, "num_total_watches": summary.watches}
 
 
 def stat_reset(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Reset the server's statistics."""
     words.srst(server)
     return {}
 
 
 def connection_stat_reset(node: Node, server: ZooKeeperServer) -> CommandResult:
+    """Reset the statistics of all connections."""
     words.crst(server)
     return {}
 
@@ -186,12 +201,13 @@ ALIASES: Final = {
 
 
 def listing() -> ConsoleResponse:
+    """Return an HTML list of the commands."""
     links = "".join([f'<a href="{COMMANDS_PATH}{name}">{name}</a>\n<br/>\n' for name in sorted([*COMMANDS, "ruok"])])
     return ConsoleResponse("text/html; charset=utf-8", links.encode())
 
 
 def command(node: Node, request: ConsoleRequest) -> ConsoleResponse:
-    """What `/commands/NAME` answers; a list of them where no name follows."""
+    """Answer `/commands/NAME`, or list the commands if there is no name."""
     word = request.path.removeprefix(COMMANDS_PATH)
     if not word:
         return listing()

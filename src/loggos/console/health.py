@@ -1,4 +1,4 @@
-"""The readiness probe of a data service: `/health/streams` and `/health/files`. Pure."""
+"""The readiness probes of the data services: `/health/streams` and `/health/files`."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A very small HTTP server for one node's figures, on h11.
+"""A minimal read-only HTTP server for the console, built on h11.
 
-Read only: GET and HEAD. Every connection answers one request and closes; a request must arrive within
-CONSOLE_DEADLINE_MS and CONSOLE_REQUEST_BYTES_MAX. Where there is no room for another connection, the oldest is closed: it
-has had time to ask. It knows pages as functions that give an answer; it must not know what they say.
+It supports GET and HEAD, with one request per connection. A request must arrive within CONSOLE_DEADLINE_MS and
+CONSOLE_REQUEST_BYTES_MAX. At the connection limit, the oldest connection is closed, since it has had the most time to send its
+request. A page is a function from a request to a response.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _BROWSER_HEADERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"
 
 
 class ConsoleResponse(NamedTuple):
-    """`status`: of HTTP."""
+    """An HTTP response."""
 
     content_type: str
     body: bytes
@@ -29,7 +29,7 @@ class ConsoleResponse(NamedTuple):
 
 
 class ConsoleRequest(NamedTuple):
-    """`accept`: what the asker says that it can read."""
+    """An HTTP request: its path without the query, and its Accept header."""
 
     path: str
     accept: str = ""
@@ -84,7 +84,10 @@ class _Connection(asyncio.Protocol):
             self._send(status, content_type, body, with_body=request.method == b"GET")
 
     def _rejection_reason(self, request: h11.Request) -> str:
-        """Only to browsers: monitoring systems come under any name that they were told. A link from elsewhere is followed."""
+        """Return why a browser's request is rejected, or "" if it is allowed. Links from other sites are allowed.
+
+        Other clients are not checked, because monitoring systems use whatever host name they were configured with.
+        """
         headers = {name: value.decode("latin-1") for name, value in request.headers}
         is_browser = headers.keys() & _BROWSER_HEADERS or headers.get(b"user-agent", "").startswith("Mozilla")
         origins = self._console.origins
@@ -109,8 +112,10 @@ class _Connection(asyncio.Protocol):
 
 
 class ConsoleServer:
-    """`pages`: path → page; one whose path ends with a slash has all below it, but for "/". `await listen(…)` gives the port.
-    `refused()` is told of each connection that had to make room."""
+    """Serves `pages` by path. A path that ends with a slash, except "/", also serves everything below it.
+
+    `on_refused()` is called for each connection that is closed because of the connection limit.
+    """
 
     def __init__(
         self,
@@ -125,17 +130,20 @@ class ConsoleServer:
         self._server: Server | None = None
 
     async def listen(self, network: Network, host: str, port: int) -> int:
+        """Start listening and return the port. Raises OSError if the port is taken."""
         self._server = await network.listen(host, port, lambda: _Connection(self))
         return self._server.port
 
     def page(self, path: str) -> Page | None:
+        """Return the page for a path, by exact match or else by the longest prefix, or None."""
         if path in self.pages:
             return self.pages[path]
         parts = path.split("/")
-        prefixes = ["/".join(parts[:count]) + "/" for count in range(len(parts) - 1, 1, -1)]  # the deepest first
+        prefixes = ["/".join(parts[:count]) + "/" for count in range(len(parts) - 1, 1, -1)]  # the longest first
         return next((self.pages[prefix] for prefix in prefixes if prefix in self.pages), None)
 
     def track(self, connection: _Connection) -> None:
+        """Track a new connection, and close the oldest one if the limit is exceeded."""
         self.open[connection] = None
         if len(self.open) > self._connections_max:
             oldest = next(iter(self.open))
@@ -144,5 +152,6 @@ class ConsoleServer:
             self._on_refused()
 
     def close(self) -> None:
+        """Stop listening."""
         if self._server is not None:
             self._server.close()

@@ -1,7 +1,4 @@
-"""The console's first page: how this node and its cell are, for whoever opens the address that `loggos up` prints.
-
-Pure: a node's status in, HTML out.
-"""
+"""Renders the console's front page, which shows the state of the node and its cluster, from the node's status."""
 
 from __future__ import annotations
 
@@ -22,6 +19,7 @@ PAGES: Final = (
 
 
 def render_overview(status: Mapping[str, Any], serves: bool) -> str:
+    """Return the front page as HTML, for a node with this `/status`."""
     number, cell = str(status["node"]), str(status["cell"])
     state = "serves" if serves else "takes no clients: it waits for a leader, or to be heard by one"
     release = f"Loggos {status['version']}; " if "version" in status else ""
@@ -65,7 +63,7 @@ def _refused_writes(status: Mapping[str, Any]) -> str:
 
 
 def _nodes(status: Mapping[str, Any]) -> str:
-    """Where clients reach the cell's nodes; an address that has not been heard yet is left open."""
+    """Render the table of the cluster's nodes and their ZooKeeper addresses."""
     leads, this, rows = [str(status.get("leader"))], [str(status["node"])], []
     for number, address in status.get("nodes", {}).items():
         marked = {"leads": leads, "this one": this, "no connection": map(str, status.get("away", ()))}

@@ -1,4 +1,4 @@
-"""What the console shows of a node, and of the process that it is."""
+"""The routes of a node's console."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ OPENMETRICS: Final = "application/openmetrics-text"
 
 
 def console_pages(node: Node) -> dict[str, Page]:
-    def metrics(request: ConsoleRequest) -> ConsoleResponse:
-        """OpenMetrics, but for who accepts only Prometheus' older text."""
-        from prometheus_client import ProcessCollector  # nobody waits for it at the start
+    """Return the console's pages by path."""
 
-        process = ProcessCollector(registry=None)  # memory, processor time, descriptors: nothing where there is no /proc
+    def metrics(request: ConsoleRequest) -> ConsoleResponse:
+        """Return OpenMetrics, or Prometheus's older text format if the client accepts only that."""
+        from prometheus_client import ProcessCollector  # imported late, to keep the node's start fast
+
+        process = ProcessCollector(registry=None)  # memory, CPU time and descriptors; empty without /proc
         render = node.member.metrics.render
         if "text/plain" in request.accept and OPENMETRICS not in request.accept:
             return ConsoleResponse("text/plain; version=0.0.4; charset=utf-8", render(process, as_text=True))
@@ -33,17 +35,17 @@ def console_pages(node: Node) -> dict[str, Page]:
         return ConsoleResponse("text/html; charset=utf-8", render_overview(node.status(), node.is_serving).encode())
 
     def health(_: ConsoleRequest) -> ConsoleResponse:
-        """Whoever routes by the code alone must not send clients to a node that takes none."""
+        """Answer the readiness probe. The status code carries the result, because load balancers ignore the body."""
         if node.is_serving:
             return ConsoleResponse(TEXT, b"serving\n")
         return ConsoleResponse(TEXT, b"not serving\n", 503)
 
     def live(_: ConsoleRequest) -> ConsoleResponse:
-        """For whoever restarts what does not answer: to restart a node that waits for the others only delays them."""
+        """Answer the liveness probe. It succeeds without a leader too, because a restart would only delay the election."""
         return ConsoleResponse(TEXT, b"alive\n")
 
     def why(request: ConsoleRequest) -> ConsoleResponse:
-        """/why/group/NAME or /why/topic/NAME/0"""
+        """Explain the state of a group or partition: /why/group/NAME or /why/topic/NAME/PARTITION."""
         words = [unquote(word) for word in request.path.removeprefix(WHY).split("/")]
         lines = [line for service in node.services for line in service.explain(words)]
         return ConsoleResponse("application/json", json.dumps({"why": lines}).encode(), 200 if lines else 404)

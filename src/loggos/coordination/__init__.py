@@ -1,1 +1,5 @@
-"""Coordination, after Chubby and ZooKeeper: a replicated tree, sessions, watches, locks. `zookeeper/` is its wire protocol."""
+"""The coordination service, modelled on Chubby and ZooKeeper: a replicated tree of znodes, with sessions, watches and locks.
+
+`state_machine.py` holds the replicated state, `service.py` connects it to the clients of one node, and `zookeeper/` implements
+the wire protocol.
+"""

@@ -1,10 +1,10 @@
-"""Access control lists: may these identities do that, and which list is stored when a client gives one.
+"""Access control lists (ACLs): permission checks, and validation of the lists that clients send.
 
-`OPEN_ACL` (world:anyone may do all) is one shared object, so that the usual check is one comparison of identity: every list
-that comes from outside goes through an AclTable, which gives equal lists as one object. Identities are the (scheme, id) pairs
-of a session.
-Must not know: the tree, the wire's frames. Source: PrepRequestProcessor.fixupACL, ZooKeeperServer.checkACL, the authentication
-providers of Apache ZooKeeper 3.9.
+`OPEN_ACL` (world:anyone has all permissions) is a single shared object, so the common check is one identity comparison. To keep
+that true, every list that comes from outside is interned by an `AclTable`. Identities are the (scheme, id) pairs of a session.
+
+The behaviour follows PrepRequestProcessor.fixupACL, ZooKeeperServer.checkACL and the authentication providers of Apache ZooKeeper
+3.9.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _OPEN_BYTES: Final = encode_acl(OPEN_ACL)
 
 
 def read_acl(reader: Reader) -> AclList:
-    """The list that comes next in a request; the usual one is recognised by its bytes."""
+    """Read the next ACL of a request. The open ACL is recognised by its bytes, without decoding."""
     return OPEN_ACL if reader.skip(_OPEN_BYTES) else reader.acl()
 
 
 def permits(acl: AclList, perm: int, identities: Identities) -> bool:
-    """May someone with these identities do `perm` (one PERM_* bit)? An empty list permits all, as in ZooKeeper."""
+    """Return whether `acl` grants `perm` (one PERM_* bit) to these identities. As in ZooKeeper, an empty ACL grants all."""
     if acl is OPEN_ACL or not acl:
         return True
     for scheme, _ in identities:
@@ -69,7 +69,7 @@ def _parse_address(text: bytes) -> ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 def _parse_network(text: bytes) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
-    """address[/bits]; host bits may be set."""
+    """Parse "address[/bits]", in which host bits may be set. Return None if the text is malformed."""
     address, slash, bits = text.partition(b"/")
     if _parse_address(address) is None or (slash and not (bits.isdigit() and len(bits) <= 3)):
         return None
@@ -80,7 +80,7 @@ def _parse_network(text: bytes) -> ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 def _is_digest_id(identity: bytes) -> bool:
-    """user:hash. Colons at the very end do not count (Java's split drops empty tails)."""
+    """Return whether the id has the form "user:hash". Trailing colons are ignored, because Java's split drops empty tails."""
     return identity.rstrip(b":").count(b":") == 1
 
 
@@ -93,8 +93,11 @@ _AUTHENTICATED: Final = (DIGEST,)  # schemes that 'auth' expands to
 
 
 def resolve(acl: AclList, identities: Identities) -> AclList | None:
-    """The list to store: duplicates dropped, 'auth' replaced by the caller's authenticated ids. None: the list is invalid
-    (empty, an unknown scheme, a malformed id, 'auth' by someone who has not authenticated)."""
+    """Return the ACL to store: duplicates are dropped, and the scheme 'auth' is replaced by the caller's authenticated ids.
+
+    Returns None if the ACL is invalid: it is empty, has an unknown scheme or a malformed id, or uses 'auth' although the caller
+    has not authenticated.
+    """
     resolved: list[Acl] = []
     for entry in dict.fromkeys(acl):
         if entry.scheme == WORLD and entry.id == ANYONE:
@@ -113,7 +116,7 @@ def resolve(acl: AclList, identities: Identities) -> AclList | None:
 
 
 class AclTable:
-    """Gives equal lists as one object. A cache only: it forgets everything when full, and nothing but memory depends on it."""
+    """Interns ACLs, so that equal lists share one object. It is only a cache that saves memory, and it is cleared when full."""
 
     __slots__ = ("_lists", "_lists_max")
 
@@ -122,6 +125,7 @@ class AclTable:
         self._lists_max = lists_max
 
     def intern(self, acl: AclList) -> AclList:
+        """Return the shared object that is equal to `acl`."""
         if acl is OPEN_ACL or acl == OPEN_ACL:
             return OPEN_ACL
         if len(self._lists) >= self._lists_max:

@@ -1,19 +1,21 @@
-"""What the log carries for coordination, and what applying it gives back.
+"""The log commands of the coordination service, their encoding, and the outcome of applying them.
 
-A command is bytes, first byte its kind. REQUESTS is the hot one: a run of consecutive write requests of one session, **the
-client's own frames verbatim** (int32 length, xid, opcode, body: zookeeper/codec.py), so a door copies bytes and every node parses
-them once, at apply. Integers are big-endian. The fields of a header:
+The first byte of a command is its kind. REQUESTS is the hot one. It carries a run of consecutive write requests of one session as
+the client's own frames, verbatim (int32 length, xid, opcode, body; see zookeeper/codec.py). So the server only copies bytes, and
+every node parses them once, when it applies them. Integers are big-endian. The layouts are:
 
     REQUESTS  kind u8, session i64, generation i64, first sequence i64, count u32, then `count` frames
     ATTACH    kind u8, session i64 (0: a new one), node u8, nonce i64, timeout_ms i32, password 16 bytes, address length u8,
               address (ASCII ip)
     EXPIRE    kind u8, count u32, then (session i64, last_seen index i64) each
     REAP      kind u8, count u32, then (pzxid i64, path length u16, path) each: containers that were left empty
-    BIND      kind u8, czxid i64, path length u16, path, then for whom: from feature level 4 on (lock_binding.py)
+    BIND      kind u8, czxid i64, path length u16, path, then the holder; from feature level 4 on (lock_binding.py)
 
-`generation` counts the connections of a session; `sequence` counts its commands within one generation, from 1 (rule 11). The
-door has rewritten an auth request (opcode 100) so that the log holds an id (scheme, "user:hash"), never a password.
-Pure: no clock, no I/O.
+`generation` counts the connections of a session. `sequence` counts its operations within one generation, from 1 (safety rule 11).
+The server rewrites an auth request (opcode 100) before proposing it, so the log holds an id (scheme, "user:hash") and never the
+user's password.
+
+This module is pure: it uses no clock and no I/O.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ EXPIRE: Final = 3
 REAP: Final = 4
 BIND: Final = 5
 BIND_LEVEL: Final = 4
-ZOOKEEPER_39_LEVEL: Final = 4  # from here on the parts of a multi are read and answered as by ZooKeeper 3.9; below, by 3.8
+ZOOKEEPER_39_LEVEL: Final = 4  # from this level on, a multi behaves as in ZooKeeper 3.9; below it, as in 3.8
 
 REQUESTS_HEADER: Final = struct.Struct(">BqqqI")
 ATTACH_HEADER: Final = struct.Struct(">BqBqi16sB")
@@ -48,26 +50,26 @@ _INT32: Final = struct.Struct(">i")
 
 NO_SESSION: Final = SessionId(0)
 
-# kinds of tree event; the wire's watch event types
+# The kinds of tree event. The values are the watch event types of the wire protocol.
 CREATED: Final = 1
 DELETED: Final = 2
 CHANGED: Final = 3
 
 
 class TreeEvent(NamedTuple):
-    """A change of one node. The change of its parent's children is implied by CREATED and DELETED."""
+    """A change of one znode. CREATED and DELETED also imply a change of the parent's children."""
 
-    position: int  # which operation of the command caused it: its reply must follow the event
+    position: int  # the operation of the command that caused it, whose reply must follow the event
     kind: int
     path: bytes
-    index: Index  # type: ignore[assignment]  # the zxid of the change (hides tuple.index, which nobody asks a change for)
-    acl: AclList = OPEN_ACL  # the node's; who may not read it is not told of the change
-    parent_acl: AclList = OPEN_ACL  # CREATED and DELETED: the parent's, for the change of its children
-    czxid: int = 0  # DELETED: the node's
+    index: Index  # type: ignore[assignment]  # the zxid of the change (hides tuple.index, which is never needed here)
+    acl: AclList = OPEN_ACL  # the znode's ACL; a watcher without READ permission is not notified
+    parent_acl: AclList = OPEN_ACL  # for CREATED and DELETED: the parent's ACL, for its child watches
+    czxid: int = 0  # for DELETED: the czxid of the deleted znode
 
 
 class Attached(NamedTuple):
-    """The answer to ATTACH. `session` 0: unknown, expired, or a wrong password."""
+    """The result of an ATTACH. `session` is 0 if the session is unknown or expired, or if the password is wrong."""
 
     node: NodeId
     nonce: int
@@ -79,9 +81,12 @@ class Attached(NamedTuple):
 
 
 class Outcome:
-    """What one command did. `codes` has one error code (0: done) per operation, each of which took one index. `marks` has what
-    nodes compare of it: a number per operation, made of what it left. One is made per command of every client on every node, so
-    it is as plain as can be."""
+    """The result of applying one command.
+
+    `codes` has one error code per operation (0 for success), and each operation took one index. `marks` has one number per
+    operation, derived from its result; nodes compare these to detect divergence. Every node creates an outcome for every client
+    command, so the class is kept minimal.
+    """
 
     __slots__ = (
         "attached", "codes", "ended", "events", "first_sequence", "generation", "limit", "marks", "refused", "replies", "session",
@@ -98,52 +103,58 @@ class Outcome:
         attached: Attached | None = None,
     ) -> None:
         self.codes = codes
-        self.marks = codes  # unless there is more to tell
-        self.session = session  # REQUESTS and ATTACH: whose
+        self.marks = codes  # replaced if the operations have more to compare than their codes
+        self.session = session  # for REQUESTS and ATTACH
         self.generation = generation
-        self.first_sequence = first_sequence  # REQUESTS: of the first operation that was applied (repeats are skipped)
-        # nothing was applied, and why: -118 other generation or a gap in the sequence, -112 no session; -5, -6: no command
+        self.first_sequence = first_sequence  # for REQUESTS: the first operation applied (duplicates are skipped)
+        # The error code if nothing was applied: -118 for another generation or a gap in the sequence, -112 for an unknown
+        # session, -5 for a malformed command, -6 for an unknown one.
         self.refused = refused
         self.attached = attached
         self.events: list[TreeEvent] | tuple[()] = ()
         self.ended: list[SessionId] | tuple[()] = ()  # sessions that this command closed or expired
-        # REQUESTS applied with answer=True: whole reply frames, one per operation, in order
+        # For REQUESTS applied with answer=True: one whole reply frame per operation, in order.
         self.replies: list[bytes] | None = None
-        self.limit = ""  # which of our limits refused an operation: clients hear a code only
+        self.limit = ""  # describes the Loggos limit that rejected an operation, for the log; the client only gets a code
 
 
 class ExpireItem(NamedTuple):
+    """One session that the leader proposes to expire."""
+
     session: SessionId
-    last_seen: Index  # of the session's last applied command, as the leader saw it; expiry fails if it has moved since (rule 13)
+    last_seen: Index  # the session's last applied index as the leader saw it; expiry fails if it has changed (safety rule 13)
 
 
 class ReapItem(NamedTuple):
+    """One empty container that the leader proposes to delete."""
+
     path: bytes
-    pzxid: int  # of the container as the leader saw it; it stays if a child came since, even if that has gone again
+    pzxid: int  # as the leader saw it; the container stays if it has had a child since, even a deleted one
 
 
 def encode_requests(session: SessionId, generation: int, first_sequence: int, frames: list[bytes]) -> bytes:
+    """Encode a REQUESTS command from a list of request frames."""
     return REQUESTS_HEADER.pack(REQUESTS, session, generation, first_sequence, len(frames)) + b"".join(frames)
 
 
 def encode_request_chunks(session: SessionId, generation: int, first_sequence: int, count: int, chunks: list[bytes]) -> bytes:
-    """The same for `count` frames that lie one after another in `chunks`, as they came from a client."""
+    """Encode a REQUESTS command from `chunks` of client input that together hold `count` frames."""
     return b"".join((REQUESTS_HEADER.pack(REQUESTS, session, generation, first_sequence, count), *chunks))
 
 
 def encode_single_request(session: SessionId, generation: int, sequence: int, frame: bytes) -> bytes:
-    """The same for one frame."""
+    """Encode a REQUESTS command with a single frame."""
     return REQUESTS_HEADER.pack(REQUESTS, session, generation, sequence, 1) + frame
 
 
 def encode_attach(session: SessionId, node: NodeId, nonce: int, timeout_ms: int, password: bytes, address: str) -> bytes:
-    """`password`: for an old session the one the client showed; for a new one 16 fresh random bytes, which it then has."""
+    """Encode an ATTACH command. `password` is the one that the client presented, or 16 random bytes for a new session."""
     ip = address.encode("ascii", "replace")[:255]
     return ATTACH_HEADER.pack(ATTACH, session, node, nonce, timeout_ms, password, len(ip)) + ip
 
 
 def skip_frames(command: bytes, at: int, count: int) -> int:
-    """Where the frames after the first `count` begin; the end, if one of those is malformed."""
+    """Return the offset after the next `count` frames, or the end of the command if one of them is malformed."""
     for _ in range(count):
         length = _INT32.unpack_from(command, at)[0] if at + 4 <= len(command) else -1
         if length < 0:
@@ -153,16 +164,18 @@ def skip_frames(command: bytes, at: int, count: int) -> int:
 
 
 def encode_expire(items: list[ExpireItem]) -> bytes:
+    """Encode an EXPIRE command."""
     return EXPIRE_HEADER.pack(EXPIRE, len(items)) + b"".join([EXPIRE_ITEM.pack(*item) for item in items])
 
 
 def encode_reap(items: list[ReapItem]) -> bytes:
+    """Encode a REAP command."""
     parts = [REAP_ITEM.pack(item.pzxid, len(item.path)) + item.path for item in items]
     return REAP_HEADER.pack(REAP, len(items)) + b"".join(parts)
 
 
 def decode_reap(command: bytes) -> list[ReapItem]:
-    """FrameError: it is cut short."""
+    """Decode a REAP command. Raises FrameError if it is truncated."""
     try:
         _, count = REAP_HEADER.unpack_from(command)
         at, items = REAP_HEADER.size, []
@@ -178,12 +191,15 @@ def decode_reap(command: bytes) -> list[ReapItem]:
 
 
 def encode_bind(path: bytes, czxid: int, holder: bytes) -> bytes:
-    """Bind `holder`, in the words of the service that asks, to the lock whose node was made at `czxid`."""
+    """Encode a BIND of `holder` to the lock whose znode was created at `czxid`.
+
+    Only the proposing service interprets `holder`.
+    """
     return BIND_HEADER.pack(BIND, czxid, len(path)) + path + holder
 
 
 def decode_bind(command: bytes) -> LockBound:
-    """What it makes if it succeeds. FrameError: it is cut short."""
+    """Return the event that a BIND command produces if it succeeds. Raises FrameError if the command is truncated."""
     at = BIND_HEADER.size
     if len(command) < at or len(command) < at + BIND_HEADER.unpack_from(command)[2]:
         raise FrameError(f"a BIND of {len(command)} bytes is cut short")

@@ -1,14 +1,13 @@
-"""Which containers go: the leader alone looks for those that were left empty, and has the log delete them.
+"""Deletion of empty container znodes. The leader scans for them and proposes a REAP command.
 
-Rules:
-- A container is a node that is deleted some time after its last child. One that never had a child stays: it may be about to get
+- A container is deleted some time after its last child. A container that never had a child stays, because it may be about to get
   its first.
-- The leader looks every `check_ms`. What was empty at two looks in a row, with no child in between, is proposed: so a container
-  stands empty for one to two intervals, and nobody loses one between emptying and using it again.
-- A REAP names each container's pzxid as it was seen; the machine refuses it if a child has come since.
-- The number per look is bounded, and that per tick: what is left over is seen at a later look.
+- The leader scans every `check_ms`. It proposes a container that was empty in two consecutive scans and had no child in between.
+  So a container stays empty for one to two intervals, which gives a client time to use it again.
+- A REAP names the pzxid that the leader saw. The state machine skips the container if it has had a child since.
+- The containers per scan and per tick are bounded. A later scan finds the remainder.
 
-Must not know: sessions, connections. Source: ContainerManager.java of Apache ZooKeeper 3.9.
+The behaviour follows ContainerManager.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -24,16 +23,17 @@ from loggos.coordination.state_machine import CoordinationStateMachine
 
 
 class ContainerReaper:
-    """The look-out of one node. `tick` every HEARTBEAT_MS with the monotonic clock."""
+    """Finds empty containers and proposes their deletion while this node is the leader."""
 
     def __init__(self, log: Log, machine: CoordinationStateMachine, check_ms: int = CONTAINER_CHECK_MS) -> None:
         self._log, self._machine, self._check_ms = log, machine, check_ms
-        self._seen: dict[bytes, int] = {}  # path -> pzxid, of those that were empty at the last look
+        self._seen: dict[bytes, int] = {}  # path -> pzxid of the containers that were empty in the last scan
         self._due: deque[ReapItem] = deque()
-        self._next_scan_ms: int | None = None  # None: this node does not lead
+        self._next_scan_ms: int | None = None  # None while this node is not the leader
         self.reaps_proposed = 0
 
     def tick(self, monotonic_ms: int, leading: bool) -> None:
+        """Scan and propose if that is due. Call it every HEARTBEAT_MS with the monotonic clock."""
         if not leading:
             if self._next_scan_ms is not None:
                 self._seen, self._due, self._next_scan_ms = {}, deque(), None
@@ -50,7 +50,7 @@ class ContainerReaper:
         return bool(self._due)
 
     def scan(self) -> None:
-        """What is empty as it was at the last look is due."""
+        """Mark as due the empty containers that have not changed since the last scan."""
         tree = self._machine.tree
         empty = [
             ReapItem(path, tree.nodes[path].pzxid) for path in islice(tree.empty_containers, CONTAINERS_REAPED_PER_CHECK_MAX)
@@ -59,7 +59,7 @@ class ContainerReaper:
         self._seen = dict(empty)
 
     def reap(self) -> None:
-        """Propose one command; with a full log the same at the next tick."""
+        """Propose one REAP command. If the log is overloaded, the next tick retries."""
         part = list(islice(self._due, CONTAINERS_REAPED_PER_TICK_MAX))
         try:
             self._log.propose(MACHINE_ID, encode_reap(part))

@@ -1,7 +1,8 @@
-"""Locks that other services tie their work to: the command BIND, and what other machines hear of coordination (base/events.py).
+"""The BIND command, which ties another service's work to a lock, and the events that coordination sends to other state machines.
 
-Only coordination can say that a lock is gone already, so who wants to bind something to one asks here; the others hear at the
-same index that it is bound, and later that its node is gone. What was bound they remember themselves, by the lock's token.
+Only coordination knows whether a lock is still held, so a service proposes BIND here. The other state machines receive
+`LockBound` at the same index, and `LockGone` when the lock's znode is deleted (base/events.py). Each of them keeps its own record
+of what is bound, by the lock's fencing token.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ MAKES: Final = (LockBound, LockReleased, SessionEnded)
 
 
 class BindOutcome(Outcome):
-    """Of a BIND that succeeded."""
+    """The outcome of a successful BIND."""
 
     __slots__ = ("event",)
 
@@ -32,11 +33,14 @@ class BindOutcome(Outcome):
 
 
 def bind(tree: Tree, stamps: Stamps, command: bytes) -> Outcome:
-    """One operation: NoNode unless the very node is there that the command names, or is the oldest of those that queue under it:
-    for a lock's path stays, and each holder has a node of his own there. (Their order in the tree says nothing: no snapshot keeps
-    it.)"""
+    """Apply a BIND command, which takes one index.
+
+    It fails with NoNode unless the token is the czxid of the znode at the path, or of that znode's oldest child. The second case
+    is the lock recipe: the lock's path is permanent, and each contender creates a child under it. The oldest child is found by
+    czxid, because snapshots do not preserve the order of children.
+    """
     if stamps.level < BIND_LEVEL:
-        return Outcome([], refused=UNIMPLEMENTED)  # as a release answers that does not know the command
+        return Outcome([], refused=UNIMPLEMENTED)  # the same result as in a release that does not know the command
     try:
         event = decode_bind(command)
     except FrameError:
@@ -49,7 +53,9 @@ def bind(tree: Tree, stamps: Stamps, command: bytes) -> Outcome:
 
 
 def events(outcome: Outcome, kinds: Collection[EventType]) -> Iterator[Event]:
-    """What a command with this outcome makes of these kinds: nodes that are gone, in order, then sessions that ended."""
+    """Yield the events of the requested kinds that an outcome produces: a binding, deleted znodes in order,
+    then ended sessions.
+    """
     if isinstance(outcome, BindOutcome) and LockBound in kinds:
         yield outcome.event
     if outcome.events and LockReleased in kinds:
@@ -62,10 +68,14 @@ def events(outcome: Outcome, kinds: Collection[EventType]) -> Iterator[Event]:
 
 
 class ResultCodesCodec:
-    """How outcomes cross to processes that bind to locks and have no copy of the tree: codes alone (node/remote/codec.py)."""
+    """Encodes outcomes as bare result codes, for processes that bind to locks but have no copy of the tree
+    (node/remote/codec.py).
+    """
 
     def encode(self, outcome: Outcome, replies: bool) -> bytes:
+        """Encode the outcome's result codes. Replies are never included."""
         return struct.pack(f">{len(outcome.codes)}i", *outcome.codes)
 
     def decode(self, data: bytes) -> Outcome:
+        """Return an outcome that has only result codes."""
         return Outcome(list(struct.unpack(f">{len(data) // 4}i", data)))

@@ -1,14 +1,11 @@
-"""What the clients of a node hold of its memory, all together: input that is no whole request yet, requests that wait, output
-that they do not read.
+"""The memory budget shared by all ZooKeeper clients of a node. It covers partial requests, queued requests and unread output.
 
-Rules:
-- Counted when something is held, and again when it is given back: a request that is taken whole and answered costs nothing here.
-- Whoever holds most is judged by bytes times seconds: a large request that is just arriving weighs less than a small one that
-  never ends.
-- Over `pause_bytes` nothing more is read from those who hold most. Over `bytes_max` they are disconnected, at once, until a
-  quarter is free. Who holds little notices neither.
-
-Must not know: what is held, sockets.
+- Memory is counted when it is buffered and when it is released. A request that arrives whole and is answered at once is never
+  counted.
+- Connections are ranked by bytes times age in seconds, so a large request that is just arriving weighs less than a small one that
+  never completes.
+- Above `pause_bytes`, the node applies backpressure: it stops reading from the heaviest connections. Above `bytes_max`, it
+  disconnects them at once, until a quarter of the budget is free. Light connections are not affected.
 """
 
 from __future__ import annotations
@@ -22,22 +19,22 @@ from loggos.base.limits import CLIENTS_HELD_BYTES_MAX, CLIENTS_HELD_CHECK_MS, CL
 logger = logging.getLogger(__name__)
 
 EVICTION_REASON: Final = "all clients together held too much, and this one most"
-_AGE_S_MIN: Final = 1.0  # so that what came just now has a weight, too
+_AGE_S_MIN: Final = 1.0  # added to every age, so that bytes that have just arrived have a weight too
 
 
 class BudgetedConnection(Protocol):
-    """A client's connection."""
+    """What the budget needs from a client connection."""
 
     def held_bytes(self) -> int:
-        """What it holds now."""
+        """Return the bytes that the connection has buffered."""
         ...
 
     def set_throttled(self, on: bool) -> None:
-        """Read nothing from it; or read again."""
+        """Stop reading from the connection, or resume reading."""
         ...
 
     def evict(self, reason: str) -> None:
-        """Disconnect it, and drop all that it holds."""
+        """Close the connection and drop its buffers."""
         ...
 
 
@@ -50,7 +47,7 @@ class _Account:
 
 
 class ClientMemoryBudget:
-    """One per node. `total_bytes`: what is held, as last counted."""
+    """Accounts for the buffers of all connections of one node. `total_bytes` is their sum, as last counted."""
 
     def __init__(
         self, clock: Clock, bytes_max: int = CLIENTS_HELD_BYTES_MAX, pause_bytes: int = CLIENTS_HELD_PAUSE_BYTES
@@ -66,11 +63,11 @@ class ClientMemoryBudget:
 
     @property
     def throttled_count(self) -> int:
-        """How many are not read from because of what they hold."""
+        """The number of connections that are not being read from because of their memory use."""
         return len(self._throttled)
 
     def update(self, connection: BudgetedConnection) -> None:
-        """What the client holds has changed."""
+        """Recount a connection whose buffers have changed, and evict the heaviest connections if the budget is exceeded."""
         account = self._accounts.get(connection)
         held_bytes = connection.held_bytes()
         if account is None:
@@ -85,14 +82,14 @@ class ClientMemoryBudget:
             self._evict_heaviest()
 
     def remove(self, connection: BudgetedConnection) -> None:
-        """The client is gone, with all that it held."""
+        """Remove a closed connection from the accounts."""
         account = self._accounts.pop(connection, None)
         if account is not None:
             self.total_bytes -= account.held_bytes
         self._throttled.pop(connection, None)
 
     def sweep(self, now_s: float) -> None:
-        """Now and then: hold back those who hold most, or let all of them go on."""
+        """Throttle the heaviest connections, or release all of them if the total is low again. Called on every tick."""
         if now_s < self._next_check_s or (self.total_bytes <= self._pause_bytes and not self._throttled):
             return
         self._next_check_s = now_s + CLIENTS_HELD_CHECK_MS / 1000
@@ -102,7 +99,7 @@ class ClientMemoryBudget:
             for connection in throttled:
                 connection.set_throttled(False)
             return
-        unthrottled_bytes = self.total_bytes  # of those that are read from
+        unthrottled_bytes = self.total_bytes  # the bytes of the connections that are still being read from
         for connection in self._heaviest_first():
             if unthrottled_bytes <= self._pause_bytes // 2:
                 return
@@ -112,7 +109,7 @@ class ClientMemoryBudget:
                 connection.set_throttled(True)
 
     def _recount(self) -> None:
-        """Output that was taken meanwhile is held no more, and nobody said so."""
+        """Recount all connections, because a transport does not report every write that drains its buffer."""
         for connection in list(self._accounts):
             if connection in self._accounts:  # it may have been evicted meanwhile
                 self.update(connection)

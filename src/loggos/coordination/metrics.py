@@ -1,7 +1,7 @@
-"""What a node's coordination counts, and under which names it shows it to whoever collects figures.
+"""The counters of the coordination service, and their registration as metrics.
 
-Rules: counting is an addition; everything else happens when somebody asks. Names follow Prometheus: the unit at the end, what
-only grows is a counter. Must not know: who asks, and in which format he is answered.
+Counting is a single addition on the hot path; everything else is computed when the metrics are scraped. Names follow Prometheus's
+conventions: the unit comes last, and a value that only grows is a counter.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ REQUEST_CLASSES: Final = ("reads", "pings", "syncs", "auths", "watch_requests", 
 
 @dataclass(slots=True)
 class Counters:
-    """What happened since the start (or the last reset), for srvr, mntr and metrics. Latencies: from a request's arrival to its
-    reply."""
+    """Counts since the start or the last reset, for srvr, mntr and /metrics. Latency is from a request's arrival to its reply."""
 
     packets_received: int = 0
     packets_sent: int = 0
@@ -45,11 +44,11 @@ class Counters:
     latency_total_s: float = 0.0
     latency_min_s: float = 0.0
     latency_max_s: float = 0.0
-    latency_buckets: list[int] = field(default_factory=lambda: [0] * 64)  # doubling from 1 us; no reads answered at once
+    latency_buckets: list[int] = field(default_factory=lambda: [0] * 64)  # powers of two from 1 us; excludes immediate reads
     requests: dict[str, int] = field(default_factory=lambda: dict.fromkeys(REQUEST_CLASSES, 0))  # all but writes
 
     def record_latency(self, seconds: float, count: int) -> None:
-        """`count` requests took `seconds` each."""
+        """Record `count` requests that took `seconds` each."""
         if not self.latency_count or seconds < self.latency_min_s:
             self.latency_min_s = seconds
         if seconds > self.latency_max_s:
@@ -59,13 +58,13 @@ class Counters:
         self.latency_buckets[int(seconds * 1e6).bit_length()] += count
 
     def reset(self) -> None:
-        """Forget packets, latencies and failed authentications, as ZooKeeper's srst does."""
+        """Reset the packet counts, latencies and failed authentications, as ZooKeeper's srst does."""
         self.packets_received = self.packets_sent = self.authentications_failed = self.latency_count = 0
         self.latency_total_s = self.latency_min_s = self.latency_max_s = 0.0
         self.latency_buckets = [0] * len(self.latency_buckets)
 
     def latencies(self) -> Histogram:
-        """Of all requests; a read that was answered at once took no time."""
+        """Return the latency histogram of all requests. A read that was answered immediately counts as 0 s."""
         histogram = Histogram("loggos_request_latency_seconds", "From a request's arrival to its reply; 0 if answered at once")
         counts = self.latency_buckets
         histogram.counts = [*counts[: BUCKETS - 1], sum(counts[BUCKETS - 1 :])]
@@ -74,23 +73,28 @@ class Counters:
         return histogram
 
     def requests_by_kind(self) -> Mapping[str, float]:
+        """Return the number of requests by the value of the label `kind`."""
         kinds = {name.removesuffix("s").removesuffix("_request"): float(count) for name, count in self.requests.items()}
         return {"write": float(self.writes), **kinds}
 
 
 class MetricSink(Protocol):
-    """Where figures are registered: each is read when somebody asks for it."""
+    """A registry of metrics. It calls each `read` function when the metrics are scraped."""
 
-    def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None: ...
+    def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None:
+        """Register a gauge."""
 
-    def counter(self, name: str, help_text: str, read: Callable[[], float]) -> None: ...
+    def counter(self, name: str, help_text: str, read: Callable[[], float]) -> None:
+        """Register a counter."""
 
-    def counters_by(self, label: str, name: str, help_text: str, read: Callable[[], Mapping[str, float]]) -> None: ...
+    def counters_by(self, label: str, name: str, help_text: str, read: Callable[[], Mapping[str, float]]) -> None:
+        """Register a counter with one label. `read` returns the counts by label value."""
 
-    def histogram(self, read: Callable[[], Histogram]) -> None: ...
+    def histogram(self, read: Callable[[], Histogram]) -> None:
+        """Register a histogram."""
 
 
-COUNTED: Final = (  # fields of Counters
+COUNTED: Final = (  # (field of Counters, metric name, help text)
     ("packets_received", "client_packets_received", "Requests and greetings from clients"),
     ("packets_sent", "client_packets_sent", "Replies, events and greetings to clients"),
     ("bytes_received", "client_received_bytes", "Bytes from clients"),
@@ -111,7 +115,7 @@ COUNTED: Final = (  # fields of Counters
 
 
 def register(service: CoordinationService, metrics: MetricSink) -> None:
-    """The service's figures."""
+    """Register the metrics of the coordination service."""
     counters, machine = service.counters, service.machine
     for attribute, name, help_text in COUNTED:
         metrics.counter(name, help_text, lambda attribute=attribute: getattr(counters, attribute))  # type: ignore[misc]
@@ -131,6 +135,6 @@ def register(service: CoordinationService, metrics: MetricSink) -> None:
 
 
 def register_server(server: ZooKeeperServer, metrics: MetricSink) -> None:
-    """A door's figures."""
+    """Register the metrics of the ZooKeeper server."""
     metrics.gauge("client_connections", "Connections to this node, with a session or without", lambda: len(server.connections))
     metrics.gauge("requests_outstanding", "Requests taken and not answered yet", server.outstanding)

@@ -1,9 +1,8 @@
-"""What each operation checks, in which order, and what it changes: the rules of ZooKeeper's tree.
+"""The write operations on the tree: what each one checks, in which order, and what it changes.
 
-Rules: every method checks everything first and raises Refusal; what follows the checks cannot fail (rule 15). The order of
-the checks is visible to clients (no node before no permission, and so on): it is that of PrepRequestProcessor in Apache
-ZooKeeper 3.9.
-Must not know: frames, replies, sequences of requests.
+Every method does all its checks first, and raises `OperationRejection` if one fails. The changes that follow cannot fail (safety
+rule 15). Clients can observe the order of the checks (for example NoNode before NoAuth), so it is the order of
+PrepRequestProcessor in Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -26,18 +25,18 @@ from loggos.coordination.sessions import Session, SessionTable
 from loggos.coordination.tree import CONTAINER, Tree, Znode, listing_bytes_with
 from loggos.coordination.zookeeper import codec
 
-_LISTING_OVERHEAD_BYTES: Final = 128  # reply head, count and Stat around a listing in one frame
+_LISTING_OVERHEAD_BYTES: Final = 128  # the reply header, count and Stat around a listing
 LARGE_PARENTS_LEVEL: Final = 4
-# of the names of one node's children, each with its length
+# The limits on the total size of one znode's child names, each with its length prefix.
 LISTING_BYTES_MAX: Final = CHILDREN_BYTES_MAX - _LISTING_OVERHEAD_BYTES
 LISTING_BYTES_MAX_BEFORE_LEVEL_4: Final = CHILDREN_BYTES_MAX_BEFORE_LEVEL_4 - _LISTING_OVERHEAD_BYTES
-_new_tuple: Final = tuple.__new__  # a NamedTuple's own way is a call in Python more
+_new_tuple: Final = tuple.__new__  # saves the Python-level call of a NamedTuple's constructor
 _FLAGS_KNOWN: Final = (0, 1, 2, 3, codec.FLAG_CONTAINER)
 _FLAGS_UNIMPLEMENTED: Final = (5, 6)  # TTL, sequential TTL
 
 
 class OperationRejection(ClientError):
-    """The operation may not or cannot be done; `code` is ZooKeeper's. `limit`: if one of ours is why, which, and what to do."""
+    """An operation failed with ZooKeeper's error `code`. If a Loggos limit is the cause, `limit` names it and gives a hint."""
 
     def __init__(self, code: int, limit: str = "") -> None:
         super().__init__(code)
@@ -46,7 +45,7 @@ class OperationRejection(ClientError):
 
 
 class ApplyContext:
-    """What the operations of one command share: who asks, when, and what has come of it."""
+    """The state that the operations of one command share: the session, the timestamps, and the results so far."""
 
     __slots__ = (
         "answer", "closed", "ended", "events", "index", "limit", "marks", "position", "replies", "session", "stamps", "wall_ms",
@@ -57,18 +56,18 @@ class ApplyContext:
         self.stamps = stamps
         self.wall_ms = stamps.wall_ms
         self.answer = answer
-        self.index = 0  # of the operation now applied
-        self.position = 0  # of the operation among those applied
+        self.index = 0  # the index of the current operation
+        self.position = 0  # its position among the command's applied operations
         self.closed = False
         self.events: list[TreeEvent] = []
-        self.marks: list[int] = []  # of every operation: its code, or a number made of what it left
+        self.marks: list[int] = []  # per operation: its error code, or a number derived from its result
         self.replies: list[bytes] = []
         self.ended: list[SessionId] = []
-        self.limit = ""  # of the last refusal that has one
+        self.limit = ""  # from the last rejection that named a limit
 
 
 class TreeOperations:
-    """The operations over one tree and its sessions."""
+    """The write operations on one tree and its sessions. Each raises `OperationRejection` with ZooKeeper's error code."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, acls: AclTable) -> None:
         self.tree = tree
@@ -78,8 +77,10 @@ class TreeOperations:
     def create(
         self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int, container: bool = False
     ) -> tuple[bytes, Znode]:
-        """Gives the path as created (with its sequence number) and the node. As in ZooKeeper the request says whether it is a
-        container, whatever the flags say of an owner."""
+        """Create a znode. Return its path, including any sequence suffix, and the znode.
+
+        As in ZooKeeper, the opcode (`container`) decides whether it is a container, even if the flags say ephemeral.
+        """
         tree, session = self.tree, run.session
         if flags not in _FLAGS_KNOWN:
             raise OperationRejection(codec.UNIMPLEMENTED if flags in _FLAGS_UNIMPLEMENTED else codec.BAD_ARGUMENTS)
@@ -109,7 +110,7 @@ class TreeOperations:
                 what = f"a session owns at most {EPHEMERALS_PER_SESSION_MAX:,} ephemeral nodes"
                 raise OperationRejection(codec.QUOTA_EXCEEDED, f"{what}: use several sessions")
             owner = session.id
-        # Checked. From here on nothing fails.
+        # All checks have passed. Nothing below can fail.
         node = tree.create(path, parent_path, data, acl, run.index, run.wall_ms, owner)
         if owner > 0:
             session.ephemerals[path] = None
@@ -125,10 +126,11 @@ class TreeOperations:
         session.ephemerals[path] = None
 
     def sequence_suffix(self, parent: Znode) -> bytes:
-        """The number of creates below the parent so far, in ten digits."""
+        """Return the suffix of a sequential znode: the number of children ever created under the parent, as ten digits."""
         return b"%010d" % parent.creates
 
     def delete(self, run: ApplyContext, path: bytes, version: int) -> None:
+        """Delete a znode that has no children. Version -1 matches any version."""
         parent_path = paths.parent_of(path)
         if parent_path is None or path in paths.RESERVED_PATHS:
             raise OperationRejection(codec.BAD_ARGUMENTS)
@@ -151,10 +153,11 @@ class TreeOperations:
         run.events.append(_new_tuple(TreeEvent, (run.position, DELETED, path, run.index, node.acl, parent_acl, node.czxid)))
 
     def reap(self, run: ApplyContext, path: bytes) -> None:
-        """Delete a container that was left empty, in nobody's name: the caller has checked all."""
+        """Delete an empty container without any checks. The caller has checked `may_reap`."""
         self._remove(run, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
 
     def set_data(self, run: ApplyContext, path: bytes, data: bytes | None, version: int) -> Znode:
+        """Replace a znode's data and return the znode."""
         self.require_valid_path(path)
         node = self.node_at(path)
         self.require_permission(node.acl, codec.PERM_WRITE, run.session)
@@ -164,7 +167,7 @@ class TreeOperations:
         return node
 
     def set_acl(self, run: ApplyContext, path: bytes, acl: AclList, version: int) -> Znode:
-        """Moves only aversion; no watch fires."""
+        """Replace a znode's ACL and return the znode. Only aversion changes, and no watch fires."""
         self.require_valid_path(path)
         acl = self.resolve_acl(acl, run.session)
         node = self.node_at(path)
@@ -174,6 +177,7 @@ class TreeOperations:
         return node
 
     def check(self, run: ApplyContext, path: bytes, version: int) -> Znode:
+        """Check that a znode exists, is readable and has this version, and return it."""
         self.require_valid_path(path)
         node = self.node_at(path)
         self.require_permission(node.acl, codec.PERM_READ, run.session)
@@ -181,7 +185,7 @@ class TreeOperations:
         return node
 
     def authenticate(self, run: ApplyContext, scheme: bytes, identity: bytes) -> None:
-        """Add an identity that the door has verified to the session's, until its next attach."""
+        """Add an identity that the server has verified to the session. It lasts until the session's next attach."""
         session, proved = run.session, (scheme, identity)
         if proved in session.identities:
             return
@@ -191,38 +195,43 @@ class TreeOperations:
         session.identities = (*session.identities, proved)
 
     def end_session(self, run: ApplyContext, session: Session) -> None:
-        """Forget a session and delete what it owns, in the order of the paths. The caller called sessions.before_change."""
+        """Remove a session and delete its ephemerals in path order. The caller must have called `sessions.before_change`."""
         for path in sorted(session.ephemerals):
             self._remove(run, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
         assert not session.ephemerals, session.id
         del self.sessions[session.id]
         run.ended.append(session.id)
 
-    # --- demands ------------------------------------------------------------------------------------------------------------
+    # --- checks -----------------------------------------------------------------------------------------------------------------
 
     def require_valid_path(self, path: bytes) -> None:
+        """Reject an invalid path with BadArguments."""
         if path not in self.tree.nodes and not paths.is_valid(path):
             raise OperationRejection(codec.BAD_ARGUMENTS)
 
     def node_at(self, path: bytes) -> Znode:
+        """Return the znode at `path`, or reject with NoNode."""
         node = self.tree.nodes.get(path)
         if node is None:
             raise OperationRejection(codec.NO_NODE)
         return node
 
     def require_permission(self, acl: AclList, perm: int, session: Session) -> None:
+        """Reject with NoAuth unless the ACL grants `perm` to the session."""
         if acl is not OPEN_ACL and not access.permits(acl, perm, session.identities):
             raise OperationRejection(codec.NO_AUTH)
 
     def require_version(self, actual: int, expected: int) -> None:
+        """Reject with BadVersion unless the versions match."""
         if not self.version_matches(actual, expected):
             raise OperationRejection(codec.BAD_VERSION)
 
     def version_matches(self, actual: int, expected: int) -> bool:
-        """-1 asks for any version."""
+        """Return whether a znode's version is the expected one. An expected version of -1 matches any."""
         return expected in (-1, actual)
 
     def resolve_acl(self, acl: AclList, session: Session) -> AclList:
+        """Return the interned ACL to store, or reject with InvalidACL."""
         if acl is OPEN_ACL:
             return acl
         resolved = access.resolve(acl, session.identities)

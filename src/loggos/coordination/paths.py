@@ -1,6 +1,7 @@
-"""What a path may be, and how to take one apart. Paths are UTF-8 bytes.
+"""Validation and splitting of znode paths, which are UTF-8 bytes.
 
-Follows PathUtils.validatePath of Apache ZooKeeper, whose characters are UTF-16 units: so nothing beyond U+FFFF, no private use.
+Validation follows PathUtils.validatePath of Apache ZooKeeper. That works on UTF-16 code units, so it rejects characters beyond
+U+FFFF as well as the private use area.
 """
 
 from __future__ import annotations
@@ -13,17 +14,17 @@ from loggos.base.limits import PATH_BYTES_MAX
 ROOT: Final = b"/"
 _RESERVED: Final = b"/zookeeper"
 QUOTA: Final = b"/zookeeper/quota"
-QUOTA_STATS: Final = b"/zookeeper_stats"  # below QUOTA and a path: what is there
+QUOTA_STATS: Final = b"/zookeeper_stats"  # QUOTA + path + QUOTA_STATS reports the usage of that path
 CONFIG: Final = b"/zookeeper/config"
 RESERVED_PATHS: Final = (ROOT, _RESERVED, QUOTA, CONFIG)  # exist from the start; cannot be deleted
 
-# One or more of '/' and a name that is not '.' or '..'. Linear: every '/' starts a new name.
+# One or more segments: '/' and a name other than '.' or '..'. Matching takes linear time, because every '/' starts a segment.
 _WELL_FORMED: Final = re.compile(rb"(?:/(?!\.{1,2}(?:/|\Z))[^/\x00-\x1f\x7f]+)+\Z")
 _FORBIDDEN: Final = re.compile("[\x80-\x9f\ud800-\uf8ff\ufff0-\uffff\U00010000-\U0010ffff]")
 
 
 def is_valid(path: bytes) -> bool:
-    """May a node have this path? Also false where it is longer than PATH_BYTES_MAX."""
+    """Return whether `path` is a well-formed znode path of at most PATH_BYTES_MAX bytes."""
     if path == ROOT:
         return True
     if len(path) > PATH_BYTES_MAX or _WELL_FORMED.match(path) is None:
@@ -37,7 +38,7 @@ def is_valid(path: bytes) -> bool:
 
 
 def parent_of(path: bytes) -> bytes | None:
-    """The path before the last '/'; None where there is no '/' or the path holds a NUL. Does not validate."""
+    """Return the part before the last '/', or None if the path has no '/' or contains NUL. The path is not validated."""
     head, slash, _ = path.rpartition(b"/")
     if not slash or b"\0" in path:
         return None

@@ -1,19 +1,18 @@
-"""What one node does for its coordination clients: the log's follower, and the place where clients, watches and liveness
-meet.
+"""The coordination service of one node. It listens to the log, and connects client connections, watches and the session tracker.
 
-Rules:
-- Writes of all clients are gathered within a loop turn and handed to the log as runs, one command per run; nothing is ever
-  sent again (rule 12): when the log is interrupted, every client with an unknown outcome is disconnected.
-- The log calls `applied` right after the machine applied a command, before the next one: reads that wait for a session's own
-  write are answered there, so they see neither less nor more than that session's earlier writes.
-- Events of operation k reach a client before the reply of operation k and before everything after it.
-- A session is served by the connection of its highest generation; an older one on this node is closed.
-- While no leader is known nothing is proposed: a connect request is held here, writes wait with their client. So neither can be
-  applied after its client was seen to go, nor is it given up with what had been sent to the leader that was lost.
-- A node that has known no leader for a while sends its clients away: it can neither keep their sessions alive nor tell them
-  that they died.
+- The writes of all clients are collected during a loop turn and proposed as one command per run of a session's writes. Nothing is
+  ever proposed twice (safety rule 12): when the log is interrupted, every client with an indeterminate outcome is disconnected.
+- The log calls `applied` after each command, before it applies the next. Reads that wait for their session's write are answered
+  there, so they see exactly the session's earlier writes and none of its later ones.
+- The watch events of an operation reach a client before that operation's reply and all later replies.
+- A session is served by the connection with its highest generation. An older connection on this node is closed.
+- Nothing is proposed while no leader is known: connect requests are held here, and writes wait in their connection. So they
+  cannot be applied after their client has disconnected, and they do not share the unknown outcome of proposals sent to the old
+  leader.
+- A node that has had no leader for a while disconnects its clients, because it can neither keep their sessions alive nor report
+  their expiry.
 
-Must not know: frames and opcodes (zookeeper/), how the log works.
+Frames and opcodes are handled in zookeeper/.
 """
 
 from __future__ import annotations
@@ -68,16 +67,20 @@ logger = logging.getLogger(__name__)
 
 _READING_WORDS: Final = ("ruok", "srvr", "stat", "mntr", "conf", "cons", "dump", "envi", "isro", "wchs", "wchc", "wchp")
 FOUR_LETTER_WORDS: Final = (*_READING_WORDS, "srst", "crst")
-ZOOKEEPER_VERSION: Final = "3.9.6"  # whose protocol and texts are followed; monitoring reads it
+ZOOKEEPER_VERSION: Final = "3.9.6"  # the release whose protocol and texts are followed; monitoring tools read it
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceOptions:
-    """`super_digest`: "user:base64(sha1(user:password))" whose holder may do everything. `environment` and `configuration`:
-    what envi and conf show, in order. `standalone`: the cell is this node alone. `observer`: it follows, and has no vote.
-    `members`: what /zookeeper/config says. `facts`: what mntr says beyond what is known here, by name.
-    `refuses_writes`: why writes that need room are refused now; "" while they are taken.
-    `crash_loop`: why the node's data process keeps exiting, or "" if it does not."""
+    """The settings of the coordination service, and callbacks into the node.
+
+    - `super_digest`: "user:base64(sha1(user:password))" of the superuser, who bypasses ACLs.
+    - `environment`, `configuration`: the lines of envi and conf, in order.
+    - `standalone`: this is the cluster's only node. `observer`: this node does not vote.
+    - `members`: returns the content of /zookeeper/config. `extra_stats`: returns further values for mntr.
+    - `refuses_writes`: returns why writes that need space are being rejected, or "" if they are accepted.
+    - `crash_loop`: returns why the node's data process keeps exiting, or "" if it does not.
+    """
 
     super_digest: bytes | None = None
     words: tuple[str, ...] = FOUR_LETTER_WORDS
@@ -102,66 +105,71 @@ class ServiceOptions:
 
     @property
     def timeout_ms_min(self) -> int:
+        """The shortest session timeout that a client can negotiate."""
         return 2 * self.tick_ms
 
     @property
     def timeout_ms_max(self) -> int:
+        """The longest session timeout that a client can negotiate."""
         return 20 * self.tick_ms
 
     @property
     def frame_deadline_ms(self) -> int:
-        """From a request's first byte to its last."""
+        """The time allowed from a request's first byte to its last."""
         return max(FRAME_DEADLINE_MS, self.timeout_ms_max)
 
 
 class Flushable(Protocol):
-    """Whoever has output queued."""
+    """A connection with queued output."""
 
     def flush(self) -> None:
-        """Send what is queued."""
+        """Send the queued output."""
         ...
 
 
 class ClientConnection(Flushable, Protocol):
-    """A door's connection as the service sees it."""
+    """What the service needs from a client connection."""
 
     session: SessionId
     generation: int
     heartbeat_pending: bool
 
     def flush_writes(self) -> bool:
-        """Hand the gathered writes to the log by `propose`. False: the log is full, try again later."""
+        """Propose the collected writes. Return False if the log does not accept them now; the service then retries."""
         ...
 
     def queue_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
-        """Queue the replies of the operations in [from_position, to_position) of the run that is being applied."""
+        """Queue the replies in [from_position, to_position) of the command that is being applied."""
         ...
 
     def queue_single_reply(self, reply: bytes) -> None:
-        """Both of a run of one operation."""
+        """Do `queue_replies` and `batch_applied` for a command with a single operation."""
         ...
 
     def batch_applied(self, outcome: Outcome) -> None:
-        """All replies of a run are queued: answer the reads that waited for it."""
+        """Answer the reads that waited for this command. Called once all its replies are queued."""
         ...
 
-    def attached(self, answer: Attached) -> None: ...
+    def attached(self, answer: Attached) -> None:
+        """Receive the result of the connection's ATTACH command."""
 
-    def notify(self, event: int, path: bytes, index: int) -> None: ...
+    def notify(self, event: int, path: bytes, index: int) -> None:
+        """Queue a watch event."""
 
     def has_writes_in_flight(self) -> bool:
-        """Is a proposal of this client with the log?"""
+        """Return whether the client has a proposal whose outcome is not known yet."""
         ...
 
     def finish(self) -> None:
-        """The session ended: send what is queued, then close."""
+        """Send the queued output and close the connection, because its session has ended."""
         ...
 
-    def close(self, reason: str) -> None: ...
+    def close(self, reason: str) -> None:
+        """Close the connection."""
 
 
 class CoordinationService:
-    """One per node. `start` after the log exists; then doors may serve."""
+    """Serves the coordination clients of one node. Call `start` once the log exists, before any server accepts connections."""
 
     def __init__(
         self,
@@ -186,31 +194,33 @@ class CoordinationService:
         self.container_reaper = ContainerReaper(log, machine, self.options.container_check_ms)
         self.clients: dict[SessionId, ClientConnection] = {}
         self._attaching: dict[int, ClientConnection] = {}
-        self._held_attaches: dict[int, bytes] = {}  # commands of those attaching that wait for a leader
+        self._held_attaches: dict[int, bytes] = {}  # ATTACH commands that wait for a leader, by nonce
         self._next_nonce = entropy.below(1 << 62)
         self._gathering: list[ClientConnection] = []
         self._flush_scheduled = False
         self._stalled: OrderedDict[ClientConnection, None] = (
             OrderedDict()
-        )  # to find a dict's first key takes a walk over gone ones
+        )  # not a dict, whose first key is slow to find after deletions
         self._dirty: dict[Flushable, None] = {}
         self._leaderless_since_s: float | None = clock.monotonic()
-        self.write_refusal = ""  # why writes that need room are refused now
-        self.accepted_writes = BATCHED_WRITES  # those that are taken now
+        self.write_refusal = ""  # why writes that need space are rejected; "" while they are accepted
+        self.accepted_writes = BATCHED_WRITES  # the batched write opcodes that are currently accepted
         self.tick_hooks: list[Callable[[float], None]] = []
         self._ticker: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def make_session_tracker(self) -> SessionTracker:
+        """Create the session tracker. Tests override this to plant bugs."""
         return SessionTracker(self.log, self.machine)
 
     def make_budget(self) -> ClientMemoryBudget:
+        """Create the memory budget. Tests override this to plant bugs."""
         return ClientMemoryBudget(self.clock, self.options.held_bytes_max, self.options.held_pause_bytes)
 
-    # --- life ------------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Follow the log and begin to tick. Needs the running loop."""
+        """Subscribe to the log and start ticking. The event loop must be running."""
         self._loop = asyncio.get_running_loop()
         self.log.subscribe(MACHINE_ID, self)
         self.index = self.log.index
@@ -219,7 +229,7 @@ class CoordinationService:
         self._ticker = self._spawner.spawn(self._tick_forever(), "coordination ticks")
 
     def stop(self) -> None:
-        """Disconnect every client; nothing is told to the log."""
+        """Stop ticking and disconnect every client. Nothing is proposed, so their sessions stay alive."""
         if self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
@@ -231,14 +241,16 @@ class CoordinationService:
             self.tick()
 
     def _is_idle(self) -> bool:
-        """Whether the cluster has a leader and no session, so that no tick has urgent work."""
-        if self.options.timeout_ms_min < 4 * IDLE_TICK_MS:  # the first session could expire before its first touch is relayed
+        """Return whether the cluster has a leader and no session, so that no tick has urgent work."""
+        if self.options.timeout_ms_min < 4 * IDLE_TICK_MS:  # the first session could expire before its first heartbeat is relayed
             return False
         has_sessions = self.machine.sessions or self.clients or self._attaching
         return not has_sessions and self._leaderless_since_s is None and not self.container_reaper.has_due
 
     def tick(self) -> None:
-        """Every HEARTBEAT_MS: touches, expiry, empty containers, what could not be proposed, deadlines of doors."""
+        """Do the periodic work: heartbeats, expiry, empty containers, stalled writes, the memory budget and
+        connection deadlines.
+        """
         now_s = self.clock.monotonic()
         self.write_refusal = self.options.refuses_writes()
         self.accepted_writes = LOW_SPACE_WRITES if self.write_refusal else BATCHED_WRITES
@@ -255,26 +267,34 @@ class CoordinationService:
                 client.close("no leader is known: another node may know one")
 
     def is_serving(self) -> bool:
-        """May this node serve sessions now? For a while it may without a leader, so that an election disturbs nobody."""
+        """Return whether this node may serve its sessions.
+
+        It may for a while without a leader, so that they survive an election.
+        """
         return self._leaderless_ms() < self.options.leaderless_close_ms
 
     def accepts_sessions(self) -> bool:
-        """May this node take up sessions now? It gives up sooner than for those it has: the client is about to choose a node."""
+        """Return whether this node accepts connect requests.
+
+        Without a leader this turns false sooner than `is_serving`, because a connecting client can simply try another node.
+        """
         limit_ms = self.options.leaderless_close_ms
-        if not self.options.standalone:  # there are others to choose from
+        if not self.options.standalone:  # the client has other nodes to try
             limit_ms = min(LEADERLESS_REFUSE_MS, limit_ms)
         return self._leaderless_ms() < limit_ms
 
     def _leaderless_ms(self) -> float:
-        """For how long no leader has been known; 0 while one is."""
+        """Return for how long no leader has been known, or 0 if there is one."""
         since = self._leaderless_since_s
         return 0.0 if since is None else (self.clock.monotonic() - since) * 1000
 
-    # --- what doors ask for ----------------------------------------------------------------------------------------------
+    # --- called by connections --------------------------------------------------------------------------------------------------
 
     def attach(self, client: ClientConnection, session: SessionId, timeout_ms: int, password: bytes, address: str) -> int:
-        """Commit a (re)connect; `client.attached` is called with the answer. Gives the nonce for `forget`. OverloadedError: not
-        taken."""
+        """Propose a connect or reconnect, whose result goes to `client.attached`. Return the nonce to pass to `forget`.
+
+        Raises OverloadedError if the log does not accept the proposal.
+        """
         nonce = self._next_nonce
         self._next_nonce += 1
         low, high = self.options.timeout_ms_min, self.options.timeout_ms_max
@@ -294,7 +314,7 @@ class CoordinationService:
                 self._attaching[nonce].close("the log is full")
 
     def forget(self, client: ClientConnection, nonce: int) -> None:
-        """The client's connection is gone. Its session lives on until it expires."""
+        """Drop a closed connection and its watches. Its session stays alive until it expires."""
         self._attaching.pop(nonce, None)
         self._held_attaches.pop(nonce, None)
         if self.clients.get(client.session) is client:
@@ -304,7 +324,7 @@ class CoordinationService:
         self.watches.remove_watcher(client)
 
     def schedule_flush_writes(self, client: ClientConnection) -> None:
-        """The client has writes to hand over: once per client and loop turn."""
+        """Call the client's `flush_writes` at the end of this loop turn. A client calls this at most once per turn."""
         self._gathering.append(client)
         if not self._flush_scheduled:
             self._flush_scheduled = True
@@ -326,7 +346,7 @@ class CoordinationService:
             self._stalled.pop(client, None)
 
     def propose(self, command: bytes) -> bool:
-        """False: the log is full, or nobody leads; nothing was taken."""
+        """Propose a command. Return False if the log is full or there is no leader, in which case nothing was proposed."""
         if self.log.leader == NO_NODE:
             return False
         try:
@@ -337,16 +357,17 @@ class CoordinationService:
         return True
 
     def sync(self, done: Callable[[Index | None], None]) -> None:
-        """`done(index)` once this node has applied all that was acknowledged anywhere before now; None: not known."""
+        """Call `done(index)` once this node has applied every write acknowledged so far, or `done(None)` if the barrier fails."""
         self.log.read_barrier(done)
 
     def schedule_flush(self, client: Flushable) -> None:
-        """The client has output queued outside of its own read: sent at the end of the batch."""
+        """Call the client's `flush` at the end of the batch that is being applied."""
         self._dirty[client] = None
 
-    # --- the log's follower ----------------------------------------------------------------------------------------------
+    # --- log listener -----------------------------------------------------------------------------------------------------------
 
     def wants_reply(self, command: bytes) -> bool:
+        """Return whether a client of this node waits for the command's replies."""
         kind = command[0]
         if kind == REQUESTS:
             _, session, generation, _, _ = REQUESTS_HEADER.unpack_from(command)
@@ -355,12 +376,15 @@ class CoordinationService:
         return kind == ATTACH and ATTACH_HEADER.unpack_from(command)[2] == self.node
 
     def has_waiters(self) -> bool:
+        """Return whether any client is connected or connecting."""
         return bool(self.clients or self._attaching)
 
     def needs_every_command(self) -> bool:
+        """Return whether every command's events are needed, which is the case while any watch is set."""
         return len(self.watches) > 0
 
     def applied_fast(self, index: Index, result: FastPathResult) -> None:
+        """Reply to a setData that was applied on the fast path, if its client is connected here."""
         _, session, xid, _, node = result
         self.index = index
         client = self.clients.get(session.id)
@@ -368,6 +392,7 @@ class CoordinationService:
             client.queue_single_reply(encode_stat_reply(xid, index, node))
 
     def applied(self, index: Index, command: bytes, outcome: Outcome) -> None:
+        """Deliver the results of a command: replies, watch events, and attached or ended sessions."""
         self.index = index
         if outcome.attached is not None:
             self._attached(outcome.attached)
@@ -381,7 +406,7 @@ class CoordinationService:
             self._session_ended(session, command[0] == EXPIRE)
 
     def _send_replies(self, client: ClientConnection, outcome: Outcome) -> None:
-        """A run of a client of this node was applied, or refused."""
+        """Reply to a command of a local client, or disconnect the client if the command was rejected."""
         if outcome.refused or outcome.replies is None:
             client.close("its session moved to another connection, or is gone")
             return
@@ -392,7 +417,7 @@ class CoordinationService:
         client.batch_applied(outcome)
 
     def _fire(self, outcome: Outcome, client: ClientConnection | None) -> int:
-        """Tell watchers; the run's own client gets its replies up to each event's operation first. Gives how many it got."""
+        """Notify watchers. The command's own client first gets the replies that precede each event; return how many it got."""
         position = 0
         replies = outcome.replies
         for event in outcome.events:
@@ -407,7 +432,7 @@ class CoordinationService:
         return position
 
     def may_notify(self, watcher: ClientConnection, event: TreeEvent, kind: int) -> bool:
-        """May it read the node that the event is about? If not, its watch is used up without a word (CVE-2024-23944)."""
+        """Return whether the watcher may read the event's znode. If not, the watch is consumed silently (CVE-2024-23944)."""
         acl = event.parent_acl if kind == EVENT_CHILDREN else event.acl
         if acl is OPEN_ACL:
             return True
@@ -415,11 +440,11 @@ class CoordinationService:
         return session is not None and permits(acl, PERM_READ, session.identities)
 
     def replies_before(self, event: TreeEvent) -> int:
-        """How many replies of its run go before an event: those of the operations before the one that caused it."""
+        """Return how many replies of a command precede an event: those of the operations before the one that caused it."""
         return event.position
 
     def _attached(self, answer: Attached) -> None:
-        """A session has a new connection somewhere: here, or on another node."""
+        """Handle a session that was attached to a connection, on this node or on another."""
         if answer.session:
             self.session_tracker.renew(answer.session)
             old = self.clients.get(answer.session)
@@ -429,7 +454,7 @@ class CoordinationService:
             return
         client = self._attaching.pop(answer.nonce, None)
         if client is None:
-            return  # it gave up meanwhile; the session will expire
+            return  # the client has disconnected meanwhile; the session will expire
         if answer.session:
             self.clients[answer.session] = client
             if answer.is_new:
@@ -441,7 +466,9 @@ class CoordinationService:
         client.attached(answer)
 
     def _session_ended(self, session: SessionId, is_expired: bool) -> None:
-        """Said in the log of events by the node that served it last, and of one that expired by the leader, too."""
+        """Close the connection of an ended session. The end is logged by the node that served it, and an expiry also by the
+        leader.
+        """
         self.counters.sessions_ended += 1
         self.session_tracker.session_ended(session)
         client = self.clients.pop(session, None)
@@ -451,6 +478,7 @@ class CoordinationService:
             client.finish()
 
     def batch_done(self, index: Index) -> None:
+        """Flush the output that the batch produced, and retry stalled writes."""
         self.index = index
         dirty, self._dirty = self._dirty, {}
         for client in dirty:
@@ -459,6 +487,7 @@ class CoordinationService:
             self._retry_stalled()
 
     def interrupted(self) -> None:
+        """Disconnect every client that has a proposal in flight, because its outcome can no longer be determined."""
         self.counters.interruptions += 1
         held = dict.fromkeys(self._attaching[nonce] for nonce in self._held_attaches)
         unknown = [client for client in self._all_clients() if self.has_unknown_outcome(client) and client not in held]
@@ -468,10 +497,11 @@ class CoordinationService:
             client.close("the outcome of its last requests is unknown")
 
     def has_unknown_outcome(self, client: ClientConnection) -> bool:
-        """Rule 12: may a proposal of this client be applied, or lost, without us knowing which?"""
+        """Return whether a proposal of this client may be applied or lost without this node learning which (safety rule 12)."""
         return client.has_writes_in_flight()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
+        """Track the leader, and propose what was waiting for one."""
         if leader != NO_NODE:
             self._leaderless_since_s = None
         elif self._leaderless_since_s is None:
@@ -482,18 +512,22 @@ class CoordinationService:
             self._retry_stalled()
 
     def on_discarded(self) -> None:
+        """Disconnect all clients, because the state was dropped to make space for a snapshot."""
         self.close_all("this node is brought up to date by a snapshot")
 
     def restored(self) -> None:
+        """Disconnect all clients, because restoring a snapshot skipped their watch events."""
         self.index = self.log.index
         self.close_all("this node was brought up to date by a snapshot: events were skipped")
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        """Receive session heartbeats from another node."""
         self.session_tracker.receive_heartbeats(sender, message)
 
-    # --- for people ------------------------------------------------------------------------------------------------------
+    # --- administration and monitoring ------------------------------------------------------------------------------------------
 
     def close_all(self, reason: str) -> None:
+        """Disconnect every client, and log the reason."""
         clients = self._all_clients()
         if clients:
             logger.info("clients disconnected", {"count": len(clients), "why": reason})
@@ -505,7 +539,7 @@ class CoordinationService:
 
     @property
     def mode(self) -> str:
-        """As srvr says it."""
+        """The node's role as srvr reports it: standalone, observer, leader or follower."""
         if self.options.standalone:
             return "standalone"
         if self.options.observer:
@@ -513,7 +547,7 @@ class CoordinationService:
         return "leader" if self.session_tracker.leading else "follower"
 
     def metrics(self) -> dict[str, int | float]:
-        """Counters and gauges by name."""
+        """Return the counters and gauges by name, for mntr."""
         counters = self.counters
         plain = [one.name for one in fields(counters) if one.type in ("int", "float")]
         values: dict[str, int | float] = {name: getattr(counters, name) for name in plain}

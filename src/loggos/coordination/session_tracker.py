@@ -1,13 +1,13 @@
-"""Which sessions live: touches travel to the leader, and the leader alone lets a session expire (rule 13).
+"""Session heartbeats and expiry. Every node relays heartbeats to the leader, and only the leader expires sessions (safety rule
+13).
 
-Rules:
-- Any byte from a client touches its session. A node gathers touches and relays them to the leader every heartbeat, outside
-  the log.
-- Only the leader expires, by the rules of all leases (base/leases.py).
-- A lease runs from the last touch, and from the last command that was applied: its touch may still be on its way, or be lost.
-- An EXPIRE names the session's last applied command as the leader saw it; the machine refuses it if the session acted since.
-
-Must not know: connections' bytes, the tree.
+- Any byte from a client is a heartbeat of its session. A node collects heartbeats and sends them to the leader on every tick, as
+  peer messages outside the log.
+- The leader expires sessions by the rules of all leases (base/leases.py).
+- A lease runs from the later of the last heartbeat and the last applied command, because that command's heartbeat may be delayed
+  or lost.
+- An EXPIRE names the session's last applied index as the leader saw it. The state machine rejects it if the session has been
+  active since.
 """
 
 from __future__ import annotations
@@ -33,48 +33,51 @@ from loggos.coordination.commands import MACHINE_ID, ExpireItem, encode_expire
 
 
 class SessionView(Protocol):
-    """What liveness reads of a session of the machine."""
+    """The fields of a session that the tracker reads."""
 
     timeout_ms: int
     last_seen: Index
 
 
 class SessionsView(Protocol):
-    """Where the sessions are; asked anew each time, since a snapshot replaces them."""
+    """Provides the current sessions. They are looked up on each use, because restoring a snapshot replaces them."""
 
     @property
-    def sessions(self) -> Mapping[SessionId, SessionView]: ...
+    def sessions(self) -> Mapping[SessionId, SessionView]:
+        """The live sessions by id."""
 
 
 class HeartbeatSource(Protocol):
-    """A connection whose client sent something since the last relay."""
+    """A client connection. `heartbeat_pending` is set if the client has sent something since the last relay."""
 
     session: SessionId
     heartbeat_pending: bool
 
 
 class ApplyTimeline:
-    """By when the log had come to an index, as the leader saw it: never too early, and late by little more than a step."""
+    """Maps a log index to the time by which it was applied. The time is never too early, and at most about one step late."""
 
     def __init__(self, marks_max: int = SESSION_MARKS_MAX) -> None:
         self._marks_max = marks_max
         self._step_ms = SESSION_BUCKET_MS
-        self._marks = [(Index(0), 0)]  # rising in both
+        self._marks = [(Index(0), 0)]  # (index, time in ms), ascending in both
 
     def begin(self, index: Index, now_ms: int) -> None:
-        """What was applied before counts as applied now."""
+        """Start over, treating everything up to `index` as applied now."""
         self._marks = [(index, now_ms)]
 
     def record(self, index: Index, now_ms: int) -> None:
+        """Record that `index` has been applied by now. At most one mark per step is kept."""
         last_index, last_ms = self._marks[-1]
         if index > last_index and now_ms - last_ms >= self._step_ms:
             self._marks.append((index, now_ms))
 
     def is_full(self) -> bool:
+        """Return whether the timeline needs `trim`."""
         return len(self._marks) >= self._marks_max
 
     def trim(self, before_ms: int) -> None:
-        """Nobody asks for what was applied before then. If much is left, every other mark has to do."""
+        """Drop the marks before `before_ms`. If many remain, keep every other one and double the step."""
         first = max(bisect_left(self._marks, before_ms, key=lambda mark: mark[1]) - 1, 0)
         del self._marks[:first]
         if len(self._marks) > self._marks_max // 2:
@@ -82,12 +85,13 @@ class ApplyTimeline:
             self._marks = self._marks[::2]
 
     def applied_at_ms(self, index: Index, now_ms: int) -> int:
+        """Return the time by which `index` was applied, or `now_ms` if it is newer than the last mark."""
         at = bisect_left(self._marks, (index,))
         return self._marks[at][1] if at < len(self._marks) else now_ms
 
 
 class SessionTracker:
-    """Touches and expiry of one node. `tick` every HEARTBEAT_MS with the monotonic clock."""
+    """Relays the heartbeats of one node, and expires sessions while the node is the leader."""
 
     def __init__(self, log: Log, machine: SessionsView) -> None:
         self._log = log
@@ -101,36 +105,39 @@ class SessionTracker:
 
     @property
     def stalls(self) -> int:
+        """The number of long pauses of this process that the lease clock has detected."""
         return self._clock.stalls
 
     def now_ms(self) -> int:
-        """Cell time as far as it may count against a session."""
+        """Return cluster time, as far as it may count against a session's lease."""
         return self._clock.now_ms()
 
-    # --- what happens to sessions ----------------------------------------------------------------------------------------
+    # --- session events ---------------------------------------------------------------------------------------------------------
 
     def record_heartbeat(self, client: HeartbeatSource) -> None:
-        """The first byte of a client since the last relay; `client.touched` keeps further ones from coming here."""
+        """Record a client's first byte since the last relay. Callers skip this while `client.heartbeat_pending` is set."""
         client.heartbeat_pending = True
         self._pending_heartbeats.append(client)
 
     def renew(self, session: SessionId) -> None:
-        """A full lease from now on, if the session still exists."""
+        """Give the session a full lease from now, if it still exists."""
         state = self._machine.sessions.get(session)
         if state is not None:
             self.leases.grant(session, state.timeout_ms, self.now_ms())
 
     def session_ended(self, session: SessionId) -> None:
+        """Drop the lease of a session that was closed or has expired."""
         self.leases.drop(session)
 
     def leader_changed(self, is_self: bool) -> None:
+        """Record whether this node is the leader. A new leader resets all leases."""
         became_leader = is_self and not self.leading
         self.leading = is_self
         if became_leader:
             self.reset_leases()
 
     def reset_leases(self) -> None:
-        """On becoming leader: what was heard of before is not known here (rule 13)."""
+        """Give every session a full lease, because a new leader does not know the earlier heartbeats (safety rule 13)."""
         now_ms = self.now_ms()
         self._timeline.begin(self._log.index, now_ms)
         self.leases.grant_all(self._machine.sessions, now_ms)
@@ -138,6 +145,7 @@ class SessionTracker:
     # --- the tick --------------------------------------------------------------------------------------------------------
 
     def tick(self, monotonic_ms: int) -> None:
+        """Relay heartbeats and expire sessions. Call it every HEARTBEAT_MS with the monotonic clock."""
         self._clock.tick(monotonic_ms)
         self._record_progress()
         self.relay_heartbeats()
@@ -152,7 +160,7 @@ class SessionTracker:
             self._timeline.trim(now_ms - longest_ms)
 
     def relay_heartbeats(self) -> None:
-        """Bring the gathered touches to the leader; without one they are kept."""
+        """Send the collected heartbeats to the leader. They are kept while no leader is known."""
         leader = self._log.leader
         if not self._pending_heartbeats or (leader == NO_NODE and not self.leading):
             return
@@ -169,18 +177,18 @@ class SessionTracker:
             self._log.send_to_peer(leader, MACHINE_ID, struct.pack(f">{len(part)}q", *part))
 
     def receive_heartbeats(self, sender: NodeId, message: bytes) -> None:
-        """Touches that another node gathered."""
+        """Renew the sessions whose heartbeats another node has relayed. Ignored unless this node is the leader."""
         if not self.leading or len(message) % 8:
             return
         for session in struct.unpack(f">{len(message) // 8}q", message):
             self.renew(SessionId(session))
 
     def may_expire(self) -> bool:
-        """Only the leader hears of all touches."""
+        """Return whether this node may expire sessions. Only the leader receives all heartbeats."""
         return self.leading
 
     def expire(self) -> None:
-        """Propose the end of sessions whose lease ran out; each is looked at again in case the proposal comes to nothing."""
+        """Propose the expiry of sessions whose lease has run out. Each is checked again later, in case the proposal is lost."""
         now_ms = self.now_ms()
         items = []
         for session in self.leases.pop_expired(now_ms, SESSIONS_EXPIRED_PER_TICK_MAX):

@@ -1,8 +1,8 @@
-"""Sessions as the log knows them: who is attached, up to where its commands were applied, and what it owns (rules 11 to 13).
+"""The replicated state of sessions: their connection, their last applied command, and their ephemerals (safety rules 11 to 13).
 
-A session is named by `index << 8 | node` of the command that made it, so an id is never used twice. `generation` counts its
-connections, `sequence` the commands applied in this generation, `last_seen` is the index of the last one: expiry compares it.
-Must not know: connections, timers; the tree's rules.
+A session's id is `index << 8 | node` of the command that created it, so an id is never reused. `generation` counts its
+connections, and `sequence` counts the operations applied in this generation. `last_seen` is the index of the last one, which
+expiry compares.
 """
 
 from __future__ import annotations
@@ -13,8 +13,12 @@ from loggos.base.ids import Index, SessionId
 
 
 class Session:
-    """One session. `identities`: (scheme, id) pairs that its connection proved, the client's ip first; the next attach clears
-    them. `ephemerals`: paths of the nodes it owns. `address`: ASCII ip. `epoch`: as in Znode."""
+    """One session.
+
+    `identities` are the (scheme, id) pairs that its connection has authenticated, starting with the client's IP address; the next
+    attach resets them. `ephemerals` are the paths of the znodes that it owns. `address` is the IP address in ASCII. `epoch` has
+    the same meaning as in `Znode`.
+    """
 
     __slots__ = (
         "address",
@@ -44,7 +48,7 @@ class Session:
         self.epoch = epoch
 
     def attach(self, node: int, timeout_ms: int, address: bytes, index: Index) -> None:
-        """A new connection: the next generation, with nothing proved yet but where it comes from."""
+        """Start the next generation for a new connection, whose only identity so far is its IP address."""
         self.node = node
         self.timeout_ms = timeout_ms
         self.address = address
@@ -55,7 +59,7 @@ class Session:
 
 
 class SessionTable(dict[SessionId, Session]):
-    """Every live session by id. Read it freely; only the machine changes it."""
+    """All live sessions by id. Only the state machine changes it."""
 
     __slots__ = ("epoch", "copy_on_write")
 
@@ -65,6 +69,6 @@ class SessionTable(dict[SessionId, Session]):
         self.copy_on_write: Callable[[Session], None] | None = None
 
     def before_change(self, session: Session) -> None:
-        """A running snapshot keeps the session as it is now (rule 19)."""
+        """Let a running snapshot copy the session before it is changed (safety rule 19)."""
         if self.copy_on_write is not None:
             self.copy_on_write(session)

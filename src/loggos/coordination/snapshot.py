@@ -1,14 +1,20 @@
-"""The machine's state as bytes: a snapshot that is taken while the machine goes on (rule 19), its restore, and the digest, at
-once or by a walk of the same kind.
+"""Snapshots and digests of the coordination state, taken incrementally while commands are being applied (safety rule 19).
 
-How a walk shows the state of its start: beginning one raises `epoch`; what is made later carries the new epoch and is skipped.
-The walk goes down from the root, encoding nodes of an older epoch and marking them. What is about to change before the walk
-came by is encoded then, by `saver`, and marked. So every item is encoded once, as it was. What a delete hides from the walk was
-saved by that delete, and so was all below it, which went before. There is one walk at a time: a new one ends the one before, so
-a walk for a digest is not begun while a snapshot's is under way (`has_active_walk`).
+A walk captures the state as of its start by copy-on-write:
 
-Format: records, u32 length then body, cut into slices between records; the first is the magic, the last holds the counts.
-Children and a session's ephemerals are not stored: they follow from the paths and owners. A container's owner is CONTAINER.
+- Starting a walk increments `epoch`. Items that are created later carry the new epoch and are skipped.
+- The walk descends from the root. It encodes each znode of an older epoch, and marks it with the new one.
+- An item that is about to change before the walk has reached it is encoded and marked at that moment, by `copy_on_write`. So
+  every item is encoded exactly once, in its original state.
+- A delete hides a znode from the walk, but it has saved that znode first. The znode's descendants were saved by their own,
+  earlier deletes.
+
+Only one walk runs at a time, and a new one invalidates the previous one. So a digest walk is not started while a snapshot is
+running (`has_active_walk`).
+
+A snapshot is a sequence of records (u32 length, then the body), cut into slices between records. The first record is the magic,
+and the last holds the counts. Children and ephemerals are not stored, because they follow from paths and owners. The owner of a
+container is CONTAINER.
 """
 
 from __future__ import annotations
@@ -34,18 +40,20 @@ _MAGIC: Final = b"\x00loggos-coordination-1"
 _NODE_KIND: Final = 1
 _SESSION_KIND: Final = 2
 _END_KIND: Final = 3
-# kind, owner, czxid, mzxid, pzxid, ctime, mtime, version, aversion, creates, path and data length; then those, ACL (open: none)
+# kind, owner, czxid, mzxid, pzxid, ctime, mtime, version, aversion, creates, path length, data length. The path, the data and the
+# ACL follow; the open ACL is omitted.
 _NODE: Final = struct.Struct(">BqqqqqqiiiHI")
-# kind, id, timeout, password, node, generation, sequence, last seen, address length, identities; then address and (scheme, id)s
+# kind, id, timeout, password, node, generation, sequence, last seen, address length, number of identities. The address and the
+# (scheme, id) pairs follow.
 _SESSION: Final = struct.Struct(">Bqi16sBqqqBH")
-_NULL_DATA: Final = 0xFFFFFFFF  # in the place of the data's length: null, which is not the same as empty
+_NULL_DATA: Final = 0xFFFFFFFF  # the data length that stands for null, which differs from empty
 _END: Final = struct.Struct(">BQQ")  # kind, nodes, sessions
 _DIGEST_MASK: Final = 0xFFFFFFFFFFFFFFFF
 _DONE: Final = object()
 
 
 def encode_node(path: bytes, node: Znode) -> bytes:
-    """A node's record, without its length."""
+    """Return a znode's record, without the length prefix."""
     data = node.data
     head = _NODE.pack(
         _NODE_KIND,
@@ -65,7 +73,7 @@ def encode_node(path: bytes, node: Znode) -> bytes:
 
 
 def encode_session(session: Session) -> bytes:
-    """A session's record, without its length."""
+    """Return a session's record, without the length prefix."""
     parts = [
         _SESSION.pack(
             _SESSION_KIND,
@@ -87,12 +95,12 @@ def encode_session(session: Session) -> bytes:
 
 
 def has_active_walk(tree: Tree) -> bool:
-    """Is a walk over this state under way?"""
+    """Return whether a snapshot or digest walk over this tree is in progress."""
     return tree.copy_on_write is not None
 
 
 class StateWalk(ABC):
-    """One walk over the state as it is when this is built. What is encoded goes to `add`, which counts it in `_bytes`."""
+    """One copy-on-write walk over the state as it is when the walk is created."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int) -> None:
         self._tree, self._sessions, self._slice_items = tree, sessions, slice_items
@@ -100,33 +108,35 @@ class StateWalk(ABC):
         sessions.epoch = tree.epoch
         self._epoch = tree.epoch
         self._nodes, self._session_ids = len(tree.nodes), list(sessions)
-        self._bytes = 0  # of this slice
+        self._bytes = 0  # encoded in the current slice
         self._nodes_done = self._sessions_done = 0
         tree.copy_on_write = self.save_node
         sessions.copy_on_write = self.save_session
 
     @abstractmethod
-    def add(self, record: bytes) -> None: ...
+    def add(self, record: bytes) -> None:
+        """Consume one encoded record, and add its size to `_bytes`."""
 
     def save_node(self, path: bytes, node: Znode) -> None:
-        """The node is about to change or go: keep it as it is, unless that is done or it is younger than this walk."""
+        """Encode a znode, unless it is already encoded or is newer than this walk."""
         if node.epoch != self._epoch:
             node.epoch = self._epoch
             self._nodes_done += 1
             self.add(encode_node(path, node))
 
     def save_session(self, session: Session) -> None:
+        """Encode a session, unless it is already encoded or is newer than this walk."""
         if session.epoch != self._epoch:
             session.epoch = self._epoch
             self._sessions_done += 1
             self.add(encode_session(session))
 
     def is_newest(self) -> bool:
-        """Has no other walk over this state begun since?"""
+        """Return whether no other walk over this state has started since."""
         return self._tree.epoch == self._epoch
 
     def steps(self) -> Iterator[None]:
-        """Saves every item not yet saved; yields after each bounded piece of work."""
+        """Save every remaining item, yielding after each bounded piece of work."""
         try:
             visited = 0
             for _ in self._items():
@@ -140,12 +150,12 @@ class StateWalk(ABC):
             self.detach()
 
     def detach(self) -> None:
-        """What changes from now on is no more kept for this walk."""
+        """Stop copying items for this walk when they change."""
         if self.is_newest():
             self._tree.copy_on_write = self._sessions.copy_on_write = None
 
     def _items(self) -> Iterator[None]:
-        """Saves every item not yet saved; yields after each."""
+        """Save every remaining item, yielding after each one."""
         for session_id in self._session_ids:
             session = self._sessions.get(session_id)
             if session is not None:
@@ -168,7 +178,7 @@ class StateWalk(ABC):
 
 
 class SnapshotWalk(StateWalk):
-    """The walk that keeps what it saw."""
+    """A walk that produces a snapshot."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int = SNAPSHOT_SLICE_ITEMS) -> None:
         super().__init__(tree, sessions, slice_items)
@@ -184,7 +194,7 @@ class SnapshotWalk(StateWalk):
         return b"".join(records)
 
     def slices(self) -> Iterator[bytes]:
-        """The snapshot, a bounded piece of work at a time. InternalError if another one was begun meanwhile."""
+        """Yield the snapshot slice by slice. Raises InternalError if another walk has started meanwhile."""
         for _ in self.steps():
             yield self._take()
             if not self.is_newest():
@@ -194,7 +204,7 @@ class SnapshotWalk(StateWalk):
 
 
 class DigestWalk(StateWalk):
-    """The walk that adds up what `digest` adds up at once."""
+    """A walk that computes the same value as `digest`, incrementally."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int = SCRUB_SLICE_ITEMS) -> None:
         super().__init__(tree, sessions, slice_items)
@@ -205,7 +215,7 @@ class DigestWalk(StateWalk):
         self._bytes += len(record)
 
     def digesting(self) -> DigestSteps:
-        """The digest in bounded steps, the first of which does nothing. None: a snapshot was begun meanwhile and has the walk."""
+        """Compute the digest in bounded steps, the first of which does no work. Returns None if a snapshot starts meanwhile."""
         steps, is_done = self.steps(), False
         try:
             while not is_done:
@@ -219,7 +229,7 @@ class DigestWalk(StateWalk):
 
 
 def digest(tree: Tree, sessions: SessionTable) -> int:
-    """The sum of a 64-bit hash of every item: it does not depend on any order."""
+    """Return the sum of the 64-bit hashes of all items, which does not depend on their order."""
     total = 0
     for path, node in tree.nodes.items():
         total += _hash(encode_node(path, node))
@@ -239,8 +249,10 @@ RestoredTree = tuple[Tree, SessionTable]
 
 
 def restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
-    """Tree and sessions of a snapshot, made in steps of about a millisecond, a chunk at a time. InternalError if it is not whole
-    or not one."""
+    """Rebuild the tree and the sessions from a snapshot, in steps of about a millisecond.
+
+    Raises InternalError if the snapshot is incomplete or malformed.
+    """
     try:
         return (yield from _restoring(chunks, acls))
     except (struct.error, FrameError, KeyError) as error:
@@ -258,7 +270,7 @@ def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None,
             number += 1
             if number % RESTORE_STEP_ITEMS == 0:
                 yield
-        rest = data[at:]  # wherever the chunks were cut
+        rest = data[at:]  # a chunk may end inside a record
         yield
     if rest:
         raise InternalError(f"a snapshot ends in the middle of a record ({len(rest)} bytes)")
@@ -269,12 +281,12 @@ def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None,
 
 
 def _end_of_record(data: bytes, at: int) -> int:
-    """Where the record at `at` ends; beyond the data, if not even its length is whole."""
+    """Return the end offset of the record at `at`, or an offset beyond the data if its length prefix is incomplete."""
     return at + 4 + _LENGTH.unpack_from(data, at)[0] if len(data) - at >= 4 else len(data) + 1
 
 
 class _RestoreState:
-    """What the records so far have made."""
+    """The state that has been rebuilt from the records so far."""
 
     def __init__(self, acls: AclTable) -> None:
         self.tree, self.sessions = Tree(), SessionTable()
@@ -301,7 +313,7 @@ class _RestoreState:
 
 
 def clear_incrementally(*tables: dict[Any, Any]) -> Iterator[None]:
-    """Give what they hold back, in steps of about a millisecond."""
+    """Empty the tables in steps of about a millisecond, so that freeing their memory does not block the loop."""
     for table in tables:
         while table:
             for _ in range(min(RESTORE_STEP_ITEMS, len(table))):
@@ -316,7 +328,7 @@ def _restore_node(record: bytes, tree: Tree, acls: AclTable) -> None:
     data_end = path_end if is_null else path_end + data_bytes
     acl = acls.intern(read_acl(Reader(record, data_end))) if data_end < len(record) else OPEN_ACL
     node = Znode(None if is_null else record[path_end:data_end], acl, czxid, ctime, owner, tree.epoch)
-    # equal numbers become one object: most nodes have not changed since they were made
+    # Equal numbers share one object to save memory: most znodes have not changed since they were created.
     node.mzxid = czxid if mzxid == czxid else mzxid
     node.pzxid = czxid if pzxid == czxid else pzxid
     node.mtime = ctime if mtime == ctime else mtime
@@ -324,7 +336,7 @@ def _restore_node(record: bytes, tree: Tree, acls: AclTable) -> None:
     path = record[_NODE.size : path_end]
     tree.nodes[path] = node
     if owner == CONTAINER:
-        tree.mark_empty(path, node)  # until a child of it is linked
+        tree.mark_empty(path, node)  # undone when one of its children is linked
 
 
 def _restore_session(record: bytes, sessions: SessionTable) -> None:
@@ -339,7 +351,7 @@ def _restore_session(record: bytes, sessions: SessionTable) -> None:
 
 
 def _link_nodes(tree: Tree, sessions: SessionTable) -> Generator[None, None, None]:
-    """Children and ephemerals, from paths and owners."""
+    """Rebuild the children of znodes from the paths, and the ephemerals of sessions from the owners."""
     if ROOT not in tree.nodes:
         raise InternalError("a snapshot holds no root")
     for number, (path, node) in enumerate(tree.nodes.items(), 1):

@@ -1,13 +1,14 @@
-"""The coordination machine: applies the log's commands to tree and sessions, the same on every node.
+"""The coordination state machine. It applies the log's commands to the tree and the sessions, identically on every node.
 
-Rules:
-- Deterministic: no clock, no randomness, no order of sets; `answer` decides only whether replies are encoded.
-- Never raises on any bytes: what cannot be read is answered with an error code, the same everywhere (rule 15).
-- An operation takes one index, also where it fails; a refused or repeated command takes none. A reply carries its operation's
-  index as zxid.
-- A request that would be answered by a node's own state (a read) has no place in a run: it gets Unimplemented.
-Decisions that safety rests on are small methods of their own (`is_old_generation`, `is_gap`, `repeats`, `may_expire`, …).
-Must not know: connections, watches, how the log works. Source: rules 11 to 19; Apache ZooKeeper 3.9 for what operations do.
+- It is deterministic: it uses no clock, no randomness and no set order. `answer` only decides whether replies are encoded.
+- It never raises on a malformed command. It returns an error code, which is the same on every node (safety rule 15).
+- Every operation takes one index, even if it fails. A rejected or duplicate command takes none. A reply carries its operation's
+  index as the zxid.
+- Reads are served from a node's local state and do not belong in the log. A read in a command gets Unimplemented.
+
+Each decision that safety depends on is a small method (`is_other_generation`, `is_gap`, `count_duplicates`, `may_expire`, …), so
+that the simulator can probe it and tests can plant a bug in it. See safety rules 11 to 19. The semantics of the operations follow
+Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -50,11 +51,11 @@ _REQUESTS_BYTES: Final = commands.REQUESTS_HEADER.size
 _HEAD: Final = codec.REQUEST_HEAD.unpack_from
 _HEAD_BYTES: Final = codec.REQUEST_HEAD.size
 _INT32: Final = codec.INT32.unpack_from
-_new_tuple: Final = tuple.__new__  # a NamedTuple's own way is a call in Python more
-_SYSTEM_SESSION: Final = Session(NO_SESSION, b"", 0)  # in whose name the cell itself deletes
+_new_tuple: Final = tuple.__new__  # saves the Python-level call of a NamedTuple's constructor
+_SYSTEM_SESSION: Final = Session(NO_SESSION, b"", 0)  # the session of deletions that the cluster makes itself
 _REPLY_STAT_LENGTH: Final = REPLY_STAT.size - 4
 
-# of a command with one setData: the command's own header, the frame's, the length of the path
+# The start of a command with one setData: the command's header, the frame's header, and the length of the path.
 _FAST_PATH_HEAD: Final = struct.Struct(">BqqqIiiii").unpack_from
 _FAST_PATH_FRAME_AT: Final = _REQUESTS_BYTES + 4
 _FAST_PATH_PATH_AT: Final = _REQUESTS_BYTES + 16
@@ -65,12 +66,12 @@ FastPathResult = tuple[int, Session, int, bytes, Znode]  # mark, session, xid, p
 
 
 class CoordinationStateMachine:
-    """Tree and sessions, changed by `apply` and `restore` only. Read `tree.nodes` and `sessions` freely between calls."""
+    """The tree and the sessions. Only applying and restoring change them; `tree.nodes` and `sessions` may be read in between."""
 
     ID: Final = commands.MACHINE_ID
     MAKES: Final = lock_binding.MAKES
     events = staticmethod(lock_binding.events)
-    slice_items = SNAPSHOT_SLICE_ITEMS  # simulation makes it small, so that a snapshot of little state has many slices, too
+    slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many slices
 
     def __init__(self) -> None:
         self.acls = AclTable()
@@ -99,19 +100,24 @@ class CoordinationStateMachine:
         }
 
     def apply(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Apply one command whose first operation takes `first_index`. `answer`: encode replies."""
+        """Apply one command whose first operation takes `first_index`. Replies are encoded only if `answer` is set."""
         handler = self._commands.get(command[0]) if command else None
         if handler is None:
             return Outcome([], refused=UNIMPLEMENTED)
         return handler(first_index, stamps, command, answer)
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state as it is now, in bounded slices; `apply` may be called between them. At most one runs: a new one ends it."""
+        """Return a snapshot of the current state in bounded slices, between which `apply` may be called.
+
+        Only one snapshot runs at a time: starting another one invalidates it.
+        """
         return snapshot.SnapshotWalk(self.tree, self.sessions, self.slice_items).slices()
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
-        """Make a snapshot's state beside this one, in steps between which `apply` may be called; what it gives puts it in this
-        one's place. InternalError, and nothing changed, if it is not whole."""
+        """Build a snapshot's state in steps, between which `apply` may be called, and return a function that installs it.
+
+        Raises InternalError, without changing anything, if the snapshot is incomplete.
+        """
         tree, sessions = yield from snapshot.restoring(chunks, self.acls)
         return lambda: self._replace_state(tree, sessions)
 
@@ -120,32 +126,35 @@ class CoordinationStateMachine:
         self.operations = TreeOperations(tree, sessions, self.acls)
 
     def discard_steps(self) -> Iterator[None]:
-        """Become as new, and give the state's memory back in bounded steps."""
+        """Reset to the initial state, and return steps that free the old state's memory in bounded pieces."""
         nodes, sessions = self.tree.nodes, self.sessions
         self._replace_state(Tree(), SessionTable())
         self.tree.add_reserved_nodes()
         return snapshot.clear_incrementally(nodes, sessions)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """The same at once."""
+        """Restore a snapshot in one go. Raises InternalError if it is incomplete."""
         run_steps(self.restore_steps(chunks))()
 
     def digest(self) -> int:
-        """64 bits over the whole state, however it came about."""
+        """Return a 64-bit digest of the whole state, which does not depend on how the state was reached."""
         return snapshot.digest(self.tree, self.sessions)
 
     def digest_steps(self) -> DigestSteps:
-        """The same of the state as it is at the first step, which does nothing else; `apply` may be called between the steps, and
-        each is bounded. None instead of the digest: a snapshot is under way, or was begun meanwhile; it is not disturbed."""
+        """Compute `digest` in bounded steps, between which `apply` may be called. The first step only fixes the state to digest.
+
+        The result is None if a snapshot is running or starts meanwhile. The snapshot is not disturbed.
+        """
         if snapshot.has_active_walk(self.tree):
             return None
         return (yield from self.make_digest_walk().digesting())
 
     def make_digest_walk(self) -> DigestWalk:
+        """Start the walk that `digesting` uses."""
         return DigestWalk(self.tree, self.sessions, min(self.slice_items, SCRUB_SLICE_ITEMS))
 
     def item_count(self) -> int:
-        """How much `digesting` walks over."""
+        """Return the number of znodes and sessions, which is what `digesting` walks over."""
         return len(self.tree.nodes) + len(self.sessions)
 
     # --- requests ---------------------------------------------------------------------------------------------------------
@@ -190,9 +199,11 @@ class CoordinationStateMachine:
         return outcome
 
     def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> FastPathResult | None:
-        """The command batch[at:end] if it is one setData that succeeds, of any version of a node that is open to the world: what
-        clients without a pipeline send most, done here at once, and where nobody listens the only thing done. Its mark is the
-        version that it left. None: it is anything else, and nothing was done."""
+        """Apply the command batch[at:end] on the fast path. Return None, without changing anything, if it does not qualify.
+
+        It qualifies if it is a single successful setData, with version -1, of a znode that has the open ACL. That is the most
+        common write of clients that do not pipeline. No outcome or event is built. The mark is the znode's resulting version.
+        """
         if end - at < _FAST_PATH_BYTES_MIN:
             return None
         kind, session_id, generation, sequence, count, length, xid, opcode, path_length = _FAST_PATH_HEAD(batch, at)
@@ -227,7 +238,7 @@ class CoordinationStateMachine:
         return node.version, session, xid, path, node
 
     def _apply_fast_path_command(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome | None:
-        """The same with all that `apply` tells of it."""
+        """Try the fast path, and build the full outcome that `apply` returns."""
         plain = self.apply_fast(command, 0, len(command), Index(first_index), stamps)
         if plain is None:
             return None
@@ -240,13 +251,15 @@ class CoordinationStateMachine:
         return outcome
 
     def _check_sequence(self, session: Session, outcome: Outcome) -> bool:
-        """A run that does not begin just behind what was applied of its session: refused, unless it repeats some of that."""
+        """Check a command that does not directly follow the session's last one. It is rejected unless it overlaps with
+        duplicates.
+        """
         if self.is_other_generation(session, outcome.generation) or self.is_gap(session, outcome.first_sequence):
             outcome.refused = SESSION_MOVED
         return not outcome.refused
 
     def _apply_frames(self, run: ApplyContext, command: bytes, at: int, index: int, count: int) -> list[int]:
-        """Apply `count` frames from `at`; gives their codes. Frames cut short, or shorter than their head, get Marshalling."""
+        """Apply `count` frames from offset `at` and return their codes. A truncated or undersized frame gets MarshallingError."""
         codes: list[int] = []
         size = len(command)
         find, general = self._handlers.get, self._apply_operation
@@ -269,7 +282,7 @@ class CoordinationStateMachine:
         return codes
 
     def _set_data(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """The hot operation: the way it succeeds, without layers. What is unusual goes the general way, which finds the error."""
+        """Apply a successful setData inline, because it is the hot operation. Other cases go to `_apply_operation`."""
         try:
             path_end = at + 4 + _INT32(command, at)[0]
             path = command[at + 4 : path_end]
@@ -296,7 +309,7 @@ class CoordinationStateMachine:
         return OK
 
     def _apply_operation(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """Any operation but multi: decode, check and change, encode."""
+        """Decode and execute any operation except multi, and encode its reply."""
         decode = DECODERS.get(opcode)
         if decode is None:
             return self._fail(run, xid, UNIMPLEMENTED)
@@ -318,7 +331,7 @@ class CoordinationStateMachine:
             run.replies.append(codec.encode_reply(xid, run.index, code))
         return code
 
-    # --- single operations: change, and the body of the reply ---------------------------------------------------------------
+    # --- single operations: each changes the state and returns the body of its reply --------------------------------------------
 
     def _do_create(self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
         created, _ = self.operations.create(run, path, data, self.acls.intern(acl), flags)
@@ -357,7 +370,10 @@ class CoordinationStateMachine:
     # --- multi --------------------------------------------------------------------------------------------------------------
 
     def _multi(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """All or nothing, under one index. A failed one is answered without error in the head, but with one in each result."""
+        """Apply a multi atomically, under one index.
+
+        A failed multi has OK in its reply header and an error code in each result.
+        """
         try:
             parts = read_multi_operations(Reader(command, at, end), run.stamps.level)
             if len(parts) > (limit := multi_operations_max(run.stamps.level)):
@@ -373,7 +389,7 @@ class CoordinationStateMachine:
         return code
 
     def _run_multi(self, run: ApplyContext, parts: list[tuple[int, Arguments]]) -> tuple[int, list[bytes]]:
-        """The code of the part that failed (0: none did), and every part's result. FrameError: nothing was changed."""
+        """Return the code of the operation that failed (0 if none did) and all results. On FrameError nothing has changed."""
         events_before = len(run.events)
         bodies: list[bytes] = []
         self.tree.undo = []
@@ -393,7 +409,7 @@ class CoordinationStateMachine:
         return OK, bodies
 
     def roll_back_multi(self, run: ApplyContext, events_before: int) -> None:
-        """A part failed: nothing of the multi has happened, and nobody is told of it."""
+        """Undo the changes of a failed multi and discard its events."""
         self.tree.roll_back()
         del run.events[events_before:]
 
@@ -401,7 +417,7 @@ class CoordinationStateMachine:
         execute = self._executors.get(opcode)
         if execute is None:
             raise OperationRejection(UNIMPLEMENTED)
-        if opcode == codec.OP_CREATE and arguments[-1] in TTL_FLAGS:  # as ZooKeeper has it, if it gets that far
+        if opcode == codec.OP_CREATE and arguments[-1] in TTL_FLAGS:  # ZooKeeper fails only once it reaches this operation
             raise FrameError("a create with a TTL flag but no TTL, as part of a multi")
         body = execute(run, *arguments)
         if opcode == codec.OP_CHECK:
@@ -411,22 +427,23 @@ class CoordinationStateMachine:
     # --- sessions -----------------------------------------------------------------------------------------------------------
 
     def is_other_generation(self, session: Session, generation: int) -> bool:
-        """Does the command come from a connection that is not the session's newest? (rule 11)"""
+        """Return whether a command comes from a connection other than the session's newest (safety rule 11)."""
         return generation != session.generation
 
     def is_gap(self, session: Session, first_sequence: int) -> bool:
-        """Is a command of this generation missing before this one? (rule 11)"""
+        """Return whether an earlier command of this generation is missing (safety rule 11)."""
         return first_sequence > session.sequence + 1 or first_sequence < 1
 
     def count_duplicates(self, session: Session, first_sequence: int) -> int:
-        """How many operations from `first_sequence` on were applied before (rule 11)."""
+        """Return how many operations from `first_sequence` on have already been applied (safety rule 11)."""
         return session.sequence + 1 - first_sequence
 
     def password_matches(self, session: Session, password: bytes) -> bool:
+        """Compare a session's password in constant time."""
         return hmac.compare_digest(session.password, password)
 
     def may_expire(self, session: Session, last_seen: int) -> bool:
-        """Has the session done nothing since the leader found it silent? (rule 13)"""
+        """Return whether the session has been inactive since the leader proposed its expiry (safety rule 13)."""
         return session.last_seen == last_seen
 
     def _apply_attach(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
@@ -453,7 +470,7 @@ class CoordinationStateMachine:
         return outcome
 
     def _apply_expire(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Each session that ends takes one index; one that has acted since takes none."""
+        """Expire sessions. Each expired session takes one index; a session that has been active since takes none."""
         item, at = commands.EXPIRE_ITEM, commands.EXPIRE_HEADER.size
         if len(command) < at:
             return Outcome([], refused=MARSHALLING_ERROR)
@@ -484,12 +501,12 @@ class CoordinationStateMachine:
     # --- containers ---------------------------------------------------------------------------------------------------------
 
     def may_reap(self, path: bytes, pzxid: int) -> bool:
-        """Is it a container that has had children and has none, and had none since the leader found it empty?"""
+        """Return whether the path is an emptied container that has had no child since the leader saw it with this pzxid."""
         node = self.tree.nodes.get(path)
         return node is not None and path in self.tree.empty_containers and node.pzxid == pzxid
 
     def _apply_reap(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Each container that goes takes one index; one that is in use again, or gone, takes none."""
+        """Delete empty containers. Each deletion takes one index; a container that is in use again or missing takes none."""
         try:
             items = commands.decode_reap(command)
         except FrameError:
@@ -507,7 +524,7 @@ class CoordinationStateMachine:
 
 
 def encode_stat_reply(xid: int, index: int, node: Znode) -> bytes:
-    """A whole reply frame with a Stat, packed at once (setData)."""
+    """Encode the whole reply frame of a setData, whose body is a Stat, with a single pack call."""
     children, data, owner = node.children, node.data, node.owner
     return REPLY_STAT.pack(
         _REPLY_STAT_LENGTH,

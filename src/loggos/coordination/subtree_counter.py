@@ -1,13 +1,12 @@
-"""Counts a node and all below it, and their bytes, in slices between which everybody else has a turn: a tree may hold millions.
+"""Counts the znodes and bytes of a subtree in slices, so that a tree with millions of znodes does not block the event loop.
 
-Rules:
-- Few nodes are counted at once. Of many, one walk at a time goes on, a slice at a time; the others wait in a row, and hold
-  nothing meanwhile.
-- The tree may change meanwhile: what is created or deleted behind the walk is not seen, as in ZooKeeper.
-- A walk that nobody waits for any more ends.
-- Monitors ask again and again, and are content with what was found lately: their counts take a bounded share of the loop.
+- A small subtree is counted at once. Large subtrees are counted one at a time, slice by slice. Queued walks hold no partial
+  state.
+- The tree may change during a walk. As in ZooKeeper, changes to the part that was already visited are not seen.
+- A walk is dropped when its caller no longer wants the result.
+- Monitoring systems poll repeatedly and accept a recent result, so their counts are cached and use a bounded share of the loop.
 
-Must not know: requests, clients. Source: DataTree.getAllChildrenNumber, approximateDataSize of Apache ZooKeeper 3.8.
+The behaviour follows DataTree.getAllChildrenNumber and approximateDataSize of Apache ZooKeeper 3.8.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from loggos.coordination.tree import Tree
 
 
 class SubtreeSize(NamedTuple):
-    """Of a node and all below it: how many they are, and the bytes of their paths and of their data."""
+    """The size of a znode and all its descendants: their number, and the bytes of their paths and of their data."""
 
     nodes: int
     path_bytes: int
@@ -32,6 +31,7 @@ class SubtreeSize(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
+        """The bytes of paths and data together."""
         return self.path_bytes + self.data_bytes
 
 
@@ -39,10 +39,11 @@ EMPTY_SUBTREE: Final = SubtreeSize(0, 0, 0)
 
 
 class TreeView(Protocol):
-    """Where the tree is; asked anew each time, since a snapshot replaces it."""
+    """Provides the current tree. It is looked up on each use, because restoring a snapshot replaces it."""
 
     @property
-    def tree(self) -> Tree: ...
+    def tree(self) -> Tree:
+        """The current tree."""
 
 
 class _SubtreeWalk:
@@ -54,13 +55,13 @@ class _SubtreeWalk:
         self._nodes = self._path_bytes = self._data_bytes = 0
 
     def step(self, tree: Tree, count: int) -> SubtreeSize | None:
-        """Visit up to `count` nodes; the total, if these were the last."""
+        """Visit up to `count` znodes. Return the size if the walk is complete, and otherwise None."""
         nodes, to_visit = tree.nodes, self._to_visit
         while to_visit and count:
             count -= 1
             path = to_visit.pop()
             node = nodes.get(path)
-            if node is not None:  # else it was deleted meanwhile
+            if node is not None:  # otherwise it was deleted during the walk
                 self._nodes += 1
                 self._path_bytes += len(path)
                 self._data_bytes += len(node.data or b"")
@@ -70,37 +71,40 @@ class _SubtreeWalk:
 
 
 class SubtreeCounter:
-    """One per node."""
+    """Runs the subtree counts of one node."""
 
     def __init__(self, machine: TreeView, slice_nodes: int = CENSUS_SLICE_NODES) -> None:
         self._machine, self._slice_nodes = machine, slice_nodes
         self._walks: deque[_SubtreeWalk] = deque()
-        # by path, of what takes long to count: what was found, and until when that will do
+        # For large subtrees, by path: the last result, and the loop time until which it is fresh.
         self._cache: dict[bytes, tuple[SubtreeSize, float]] = {}
-        self._refreshing: dict[bytes, None] = {}  # what of that is being counted
-        self._is_scheduled = False  # the next turn is on its way
+        self._refreshing: dict[bytes, None] = {}  # the paths whose cached result is being recomputed
+        self._is_scheduled = False  # whether a timer is set for the next slice
 
     def count(self, path: bytes, on_done: Callable[[SubtreeSize], None], is_wanted: Callable[[], bool]) -> SubtreeSize | None:
-        """Of `path` and all below it, now; or None, and `done` is told later, if it `is_wanted` then. OverloadedError: too many
-        ask."""
+        """Return the size of the subtree at `path` if one slice is enough to count it.
+
+        Otherwise return None and call `on_done` later, provided that `is_wanted()` still holds. Raises OverloadedError if too
+        many counts are queued.
+        """
         total = _SubtreeWalk(path, on_done, is_wanted).step(self._machine.tree, self._slice_nodes)
         if total is not None:
             return total
         if len(self._walks) >= CENSUS_WAITING_MAX:
             raise OverloadedError(f"{len(self._walks)} ask already how many nodes there are: ask again later")
-        self._walks.append(
-            _SubtreeWalk(path, on_done, is_wanted)
-        )  # from the beginning: what was seen just now may be old by then
+        self._walks.append(_SubtreeWalk(path, on_done, is_wanted))  # start over: the first slice may be stale by then
         self._schedule_slice()
         return None
 
     def estimate_tree(self) -> SubtreeSize:
-        """Of the whole tree, as `known`."""
+        """Return `estimate` for the whole tree."""
         return self.estimate(ROOT)
 
     def estimate(self, path: bytes) -> SubtreeSize:
-        """Of `path` and all below it: now if that is quick, else as it was found when last asked: the question begins the next
-        count, unless the last one was just now."""
+        """Return the size of the subtree at `path`: exact if it is small, and otherwise the cached result (zero at first).
+
+        If the cached result is stale, this starts a new count in the background.
+        """
         total, fresh_until_s = self._cache.get(path, (EMPTY_SUBTREE, 0.0))
         if path in self._refreshing or (fresh_until_s and asyncio.get_running_loop().time() < fresh_until_s):
             return total
@@ -119,7 +123,7 @@ class SubtreeCounter:
         self._cache[path] = (total, asyncio.get_running_loop().time() + self.cache_ttl_s(total))
 
     def cache_ttl_s(self, total: SubtreeSize) -> float:
-        """For so long nothing is counted anew for monitors."""
+        """Return for how many seconds a result of this size stays cached."""
         return total.nodes * CENSUS_REST_US / 1e6
 
     def _schedule_slice(self) -> None:
@@ -128,7 +132,7 @@ class SubtreeCounter:
             asyncio.get_running_loop().call_later(CENSUS_PAUSE_MS / 1000, self._run_slice)
 
     def _run_slice(self) -> None:
-        """One slice, of the first walk that is wanted."""
+        """Run one slice of the first walk whose result is still wanted."""
         self._is_scheduled = False
         walks = self._walks
         while walks and not walks[0].is_wanted():

@@ -1,10 +1,13 @@
-"""The tree of znodes: state and infallible changes. Who may change what is decided before, in operations.py.
+"""The tree of znodes, and the changes to it. The changes cannot fail, because operations.py has done all checks before.
 
-Rules: a path is UTF-8 bytes, '/' is the root. `nodes` has every node; a node's `children` has paths only (the very objects that
-are the keys of `nodes`), None when there are none, so the object graph has no cycles. Before a node changes, `saver` (a running
-snapshot) may keep its old encoding. While `undo` is a list, every change leaves there what takes it back (a multi in progress).
-`emptied` follows from the nodes: what adds or takes away a child keeps it.
-Must not know: sessions' rules, requests, clocks. Source: DataTree.java, DataNode.java of Apache ZooKeeper 3.8.
+- A path is UTF-8 bytes, and '/' is the root. `nodes` holds every znode.
+- A znode's `children` holds only paths (the same objects as the keys of `nodes`), so the object graph has no cycles. It is None
+  for a leaf.
+- Before a znode changes, `copy_on_write` lets a running snapshot save its old encoding.
+- While `undo` is a list (during a multi), every change appends the call that reverts it.
+- `empty_containers` is derived from the znodes, and is updated whenever a child is linked or unlinked.
+
+The structure follows DataTree.java and DataNode.java of Apache ZooKeeper 3.8.
 """
 
 from __future__ import annotations
@@ -18,24 +21,27 @@ from loggos.coordination.acl import OPEN_ACL, READ_ACL, AclList
 from loggos.coordination.paths import CONFIG, RESERVED_PATHS, ROOT, parent_of
 from loggos.coordination.zookeeper.codec import INT32, STAT
 
-CONTAINER: Final = -(1 << 63)  # in the place of a container's owner
-_NAME_LENGTH_BYTES: Final = 4  # before each name in a listing
+CONTAINER: Final = -(1 << 63)  # the `owner` value that marks a container
+_NAME_LENGTH_BYTES: Final = 4  # the length prefix of each name in a listing
 
 
 class ChildSet(dict[bytes, int | None]):
-    """The paths of a node's children in order of creation, and how many bytes the listing of their names takes on the wire.
+    """The paths of a znode's children in order of creation, and the wire size of their listing.
 
-    To encode half a million names takes 200 ms, and whoever watches such a parent lists it at every change. So only the first few
-    names are encoded when they are asked for, all later ones as they come, into pages; a path leads to the number of its page."""
+    Encoding half a million names takes 200 ms, and a client that watches such a parent lists it after every change. So only the
+    first few names are encoded on demand. Later names are encoded into pages as they are added, and the dict maps each path to
+    its page number.
+    """
 
     __slots__ = ("_pages", "listing_bytes")
 
     def __init__(self) -> None:
         super().__init__()
         self.listing_bytes = 0
-        self._pages: dict[int, bytearray] | None = None  # None: there have never been many children
+        self._pages: dict[int, bytearray] | None = None  # None until the znode has had many children
 
     def add(self, path: bytes) -> None:
+        """Add a child's path, which must not be present."""
         assert path not in self, path
         if self._pages is None and len(self) < LISTING_LOOSE_NAMES_MAX:
             self[path] = None
@@ -46,7 +52,7 @@ class ChildSet(dict[bytes, int | None]):
             self.listing_bytes += len(name)
 
     def _write(self, name: bytes) -> int:
-        """Into the last page, or a new one; gives its number."""
+        """Append an encoded name to the last page or to a new one, and return the page's number."""
         pages, number = self._pages, 0
         if pages is None:
             pages = self._pages = {}
@@ -60,6 +66,7 @@ class ChildSet(dict[bytes, int | None]):
         return number + 1
 
     def remove(self, path: bytes) -> None:
+        """Remove a child's path. Raises KeyError if it is not present."""
         number = self.pop(path)
         if number is None:
             self.listing_bytes -= name_bytes(path)
@@ -67,20 +74,24 @@ class ChildSet(dict[bytes, int | None]):
         assert self._pages is not None
         page, name = self._pages[number], encoded_name(path)
         self.listing_bytes -= len(name)
-        at = page.index(name)  # nowhere but where it was written: a name's length begins with NUL, and no name holds one
+        at = page.index(name)  # no false match: the length prefix starts with NUL, and no name contains NUL
         del page[at : at + len(name)]
         if not page:
             del self._pages[number]
 
     def listing(self) -> list[bytes | bytearray]:
-        """Parts that together are the names, each behind its length, in order of creation."""
+        """Return buffers that together hold the length-prefixed names, in order of creation."""
         loose = takewhile(lambda path: self[path] is None, self) if self._pages is not None else self
         return [b"".join([encoded_name(path) for path in loose]), *(self._pages or {}).values()]
 
 
 class Znode:
-    """One node. `owner` is the session of an ephemeral (above 0), CONTAINER, or 0. `creates` counts children ever created (int32,
-    wraps): the next sequence number. `epoch`: number of the snapshot that was begun last when the node was made or saved."""
+    """One znode.
+
+    `owner` is the session id of an ephemeral (above 0), CONTAINER, or 0. `creates` counts the children ever created, as a
+    wrapping int32, and is the next sequence number. `epoch` is the number of the latest walk at the time the znode was created or
+    saved (see snapshot.py).
+    """
 
     __slots__ = (
         "acl",
@@ -110,17 +121,17 @@ class Znode:
 
 
 def wrap_int32(value: int) -> int:
-    """`value` as Java's int arithmetic leaves it."""
+    """Wrap `value` to a signed 32-bit integer, as Java's int arithmetic does."""
     return (value + 0x80000000 & 0xFFFFFFFF) - 0x80000000
 
 
 def exposed_cversion(node: Znode) -> int:
-    """Creates plus deletes of children, which is what a Stat shows."""
+    """Return the cversion that a Stat shows: the number of creates plus deletes of children."""
     return wrap_int32(2 * node.creates - len(node.children or ()))
 
 
 def encode_stat(node: Znode) -> bytes:
-    """The 68 bytes of a Stat."""
+    """Encode a znode's Stat (68 bytes)."""
     children, data, owner = node.children, node.data, node.owner
     return STAT.pack(
         node.czxid,
@@ -130,7 +141,7 @@ def encode_stat(node: Znode) -> bytes:
         node.version,
         exposed_cversion(node) if node.creates or children else 0,
         node.aversion,
-        owner if owner > 0 else 0,  # nobody is shown that a node is a container
+        owner if owner > 0 else 0,  # as in ZooKeeper, a Stat does not reveal that a znode is a container
         len(data) if data else 0,
         len(children) if children else 0,
         node.pzxid,
@@ -138,50 +149,50 @@ def encode_stat(node: Znode) -> bytes:
 
 
 def listing_bytes_with(parent: Znode, path: bytes) -> int:
-    """What the listing of `parent` would take with the child at `path` added."""
+    """Return the size that the listing of `parent` would have with the child at `path` added."""
     return (parent.children.listing_bytes if parent.children else 0) + name_bytes(path)
 
 
 def name_bytes(path: bytes) -> int:
-    """What the name at the end of `path` takes in a listing."""
+    """Return the size of the last name of `path` in a listing."""
     return _NAME_LENGTH_BYTES + len(path) - path.rindex(b"/") - 1
 
 
 def encoded_name(path: bytes) -> bytes:
-    """The name at the end of `path` as a listing has it."""
+    """Return the last name of `path` with its length prefix."""
     name = path[path.rindex(b"/") + 1 :]
     return INT32.pack(len(name)) + name
 
 
 def listing_of_children(node: Znode) -> list[bytes | bytearray]:
-    """Parts that together are the vector of their names, in order of creation."""
+    """Return buffers that together hold the jute vector of the children's names, in order of creation."""
     children = node.children
     return [INT32.pack(len(children)), *children.listing()] if children else [INT32.pack(0)]
 
 
 class Tree:
-    """Every node by path. Read `nodes` freely; only the machine changes it."""
+    """All znodes by path. Other code may read `nodes`, but only the state machine changes it."""
 
     def __init__(self) -> None:
         self.nodes: dict[bytes, Znode] = {}
-        self.empty_containers: dict[bytes, None] = {}  # the containers that have had a child and have none
+        self.empty_containers: dict[bytes, None] = {}  # containers that have had a child and have none left
         self.epoch = 0
         self.copy_on_write: Callable[[bytes, Znode], None] | None = None
         self.undo: list[tuple[Callable[..., None], tuple[Any, ...]]] | None = None
 
     def add_reserved_nodes(self) -> None:
-        """The nodes that exist from the start, as ZooKeeper has them: not created by anyone, so not counted as creates."""
+        """Add the znodes that exist from the start. As in ZooKeeper, they do not count as creates."""
         for path in RESERVED_PATHS:
             self.nodes[path] = Znode(b"", READ_ACL if path == CONFIG else OPEN_ACL, 0, 0, 0, self.epoch)
         for path in RESERVED_PATHS[1:]:
             self.link(path, self.parent(path))
 
     def parent(self, path: bytes) -> Znode:
-        """The node above; KeyError if there is none."""
+        """Return the parent of `path`. Raises KeyError if it does not exist."""
         return self.nodes[parent_of(path) or ROOT]
 
     def link(self, path: bytes, parent: Znode) -> None:
-        """Enter a node in its parent's children."""
+        """Add a path to its parent's children."""
         children = parent.children
         if children is None:
             children = parent.children = ChildSet()
@@ -190,7 +201,7 @@ class Tree:
             self.empty_containers.pop(parent_of(path) or ROOT, None)
 
     def unlink(self, path: bytes, parent: Znode) -> None:
-        """Take a node out of its parent's children."""
+        """Remove a path from its parent's children."""
         children = parent.children
         assert children is not None, path
         children.remove(path)
@@ -200,15 +211,16 @@ class Tree:
                 self.mark_empty(parent_of(path) or ROOT, parent)
 
     def mark_empty(self, path: bytes, container: Znode) -> None:
-        """It has no children now."""
+        """Record that a container has no children. It becomes eligible for deletion only if it has ever had one."""
         if container.creates:
             self.empty_containers[path] = None
 
-    # --- changes: the caller has checked everything -----------------------------------------------------------------------
+    # --- changes: the caller has done all checks --------------------------------------------------------------------------------
 
     def create(
         self, path: bytes, parent_path: bytes, data: bytes | None, acl: AclList, index: int, wall_ms: int, owner: int
     ) -> Znode:
+        """Create a znode at zxid `index` and return it."""
         parent = self.nodes[parent_path]
         if self.copy_on_write is not None:
             self.copy_on_write(parent_path, parent)
@@ -227,6 +239,7 @@ class Tree:
         del self.nodes[path]
 
     def delete(self, path: bytes, parent_path: bytes, index: int) -> None:
+        """Delete a znode that has no children."""
         parent, node = self.nodes[parent_path], self.nodes[path]
         assert not node.children and path != ROOT, path
         if self.copy_on_write is not None:
@@ -248,6 +261,7 @@ class Tree:
             self.mark_empty(path, node)
 
     def set_data(self, path: bytes, node: Znode, data: bytes | None, index: int, wall_ms: int) -> None:
+        """Replace a znode's data and increment its version."""
         if self.copy_on_write is not None:
             self.copy_on_write(path, node)
         if self.undo is not None:
@@ -262,6 +276,7 @@ class Tree:
         node.data, node.version, node.mzxid, node.mtime = data, version, mzxid, mtime
 
     def set_acl(self, path: bytes, node: Znode, acl: AclList) -> None:
+        """Replace a znode's ACL and increment its aversion."""
         assert self.undo is None, "setACL is not part of a multi"
         if self.copy_on_write is not None:
             self.copy_on_write(path, node)
@@ -269,7 +284,7 @@ class Tree:
         node.aversion = next_version(node.aversion)
 
     def roll_back(self) -> None:
-        """Take back every change since `undo` became a list, newest first."""
+        """Revert every change since `undo` was set to a list, newest first."""
         undo, self.undo = self.undo, None
         assert undo is not None
         for function, arguments in reversed(undo):
@@ -277,7 +292,7 @@ class Tree:
 
 
 def next_version(version: int) -> int:
-    """The version after this one; never -1, which would mean 'any' in a request (ZOOKEEPER-4743)."""
+    """Return the next version. It skips -1, which means "any version" in a request (ZOOKEEPER-4743)."""
     if version == -2:
         return 0
     return version + 1 if version != 0x7FFFFFFF else -0x80000000

@@ -1,15 +1,15 @@
-"""Watches: who is told of which change. Pure bookkeeping; the door turns firings into bytes.
+"""The table of watches, which decides which watcher is notified of which change. The connection encodes the events.
 
-Rules:
-- A watch belongs to a watcher (a client's connection) and dies with it. Modes: DATA (set by getData and exists) and CHILD
-  (getChildren) fire once; PERSISTENT fires for data and children of its path until removed; RECURSIVE for its path and all
-  below it, children events left out.
-- One event per watcher per change of a node, however many of its watches match. A deletion fires data and child watches of
-  the node alike, as Deleted; then creation and deletion fire child watches of the parent, as ChildrenChanged.
-- Who is told in which order depends on the order of registration only.
-- With no watch registered, or none that a change could hit, firing is almost free: it sits on the path of every write.
+- A watch belongs to a watcher (a client connection) and is removed with it.
+- DATA watches (set by getData and exists) and CHILD watches (set by getChildren) fire once. A PERSISTENT watch fires for the data
+  and children of its path until it is removed. A RECURSIVE watch fires for its path and all descendants, but not with
+  ChildrenChanged.
+- A watcher gets one event per change of a znode, however many of its watches match. A deletion fires both the data and the child
+  watches of the znode with Deleted. A creation or deletion then fires the parent's child watches with ChildrenChanged.
+- The order of notifications depends only on the order of registration.
+- Firing is on the path of every write, so it costs almost nothing if no watch can match.
 
-Must not know: sessions, bytes on the wire, the log. Source: DataTree.java and WatchManager.java of Apache ZooKeeper 3.9.
+The behaviour follows DataTree.java and WatchManager.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ EVENT_DELETED: Final = 2
 EVENT_CHANGED: Final = 3
 EVENT_CHILDREN: Final = 4
 
-W = TypeVar("W")  # a watcher, told apart by identity
+W = TypeVar("W")  # a watcher, compared by identity
 
 
 class WatchFiring(NamedTuple):
-    """Tell `watcher` that `event` happened to `path`."""
+    """A notification to send: `watcher` must learn that `event` happened to `path`."""
 
     watcher: Any
     event: int
@@ -42,11 +42,13 @@ class WatchFiring(NamedTuple):
 
 
 def parent_of(path: bytes) -> bytes:
-    """The parent of a path other than '/'."""
+    """Return the parent of a path other than '/'."""
     return path[: path.rfind(b"/")] or b"/"
 
 
 class WatchSummary(NamedTuple):
+    """The totals that wchs reports."""
+
     connections: int
     paths: int
     watches: int
@@ -59,7 +61,7 @@ class WatchTable(Generic[W]):
         self._by_path: tuple[dict[bytes, dict[W, None]], ...] = ({}, {}, {}, {})
         self._by_watcher: dict[W, tuple[dict[bytes, None], ...]] = {}
         self._count = 0
-        self._paths = 0  # that are watched in any mode: monitors ask again and again
+        self._paths = 0  # the number of paths watched in any mode; kept up to date because monitoring polls it
 
     def __len__(self) -> int:
         return self._count
@@ -67,7 +69,7 @@ class WatchTable(Generic[W]):
     # --- registration ----------------------------------------------------------------------------------------------------
 
     def add(self, watcher: W, path: bytes, mode: int) -> None:
-        """Register; a second time changes nothing."""
+        """Register a watch. Registering the same watch again has no effect."""
         registered = self._by_watcher.get(watcher)
         if registered is None:
             registered = self._by_watcher[watcher] = ({}, {}, {}, {})
@@ -85,22 +87,24 @@ class WatchTable(Generic[W]):
         return path in data or path in child or path in persistent or path in recursive
 
     def _pop_watchers(self, path: bytes, mode: int) -> dict[W, None] | None:
-        """Nobody watches the path in this mode any more. Gives who did."""
+        """Remove all watches of one mode from a path's entry, and return their watchers, or None if there were none."""
         watchers = self._by_path[mode].pop(path, None)
         if watchers is not None and not self._is_watched(path):
             self._paths -= 1
         return watchers
 
     def count_of(self, watcher: W) -> int:
+        """Return the number of watches that a watcher has."""
         registered = self._by_watcher.get(watcher)
         return sum(map(len, registered)) if registered is not None else 0
 
     def contains(self, watcher: W, path: bytes, modes: tuple[int, ...]) -> bool:
+        """Return whether the watcher has a watch of one of these modes on `path`."""
         registered = self._by_watcher.get(watcher)
         return registered is not None and any(path in registered[mode] for mode in modes)
 
     def remove(self, watcher: W, path: bytes, modes: tuple[int, ...]) -> bool:
-        """Remove the watcher's watches of these modes on `path`. False: there was none."""
+        """Remove the watcher's watches of these modes on `path`. Return False if there were none."""
         registered = self._by_watcher.get(watcher)
         if registered is None:
             return False
@@ -114,7 +118,7 @@ class WatchTable(Generic[W]):
         return found
 
     def remove_watcher(self, watcher: W) -> None:
-        """The connection is gone, and its watches with it."""
+        """Remove all watches of a closed connection."""
         registered = self._by_watcher.pop(watcher, None)
         if registered is None:
             return
@@ -136,7 +140,7 @@ class WatchTable(Generic[W]):
     # --- firing ----------------------------------------------------------------------------------------------------------
 
     def fire(self, kind: int, path: bytes) -> list[WatchFiring]:
-        """Whom a change of kind CREATED, DELETED or CHANGED to `path` concerns, in order; one-shot watches are used up."""
+        """Return the notifications for a CREATED, DELETED or CHANGED of `path`, in order. One-shot watches are consumed."""
         firings: list[WatchFiring] = []
         if not self._count:
             return firings
@@ -194,12 +198,14 @@ class WatchTable(Generic[W]):
                 return
             path = parent_of(path)
 
-    # --- for people ------------------------------------------------------------------------------------------------------
+    # --- monitoring -------------------------------------------------------------------------------------------------------------
 
     def summary(self) -> WatchSummary:
+        """Return the numbers of watching connections, watched paths and watches."""
         return WatchSummary(len(self._by_watcher), self._paths, self._count)
 
     def by_watcher(self) -> Iterator[tuple[W, list[bytes]]]:
+        """Yield each watcher with the paths that it watches."""
         for watcher, registered in self._by_watcher.items():
             paths: dict[bytes, None] = {}
             for mode in MODES:
@@ -207,6 +213,7 @@ class WatchTable(Generic[W]):
             yield watcher, list(paths)
 
     def by_path(self) -> Iterator[tuple[bytes, list[W]]]:
+        """Yield each watched path with its watchers."""
         merged: dict[bytes, dict[W, None]] = {}
         for table in self._by_path:
             for path, watchers in table.items():

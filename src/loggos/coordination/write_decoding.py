@@ -1,6 +1,6 @@
-"""What write requests say: their bodies, read. Single ones by `DECODERS`, the parts of a multi by `read_multi_operations`.
+"""Decoding of the bodies of write requests. `DECODERS` handles single requests, and `read_multi_operations` handles a multi.
 
-Must not know: the tree, sessions. Source: zookeeper.jute and MultiOperationRecord.java of Apache ZooKeeper 3.9.
+The formats follow zookeeper.jute and MultiOperationRecord.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_AUTH: _auth,
     codec.OP_CLOSE_SESSION: _no_arguments,
 }
-# what a multi may hold; the last one is read so that it can be refused by itself
+# The operations that a multi may contain. createTTL is decoded only so that it can be rejected with an error of its own.
 _PART_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_CREATE: _create,
     codec.OP_CREATE2: _create,
@@ -75,13 +75,16 @@ _PART_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
 
 
 def multi_operations_max(level: int) -> int:
-    """How many a multi may have, by the rules of a feature level: more than fit in a request means any number."""
+    """Return the most operations that a multi may have at a feature level. From level 4 on, only the frame size limits it."""
     return MULTI_OPERATIONS_MAX_BEFORE_LEVEL_4 if level < ZOOKEEPER_39_LEVEL else JUTE_FRAME_BYTES_MAX
 
 
 def read_multi_operations(reader: Reader, level: int) -> list[tuple[int, Arguments]]:
-    """The opcode and the arguments of each part of a multi, read by the rules of a feature level; one more than there may be
-    where there are more. FrameError: it is no multi."""
+    """Return the opcode and the arguments of each operation of a multi, decoded by the rules of a feature level.
+
+    Decoding stops one operation past the limit, so that the caller can detect an oversized multi. Raises FrameError if the
+    request is malformed.
+    """
     parts: list[tuple[int, Arguments]] = []
     limit = multi_operations_max(level)
     while len(parts) <= limit:
@@ -99,7 +102,10 @@ def read_multi_operations(reader: Reader, level: int) -> list[tuple[int, Argumen
 
 
 def _create_opcode(opcode: int, flags: int, level: int) -> int:
-    """As ZooKeeper takes a part that creates: the flag of a container makes one of any. To 3.8 the others are one kind."""
+    """Return the effective opcode of a create inside a multi, as ZooKeeper determines it.
+
+    The container flag turns any create into createContainer. ZooKeeper 3.8 treats all other variants as a plain create.
+    """
     if flags == codec.FLAG_CONTAINER:
         return codec.OP_CREATE_CONTAINER
     if level < ZOOKEEPER_39_LEVEL:

@@ -1,7 +1,7 @@
-"""Processes of this machine that benchmarks and the tour start: their environment, their trees, what they use, signals to them.
+"""Helpers for child processes: their environment, process trees, resource use and signals.
 
-Only processes that the caller started may be signalled, by pid. A process that has just ended is no error: it has no tree, no
-memory, and hears no signal.
+Callers may signal only processes that they started. A process that has just exited is not an error: its tree is empty, its memory
+is 0, and signals to it are ignored.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ import loggos
 
 
 def child_environment() -> dict[str, str]:
-    """Our environment, with this very Loggos importable, installed or not."""
+    """Return this process's environment, with PYTHONPATH set so that a child imports this same copy of Loggos."""
     source = str(Path(loggos.__file__).parent.parent)
     known = os.environ.get("PYTHONPATH")
     return {**os.environ, "PYTHONPATH": f"{source}{os.pathsep}{known}" if known else source}
 
 
 def process_tree(pid: int) -> list[psutil.Process]:
-    """A process and its descendants; empty if it is gone."""
+    """Return a process and its descendants, or an empty list if it has exited."""
     try:
         root = psutil.Process(pid)
         return [root, *root.children(recursive=True)]
@@ -34,7 +34,7 @@ def process_tree(pid: int) -> list[psutil.Process]:
 
 
 def rss_bytes(process: psutil.Process) -> int:
-    """Resident memory; 0 of a process that has just ended."""
+    """Return the resident memory of a process, or 0 if it has exited."""
     try:
         return int(process.memory_info().rss)
     except psutil.NoSuchProcess:
@@ -42,7 +42,7 @@ def rss_bytes(process: psutil.Process) -> int:
 
 
 def tree_bytes(pid: int) -> int:
-    """Resident memory of a process and its descendants; what they share, as forked ones do, counts once."""
+    """Return the resident memory of a process and its descendants. Memory that they share after a fork counts once."""
     own, shared = 0, 0
     for process in process_tree(pid):
         try:
@@ -55,7 +55,7 @@ def tree_bytes(pid: int) -> int:
 
 
 def peak_bytes(process: psutil.Process) -> int:
-    """The most resident memory that it has had since its start, or since `reset_peak`; 0 where the system does not tell."""
+    """Return the peak resident memory since the process's start or `reset_peak`, or 0 if the system does not report it."""
     try:
         status = Path(f"/proc/{process.pid}/status").read_text()
     except OSError:
@@ -65,13 +65,13 @@ def peak_bytes(process: psutil.Process) -> int:
 
 
 def reset_peak(process: psutil.Process) -> None:
-    """Count the peak of its memory anew from now on, where the system can."""
+    """Reset the peak resident memory of a process, if the system supports that."""
     with suppress(OSError):
         Path(f"/proc/{process.pid}/clear_refs").write_text("5")
 
 
 def cpu_seconds(process: psutil.Process) -> float:
-    """User and system time; 0 of a process that has just ended."""
+    """Return the user and system time of a process, or 0 if it has exited."""
     try:
         used = process.cpu_times()
     except psutil.NoSuchProcess:
@@ -80,7 +80,7 @@ def cpu_seconds(process: psutil.Process) -> float:
 
 
 def signal_tree(pid: int, number: signal.Signals) -> None:
-    """Signal a process and its descendants, parents first (so that none is started anew)."""
+    """Signal a process and its descendants. Parents come first, so that they cannot restart their children."""
     for process in process_tree(pid):
         try:
             process.send_signal(number)
@@ -89,6 +89,7 @@ def signal_tree(pid: int, number: signal.Signals) -> None:
 
 
 def is_running(process: psutil.Process) -> bool:
+    """Return whether a process exists and is not a zombie."""
     try:
         return process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
@@ -96,6 +97,7 @@ def is_running(process: psutil.Process) -> bool:
 
 
 def listens(process: psutil.Process, port: int) -> bool:
+    """Return whether a process listens on a TCP port."""
     try:
         return any(item.status == psutil.CONN_LISTEN and item.laddr.port == port for item in process.net_connections("tcp"))
     except psutil.NoSuchProcess:

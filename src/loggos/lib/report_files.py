@@ -1,7 +1,7 @@
-"""Where a command writes its report: looked at before the work begins, so that no hour of it is lost to a wrong path.
+"""Writing of report files. The path is checked before the work starts, so that a long run is not lost to a wrong path.
 
-Rules: every refusal is a ConfigError that names the path and says what to do. The look is no promise (a disk can fill up while
-the command works), so writing refuses in the same way. Must not know what a report says.
+The check is no guarantee, since a disk can fill up during the run. Both the check and the write raise ConfigError with the path
+and a hint.
 """
 
 from __future__ import annotations
@@ -14,14 +14,16 @@ from loggos.base.errors import ConfigError
 
 
 def check_report_path(report: Path, can_access: Callable[[str, int], bool] = os.access, option: str = "--report") -> None:
-    """ConfigError before anything is started, if the report cannot be written. `may`: whether a path can be used in a mode;
-    `option`: what the user gave the path with."""
+    """Raise ConfigError if the report cannot be written.
+
+    `can_access` works like `os.access`, and `option` is the flag to name.
+    """
     if os.path.isdir(report):
         raise ConfigError(f"{option} {report} is a directory: name a file in it")
     target = str(report)
     try:
         os.stat(target)
-    except (FileNotFoundError, NotADirectoryError):  # not there yet: its directory must take it, the one that a link leads to
+    except (FileNotFoundError, NotADirectoryError):  # a new file: its directory, after resolving links, must be writable
         target = os.path.dirname(os.path.realpath(report))
         if not os.path.isdir(target):
             raise ConfigError(f"{option} {report}: there is no directory {target}: make it, or name another") from None
@@ -32,7 +34,7 @@ def check_report_path(report: Path, can_access: Callable[[str, int], bool] = os.
 
 
 def write_report(report: Path, text: str, option: str = "--report") -> None:
-    """ConfigError if it cannot be written after all."""
+    """Write a report as UTF-8. Raises ConfigError if that fails."""
     try:
         report.write_text(text, encoding="utf-8")
     except OSError as error:
@@ -40,4 +42,5 @@ def write_report(report: Path, text: str, option: str = "--report") -> None:
 
 
 def write_error(report: Path, error: OSError, option: str) -> ConfigError:
+    """Return the error for a report that cannot be written."""
     return ConfigError(f"{option} {report} cannot be written: {error.strerror or error}: mend that, or name another file")

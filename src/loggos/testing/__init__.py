@@ -1,6 +1,6 @@
-"""Real clusters for tests: fixtures for pytest, and `start_cluster` for everything else.
+"""Real clusters for tests: pytest fixtures, and `start_cluster` for other uses.
 
-With Loggos installed a test asks for one by name:
+With Loggos installed, a test requests a cluster by a fixture's name:
 
     def test_report(zookeeper_hosts):                 # "127.0.0.1:23170": for kazoo, loggos.connect and every other client
         run_report(zookeeper_hosts)
@@ -9,8 +9,8 @@ With Loggos installed a test asks for one by name:
     def test_fail_over(loggos_cluster):
         loggos_cluster.faults.kill(loggos_cluster.leader())
 
-`three_nodes = cluster_fixture(nodes=3, scope="module")` in a conftest.py makes further fixtures. The manual is docs/guides/testing.md.
-This module stays cheap to import: what a node needs is loaded by a process of its own.
+To define more fixtures, write `three_nodes = cluster_fixture(nodes=3, scope="module")` in a conftest.py. See
+docs/guides/testing.md. This module is cheap to import, because the node's code is loaded in a separate process.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ __all__ = ["Cluster", "ClusterFailure", "Faults", "cluster_fixture", "start_clus
 
 
 def __getattr__(name: str) -> Any:
-    """Whoever starts clusters without pytest need not have it."""
+    """Import `cluster_fixture` lazily, so that `start_cluster` works without pytest."""
     if name == "cluster_fixture":
         from loggos.testing.fixtures import cluster_fixture
 

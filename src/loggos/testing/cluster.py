@@ -1,7 +1,7 @@
-"""What a test holds: a running cluster, and the faults that can be done to it.
+"""The handle that a test has on a running cluster, and the faults that it can inject.
 
-The cluster lives in processes of its own. This side only keeps a connection to them, whose end is the cluster's end, so nothing
-is left behind by a test run that is killed.
+The cluster runs in separate processes, and stops when this side's connection to it closes. So a test run that is killed leaves
+nothing behind.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 
 class ClusterFailure(LoggosError):
-    """A cluster for tests cannot do what it was asked for; the message says why."""
+    """A test cluster could not carry out a request. The message gives the reason."""
 
 
 class Server:
-    """The process that starts clusters (`loggos.testing.server`). One serves a whole test run."""
+    """The handle on the process that starts clusters (`loggos.testing.server`). One such process serves a whole test run."""
 
     def __init__(self) -> None:
         from loggos.host.processes import child_environment
@@ -43,12 +43,12 @@ class Server:
             stdout=subprocess.DEVNULL,
             stderr=self._errors,
             env=child_environment(),
-            start_new_session=True,  # Ctrl-C is for the tests: they end their clusters in order
+            start_new_session=True,  # Ctrl-C goes only to the tests, which then stop their clusters cleanly
         )
         theirs.close()
 
     def connect(self) -> socket.socket:
-        """To a cluster's process of its own."""
+        """Have the server fork the supervisor of a new cluster, and return the connection to it."""
         ours, theirs = socket.socketpair()
         with theirs:
             try:
@@ -59,24 +59,30 @@ class Server:
         return ours
 
     def exit_error(self) -> ClusterFailure:
+        """Return the error for a server that has exited, with its standard error."""
         self._errors.seek(0)
         output = self._errors.read().decode("utf-8", "replace").strip()
         return ClusterFailure(f"the process that starts clusters has ended: {output or 'it said nothing'}")
 
     def close(self) -> None:
-        """It ends once its orders do; clusters that still run end with their own connections."""
+        """Stop the server. Clusters that are still running stop when their own connections close."""
         self._requests.close()
         if os.getpid() == self._owner:
             self._process.wait()
         else:
-            self._process.returncode = 0  # it is the parent's: nobody here need warn that it runs
+            self._process.returncode = 0  # it is the parent's child, so avoid a ResourceWarning here
         self._errors.close()
 
 
 class Cluster:
-    """A running cluster. `hosts`: "host:port,…", as every ZooKeeper client takes it; `kafka`: the same for Kafka's, "" where it
-    was not asked for. `webhdfs`: each node's URL, likewise. `nodes`: what `loggos up --json` tells of each. Node numbers
-    count from 1."""
+    """A running test cluster. Nodes are numbered from 1.
+
+    - `hosts`: the ZooKeeper connection string, "host:port,…".
+    - `kafka`: the Kafka bootstrap servers, or "" if Kafka is not served.
+    - `webhdfs`: each node's WebHDFS URL, or an empty list if WebHDFS is not served.
+    - `nodes`: each node's entry from `loggos up --json`.
+    - `faults`: kills, pauses and partitions nodes.
+    """
 
     def __init__(self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False) -> None:
         self._owner = os.getpid()
@@ -95,7 +101,7 @@ class Cluster:
         self.faults = Faults(self)
 
     def order(self, what: str, **details: Any) -> dict[str, Any]:
-        """ClusterFailure if it cannot be done."""
+        """Send a command to the cluster's supervisor, and return its response. Raises ClusterFailure if it fails."""
         with self._lock:
             try:
                 self._connection.sendall(json.dumps({"do": what, **details}).encode() + b"\n")
@@ -112,23 +118,23 @@ class Cluster:
         return answer
 
     def connect(self, **options: Any) -> Client:
-        """`loggos.connect` to all its nodes."""
+        """Return a client that is connected to all nodes. `options` are those of `loggos.connect`."""
         from loggos.client import connect
 
         return connect(self.hosts, **options)
 
     def leader(self) -> int:
-        """The node that leads, once those that run and reach each other name the same."""
+        """Return the leader's number, once all reachable nodes agree on it. Raises ClusterFailure if there is no quorum."""
         return int(self.order("leader")["leader"])
 
     def stop(self) -> None:
-        """End its processes and remove its data. In a forked child: nothing, it is the parent's."""
+        """Stop the cluster's processes and remove its data. In a forked child, this leaves the parent's cluster running."""
         try:
             if os.getpid() == self._owner:
                 self._connection.shutdown(socket.SHUT_WR)
-                self._answers.read()  # until the other end has closed too, its work done
+                self._answers.read()  # wait until the supervisor has cleaned up and closed its side
         except (OSError, ValueError):
-            pass  # it has ended by itself
+            pass  # the supervisor has already exited
         self._answers.close()
         self._connection.close()
 
@@ -140,26 +146,26 @@ class Cluster:
 
 
 class Faults:
-    """What can befall nodes. Each call returns when it has happened; `heal` when all nodes work together again."""
+    """Injects faults into a cluster's nodes. Each method returns once the fault is in effect."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self.any = False  # done since the last `heal`
+        self.any = False  # whether a fault was injected since the last `heal`
 
     def kill(self, *nodes: int) -> None:
-        """As by SIGKILL, or a loss of power: what was acknowledged is on its disk."""
+        """Kill nodes with SIGKILL. They keep everything that they have acknowledged."""
         self._do("kill", nodes)
 
     def pause(self, *nodes: int) -> None:
-        """They hang: connections stay open, nothing is answered."""
+        """Pause nodes with SIGSTOP. Their connections stay open, but nothing is answered."""
         self._do("pause", nodes)
 
     def cut_off(self, *nodes: int) -> None:
-        """From all other nodes, and from each other. Clients still reach them."""
+        """Partition nodes from all other nodes and from each other. Clients can still reach them."""
         self._do("cut_off", nodes)
 
     def heal(self) -> None:
-        """Bring every node back, on its old data."""
+        """Undo all faults, restarting killed nodes on their data, and wait until all nodes agree on a leader."""
         self._cluster.nodes = self._cluster.order("heal")["nodes"]
         self.any = False
 
@@ -172,15 +178,16 @@ _server: Server | None = None
 
 
 def preload() -> Server:
-    """The server of this process; started if there is none. It is ready some time later, and then starts clusters quickly."""
+    """Return this process's server, starting it if needed. Once it has finished its imports, it starts clusters quickly."""
     global _server
     if _server is None:
         _server = Server()
-        atexit.register(unload)  # whoever does without pytest has no other end
+        atexit.register(unload)  # without pytest, nothing else stops it
     return _server
 
 
 def unload() -> None:
+    """Stop this process's server, if it has one."""
     global _server
     atexit.unregister(unload)
     if _server is not None:
@@ -189,6 +196,8 @@ def unload() -> None:
 
 
 def start_cluster(nodes: int = 1, kafka: bool = False, files: bool = False) -> Cluster:
-    """A cluster that serves, on free ports of 127.0.0.1: `with start_cluster(3) as cluster:`. `kafka`: also for Kafka's clients;
-    `files`: for those of WebHDFS. ClusterFailure says why not."""
+    """Start a cluster on free ports of 127.0.0.1, and return once it serves: `with start_cluster(3) as cluster:`.
+
+    With `kafka` it also serves Kafka's protocol, and with `files` WebHDFS. Raises ClusterFailure if it does not start.
+    """
     return Cluster(preload(), nodes, kafka, files)

@@ -1,8 +1,8 @@
-"""The wire between a test cluster's node and the other nodes, which can be cut: what goes either way waits until it is whole.
+"""A fault-injecting proxy that partitions a node of a test cluster from the other nodes. Clients can still reach the node.
 
-As after a cut in a real network nobody is told: connections stay open and silent, new ones do not come about, and what was under
-way arrives once the cut is healed. Clients still reach the node. The switch is one byte of memory that the node shares with the
-process that started it, so a cut holds at once, without a word from the node.
+As in a real partition, neither side is notified: connections stay open and silent, new ones are not established, and data in
+flight arrives once the partition is healed. The switch is one byte of memory that the node shares with its parent, so a partition
+takes effect at once, without the node's cooperation.
 """
 
 from __future__ import annotations
@@ -16,35 +16,39 @@ from typing import Any, Final, cast
 from loggos.base.interfaces import ProtocolFactory
 from loggos.host.network import HostNetwork, HostServer
 
-POLL_S: Final = 0.005  # how often a cut cable looks whether it is whole again
+POLL_S: Final = 0.005  # how often a partitioned proxy checks whether it has been healed
 
 
 class PartitionSwitch:
-    """Shared with the processes that are forked after it was made."""
+    """Turns a node's partition on and off. It is shared with the processes that are forked after its creation."""
 
     def __init__(self) -> None:
         self._byte = mmap.mmap(-1, 1)
 
     @property
     def is_cut(self) -> bool:
+        """Whether the node is partitioned."""
         return self._byte[0] != 0
 
     def set(self, cut: bool) -> None:
+        """Start or heal the partition."""
         self._byte[0] = cut
 
 
 class FaultProxy(asyncio.Protocol):
-    """Between one connection and the node's protocol for it. What happens on either side while it is cut waits, in order."""
+    """Wraps the protocol of one connection. During a partition, it queues the events of both directions in order."""
 
     def __init__(self, switch: PartitionSwitch, inner: asyncio.Protocol | asyncio.BufferedProtocol) -> None:
         self._switch, self._inner = switch, inner
         self._waiting: list[Callable[[], object]] = []
-        self.held_bytes = 0  # that the node has written
+        self.held_bytes = 0  # written by the node during the partition
 
     def is_passing(self) -> bool:
+        """Return whether events pass immediately: there is no partition and nothing is queued."""
         return not self._waiting and not self._switch.is_cut
 
     def defer(self, event: Callable[[], object]) -> None:
+        """Queue an event until the partition is healed."""
         if not self._waiting:
             asyncio.get_running_loop().call_later(POLL_S, self._poll)
         self._waiting.append(event)
@@ -71,7 +75,7 @@ class FaultProxy(asyncio.Protocol):
         self._pass_on(self._deliver, data)
 
     def _deliver(self, data: bytes) -> None:
-        """As the loop does it for either kind of protocol."""
+        """Deliver data as the event loop does, to either a plain or a buffered protocol."""
         if not isinstance(self._inner, asyncio.BufferedProtocol):
             self._inner.data_received(data)
             return
@@ -96,7 +100,7 @@ class FaultProxy(asyncio.Protocol):
 
 
 class ProxyTransport:
-    """The transport as the node sees it: what it writes goes through the cable, all else is the real one's."""
+    """The transport that the node sees. Writes go through the proxy, and everything else goes to the real transport."""
 
     def __init__(self, proxy: FaultProxy, far: asyncio.Transport) -> None:
         self._proxy, self._far = proxy, far
@@ -120,7 +124,7 @@ class ProxyTransport:
 
 
 class PartitionableNetwork(HostNetwork):
-    """A node's network of which the part between nodes goes through cables: what is dialled, and what comes to `peer_port`."""
+    """A network that sends a node's peer traffic through proxies: all outgoing connections, and those accepted on `peer_port`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, switch: PartitionSwitch, peer_port: int) -> None:
         super().__init__(loop)
@@ -133,6 +137,6 @@ class PartitionableNetwork(HostNetwork):
         return await super().listen(host, port, self._through_proxy(factory) if port == self._peer_port else factory)
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        while self._switch.is_cut:  # noqa: ASYNC110 (another process sets it)
+        while self._switch.is_cut:  # noqa: ASYNC110  # another process sets the switch
             await asyncio.sleep(POLL_S)
         return await super().connect(host, port, self._through_proxy(factory))

@@ -1,4 +1,6 @@
-"""Fixtures that are clusters. Each needs the fixture `loggos_server`, by which the plugin knows the tests that may want one."""
+"""The factory of cluster fixtures. Each depends on the fixture `loggos_server`, by which the plugin finds the tests that need
+one.
+"""
 
 from __future__ import annotations
 
@@ -10,15 +12,17 @@ import pytest
 from loggos.testing.cluster import Cluster, Server
 
 Scope = Literal["session", "package", "module", "class", "function"]
-CLUSTERS: Final = pytest.StashKey[list[Cluster]]()  # of a test run, those that run
+CLUSTERS: Final = pytest.StashKey[list[Cluster]]()  # the running clusters of a test run
 
 
 def cluster_fixture(
     nodes: int | None = None, scope: Scope | Callable[..., Scope] = "session", kafka: bool = False, files: bool = False
 ) -> Any:
-    """A fixture: `three_nodes = cluster_fixture(nodes=3, scope="module")` in a conftest.py. Without `nodes` it has as many as the
-    option loggos_nodes says. A test may want others: `@pytest.mark.parametrize("three_nodes", [5], indirect=True)`. `kafka`: it
-    serves Kafka's clients, too; `files`: those of WebHDFS."""
+    """Return a cluster fixture for a conftest.py: `three_nodes = cluster_fixture(nodes=3, scope="module")`.
+
+    `nodes` defaults to the pytest option `loggos_nodes`. A test can override it with `@pytest.mark.parametrize("three_nodes",
+    [5], indirect=True)`. With `kafka` the cluster also serves Kafka's protocol, and with `files` WebHDFS.
+    """
 
     @pytest.fixture(scope=scope)
     def cluster(request: pytest.FixtureRequest, loggos_server: Server) -> Iterator[Cluster]:

@@ -1,6 +1,7 @@
-"""The further processes of a test cluster's node, run inside its own: such a cluster starts sooner, and nobody floods it.
+"""Runs the child processes of a test cluster's node as tasks inside the node's own process.
 
-They keep their own worlds, data directories and ways to the log, so services notice nothing. What befalls the node befalls them.
+The cluster starts faster that way, and tests put no heavy load on it. The children keep their own environments, directories and
+log connections, so services see no difference. Every fault of the node affects them too.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from loggos.host.environment import HostEnvironment
 
 
 class InProcessChild:
-    """ports.Child."""
+    """An `interfaces.Child` that is a task."""
 
     def __init__(self, env: HostEnvironment, task: asyncio.Task[None]) -> None:
         self._env, self._task = env, task
@@ -31,7 +32,7 @@ class InProcessChild:
 
 
 class InProcessChildren:
-    """ports.Children. `make_env` makes the world of one of them, on its directory."""
+    """An `interfaces.Children` that starts tasks. `make_env` creates a child's environment for its directory."""
 
     def __init__(self, root: Path, make_env: Callable[[Path], HostEnvironment]) -> None:
         self._root, self._make_env = root, make_env

@@ -1,8 +1,7 @@
-"""The pytest plugin: options, fixtures, and when clusters get ready and get well.
+"""The pytest plugin: its options and fixtures, and the hooks that preload and heal clusters.
 
-It is loaded in every pytest run where Loggos is installed, so it costs next to nothing until a collected test may want a cluster:
-then the process that starts clusters gets ready while that test's module is imported and further ones are collected. Under
-pytest-xdist each worker has its own.
+It is loaded in every pytest run in which Loggos is installed, so it does almost nothing until a collected test may need a
+cluster. Then the process that starts clusters loads in parallel with the collection. Under pytest-xdist, each worker has its own.
 """
 
 from __future__ import annotations
@@ -15,17 +14,23 @@ from loggos.testing.cluster import Cluster, Server, preload, unload
 from loggos.testing.fixtures import CLUSTERS, Scope, cluster_fixture
 
 NAMES: Final = (
-    b"loggos_cluster", b"zookeeper_hosts", b"kafka_cluster", b"kafka_bootstrap_servers", b"files_cluster", b"webhdfs_url"
+    b"loggos_cluster",
+    b"zookeeper_hosts",
+    b"kafka_cluster",
+    b"kafka_bootstrap_servers",
+    b"files_cluster",
+    b"webhdfs_url",
 )
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the ini options `loggos_nodes` and `loggos_scope`."""
     parser.addini("loggos_nodes", "Nodes of the fixture loggos_cluster: 1, or 3 to survive the loss of one", default="1")
     parser.addini("loggos_scope", "How long one cluster is used: session, package, module, class or function", default="session")
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
-    """A module that names a fixture of ours will want it: its own imports take as long as ours."""
+    """Preload the server if a test module mentions one of the fixtures, so that both do their imports in parallel."""
     if isinstance(collector, pytest.Module):
         text = collector.path.read_bytes()
         if any(name in text for name in NAMES):
@@ -33,19 +38,21 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
+    """Preload the server if a test uses a cluster fixture."""
     if "loggos_server" in getattr(item, "fixturenames", ()):
         preload()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """What an earlier test did to a cluster that this one may use is over."""
+    """Heal the faults that earlier tests injected into running clusters."""
     for cluster in item.config.stash.get(CLUSTERS, []):
         if cluster.faults.any:
             cluster.faults.heal()
 
 
 def pytest_unconfigure() -> None:
+    """Stop the server."""
     unload()
 
 
@@ -56,6 +63,7 @@ def loggos_server() -> Server:
 
 
 def scope_wanted(fixture_name: str, config: pytest.Config) -> Scope:
+    """Return the fixture scope that the option `loggos_scope` sets."""
     scope: Scope = config.getini("loggos_scope")
     return scope
 
@@ -65,7 +73,7 @@ loggos_cluster = cluster_fixture(scope=scope_wanted)
 
 @pytest.fixture(scope=scope_wanted)
 def zookeeper_hosts(loggos_cluster: Cluster) -> str:
-    """The addresses of `loggos_cluster`: "host:port", with commas between several."""
+    """The ZooKeeper connection string of `loggos_cluster`: "host:port", separated by commas."""
     return loggos_cluster.hosts
 
 
@@ -74,7 +82,7 @@ kafka_cluster = cluster_fixture(nodes=1, scope="function", kafka=True)
 
 @pytest.fixture
 def kafka_bootstrap_servers(kafka_cluster: Cluster) -> str:
-    """A Kafka of this test's own: "host:port", for every client."""
+    """The Kafka bootstrap servers ("host:port") of a cluster that only this test uses."""
     return kafka_cluster.kafka
 
 
@@ -83,5 +91,5 @@ files_cluster = cluster_fixture(nodes=1, scope="function", files=True)
 
 @pytest.fixture
 def webhdfs_url(files_cluster: Cluster) -> str:
-    """A WebHDFS of this test's own: "http://host:port", for every client."""
+    """The WebHDFS URL ("http://host:port") of a cluster that only this test uses."""
     return files_cluster.webhdfs[0]

@@ -1,8 +1,8 @@
-"""The process that starts clusters for tests: everything a node needs is imported here once, then each cluster is forked.
+"""The fork server for test clusters. It imports everything that a node needs once, and then forks a supervisor for each cluster.
 
-It reads from the socket that is its standard input: one byte and a descriptor for each cluster that is wanted. That descriptor is
-the cluster's own connection (`keeper`), held by nobody else: so a cluster ends with whoever asked for it, however that ended, and
-this process ends with its standard input.
+Its standard input is a socket, over which it receives one byte and one descriptor per cluster. That descriptor is the connection
+to the cluster's supervisor (supervisor.py), and no other process holds it. So a cluster stops whenever its requester exits, and
+this process stops when its standard input closes.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from loggos.testing.supervisor import ClusterSupervisor
 
 
 def serve(requests: socket.socket) -> None:
+    """Fork a supervisor for each request, until the socket closes."""
     while True:
         word, descriptors, _, _ = socket.recv_fds(requests, 1, 1)
         if not word:
@@ -28,7 +29,7 @@ def serve(requests: socket.socket) -> None:
 
 
 def _supervise(connection: socket.socket) -> None:
-    """The forked process, to its end: it must not go on as a second server."""
+    """Run a supervisor in the forked process and exit. It must never return into the server's loop."""
     code = 1
     try:
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -41,8 +42,9 @@ def _supervise(connection: socket.socket) -> None:
 
 
 def main() -> None:
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for a cluster's process
-    gc.freeze()  # what is imported stays shared between all nodes
+    """Run the fork server on standard input."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # let the kernel reap the supervisors
+    gc.freeze()  # keeps the imported objects shared between the forked nodes
     serve(socket.socket(fileno=os.dup(sys.stdin.fileno())))
 
 

@@ -1,7 +1,7 @@
-"""The process of one test cluster: parent of its nodes, which it starts, hurts and heals as its connection says.
+"""The supervisor of one test cluster: the parent process of its nodes, which starts, faults and heals them on command.
 
-Orders and answers are lines of JSON; an answer with an `error` says why not. The connection's end is the cluster's: its nodes are
-killed and its data removed. Nothing is synced to the disk: tests kill processes, not the system, which keeps what was written.
+Commands and responses are lines of JSON, and a failure has the key `error`. When the connection closes, the nodes are killed and
+their data is removed. Nothing is synced to disk, because tests kill only processes, and the page cache survives that.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from loggos.testing.fault_proxy import PartitionableNetwork, PartitionSwitch
 from loggos.testing.in_process import InProcessChildren
 
 HOST: Final = "127.0.0.1"
-LOG_LINES: Final = 10  # of a node that does not start, told with the reason
+LOG_LINES: Final = 10  # the log lines per node that an error message includes
 BLOCK: Final = 7 * PORTS_PER_NODE  # the ports of one cluster
-BLOCKS: Final = range(20_000, 32_000, BLOCK)  # below those that systems hand out by themselves
-GUARD: Final = PORTS_PER_NODE - 1  # the port in a block that no node uses: who listens there has the block
+BLOCKS: Final = range(20_000, 32_000, BLOCK)  # below the ephemeral port range
+GUARD: Final = PORTS_PER_NODE - 1  # the port of a block that no node uses; listening on it reserves the block
 STATUS_TIMEOUT_S: Final = 1.0
 
 
 class UnsyncedSystemCalls(SystemCalls):
-    """Durable as long as the system runs."""
+    """System calls that skip syncing, so that data is durable only while the operating system runs."""
 
     has_write_sync = False
 
@@ -51,7 +51,7 @@ class UnsyncedSystemCalls(SystemCalls):
 
 
 class ClusterEnvironment(HostEnvironment):
-    """A node's world, with a switch between it and the other nodes."""
+    """The environment of a test node: unsynced disks, a partitionable network, and the data process in-process."""
 
     def __init__(self, data: str, on_failure: FailureHandler, config: NodeConfig, switch: PartitionSwitch) -> None:
         super().__init__(data, on_failure, UnsyncedSystemCalls())
@@ -66,10 +66,12 @@ class ClusterEnvironment(HostEnvironment):
 
 
 class ClusterCommandError(LoggosError):
-    """An order that cannot be carried out."""
+    """A command to a test cluster cannot be carried out."""
 
 
 class ClusterSupervisor:
+    """Runs one test cluster, and executes the commands that arrive on its connection."""
+
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
         self._nodes: Nodes | None = None
@@ -86,7 +88,7 @@ class ClusterSupervisor:
         }
 
     def run(self) -> None:
-        """Obey until the connection ends."""
+        """Execute commands until the connection closes, and then stop the cluster."""
         try:
             with self._connection.makefile("r", encoding="utf-8") as lines:
                 for line in lines:
@@ -97,13 +99,14 @@ class ClusterSupervisor:
                         answer = {"error": str(error)}
                     self._connection.sendall(json.dumps(answer).encode() + b"\n")
         except OSError:
-            pass  # whoever gave the orders has gone
+            pass  # the test process has gone
         finally:
             self._end()
 
-    # --- life ----------------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
     def start(self, nodes: int, services: bool) -> dict[str, Any]:
+        """Start the nodes, wait until they serve, and return their addresses."""
         self._switches = {number: PartitionSwitch() for number in range(1, nodes + 1)}
         self._guard, base = reserve_ports(nodes)
         self._nodes = cluster = Nodes(
@@ -127,7 +130,7 @@ class ClusterSupervisor:
         return self._nodes
 
     def _log_tails(self) -> str:
-        """The ends of the nodes' logs: the directory goes with the cluster."""
+        """Return the last lines of the nodes' logs for an error message, because the logs are removed with the cluster."""
         found = []
         for child in self._cluster.children:
             with suppress(OSError):
@@ -145,6 +148,7 @@ class ClusterSupervisor:
     # --- faults --------------------------------------------------------------------------------------------------------------
 
     def kill(self, nodes: list[int]) -> dict[str, Any]:
+        """Send SIGKILL to nodes, and wait until they have exited."""
         for child in self._running(nodes):
             os.kill(child.pid, signal.SIGKILL)
             while self._cluster.reap(child) is None:
@@ -153,6 +157,7 @@ class ClusterSupervisor:
         return {}
 
     def pause(self, nodes: list[int]) -> dict[str, Any]:
+        """Send SIGSTOP to nodes, and wait until they have stopped."""
         for child in self._running(nodes):
             if child.number not in self._paused:
                 os.kill(child.pid, signal.SIGSTOP)
@@ -161,6 +166,7 @@ class ClusterSupervisor:
         return {}
 
     def cut_off(self, nodes: list[int]) -> dict[str, Any]:
+        """Partition nodes from all other nodes."""
         for child in self._running(nodes):
             self._switches[child.number].set(True)
         return {}
@@ -175,7 +181,7 @@ class ClusterSupervisor:
         return [children[number] for number in nodes]
 
     def heal(self) -> dict[str, Any]:
-        """Every node runs, reaches the others, and names the same leader."""
+        """Undo all faults, and wait until all nodes agree on a leader."""
         for switch in self._switches.values():
             switch.set(False)
         for child in self._cluster.children:
@@ -188,7 +194,7 @@ class ClusterSupervisor:
         return self._cluster.describe()
 
     def leader(self) -> dict[str, Any]:
-        """Whom all nodes name that run and reach each other."""
+        """Wait until all reachable nodes agree on a leader among them, and return it."""
         reachable = [child for child in self._cluster.children if self._is_reachable(child)]
         count = len(self._cluster.children)
         if len(reachable) <= count // 2:
@@ -211,8 +217,8 @@ class ClusterSupervisor:
 
 
 def status_of(config: NodeConfig) -> tuple[int, int]:
-    """Who leads, and by which ballot, as this node sees it; zeros while it does not answer."""
-    import http.client  # takes long, and few tests ask
+    """Return the leader and the ballot as a node reports them, or zeros if it does not respond."""
+    import http.client  # slow to import, and few tests need it
 
     console = http.client.HTTPConnection(config.host, config.ports.console, timeout=STATUS_TIMEOUT_S)
     try:
@@ -226,7 +232,7 @@ def status_of(config: NodeConfig) -> tuple[int, int]:
 
 
 def reserve_ports(nodes: int) -> tuple[socket.socket, int]:
-    """The first port of a block that is free, and what keeps other tests on this machine from it for as long as it is open."""
+    """Reserve a free block of ports. Return a socket that holds the reservation while it is open, and the block's first port."""
     first = os.getpid() % len(BLOCKS)
     for base in (*BLOCKS[first:], *BLOCKS[:first]):
         guard = socket.socket()

@@ -1,8 +1,8 @@
-"""What the composition root knows of a service. A node has a list of them (`Parts.services`), and knows none by itself.
+"""The interface between a node and its services. A node only knows them through `Components.services`.
 
-Each has a machine on the log of every node whose release has it. A *data service* serves in a further process of the node, its
-data process (data_process.py), where its section is in the node's configuration; in the cell's process it decides (node/controller.py).
-Nothing is proposed for its machine before that's feature level is in force.
+Each service has a state machine on every node whose release includes it. A *data service* also runs in the node's data process
+(app/data_process.py), if the node's configuration has its section. Its controller, which makes the decisions, runs in the control
+process (node/controller.py). Nothing is proposed to a state machine before the cluster has reached its feature level.
 """
 
 from __future__ import annotations
@@ -28,16 +28,20 @@ from loggos.node.metrics import Metrics, MetricSet
 from loggos.node.registry import StateMachine
 from loggos.node.replica import Logger, Replica
 
-if TYPE_CHECKING:  # most nodes have no data process, and start sooner without what it needs
+if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster
     from loggos.app.lock_binding import LockBinder
     from loggos.node.remote.client import RemoteLog
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceContext:
-    """A node's cell process, as services find it. `members`: who is there. `client_addresses`: where ZooKeeper's clients reach
-    each node, as far as that is known. `has_ended`: whether a node's own process has, as far as this one can tell.
-    `crash_loop`: why the node's data process keeps exiting, or "" if it does not."""
+    """What a service can use in the control process.
+
+    - `members`: the registrations of the data processes.
+    - `client_addresses`: returns each node's ZooKeeper address, as far as it is known.
+    - `has_ended`: returns whether a node's control process has exited, as far as this node can detect.
+    - `crash_loop`: returns why the node's data process keeps exiting, or "" if it does not.
+    """
 
     config: NodeConfig
     env: Environment
@@ -51,19 +55,19 @@ class ServiceContext:
 
 
 class NodeService:
-    """One service in the cell's process of one node. `machine`: its own on the log, if it has one. `attach` comes first."""
+    """One service in a node's control process. `machine` is its state machine, if it has one. `attach` is called first."""
 
     machine: StateMachine | None = None
 
     def attach(self, replica: Replica) -> None:
-        """Follow the log, and register figures: nothing is applied yet."""
+        """Subscribe to the log and register metrics. No command has been applied yet."""
 
     async def open(self) -> None:
-        """Open the doors that the cell's process has. OSError: a port is taken."""
+        """Open the service's listeners in the control process. Raises OSError if a port is taken."""
 
     @property
     def is_serving(self) -> bool:
-        """Is open whatever is opened after that?"""
+        """Whether everything that the service starts after `open` is ready."""
         return True
 
     @property
@@ -72,25 +76,28 @@ class NodeService:
         return ""
 
     def status(self) -> dict[str, Any]:
-        """For `loggos status` and the console: JSON-able."""
+        """Return the service's part of the node's status, as JSON-compatible values."""
         return {}
 
     def explain(self, what: list[str]) -> list[str]:
-        """Why something of this service is as it is, in words; empty: it knows nothing of that."""
+        """Explain the state of an object, such as ["group", name], in lines of text. Return none if it is not this service's."""
         return []
 
     async def stop(self) -> None:
-        """Disconnect everybody; nothing is told to the log."""
+        """Disconnect all clients, without proposing anything to the log."""
 
 
 @dataclass(frozen=True, slots=True)
 class DataServiceContext:
-    """A node's data process, as one service finds it.
+    """What a service can use in the data process.
 
-    `section`: its part of the configuration. `machine`: its own copy, kept up with `log`. `locks`: what ties its work to them.
-    `figures`: what it measures, for the node's console. `room`: how many connections it may have. `leaving`: what is to be done
-    when the node stops, the last first. The others hear that this part is draining, and take over what it has; a service may
-    wait for that (PROCESS_STOP_MS). A process that is killed does none of it."""
+    - `section`: its section of the configuration.
+    - `machine`: the process's copy of its state machine, which `log` keeps up to date.
+    - `locks`: binds its work to coordination locks.
+    - `metrics`: its metrics, which the node's console exports.
+    - `shutdown`: callbacks that run in reverse order when the node stops, but not when the process is killed. By then the
+      registration is draining, and a callback may wait up to PROCESS_STOP_MS for other nodes to take over.
+    """
 
     config: NodeConfig
     section: Any
@@ -105,25 +112,30 @@ class DataServiceContext:
     connections_max: int
 
     async def propose(self, command: Command, *, urgency: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
-        """What a command to this service's machine did, or why not; None: its fate is unknown. OverloadedError, NotReadyError: it
-        was not taken."""
+        """Propose a command to the service's state machine, and return its outcome, or None if the outcome is unknown.
+
+        Raises OverloadedError or NotReadyError if nothing was proposed.
+        """
         done: asyncio.Future[Outcome | None] = self.env.loop.create_future()
         answer = lambda outcome: None if done.done() else done.set_result(outcome)
         self.log.propose(self.machine.ID, command.encoded(), answer, priority=urgency, until_ms=until_ms)
         return await done
 
     def address(self, protocol: str, port: int) -> Address:
-        """Of a door, as others reach it."""
+        """Return the address at which other hosts reach a listener of this process."""
         return Address(protocol, self.config.address_of(port))
 
 
 class DataService(NodeService, ABC):
-    """A service with a part in the data process. Such a class stands at the top of a module: the process finds it by its name."""
+    """A service that also runs in the data process.
 
-    NAME: ClassVar[str]  # of its section in the configuration
+    A subclass must be at module level, because that process imports it by name.
+    """
+
+    NAME: ClassVar[str]  # the name of its configuration section
     SECTION: ClassVar[type[msgspec.Struct]]
     MACHINE: ClassVar[Callable[[], TableStateMachine]]
-    CONNECTIONS_MAX: ClassVar[int] = CONNECTIONS_MAX  # as many as it can use
+    CONNECTIONS_MAX: ClassVar[int] = CONNECTIONS_MAX  # the most connections that it can use
 
     def __init__(self, context: ServiceContext) -> None:
         self.context = context
@@ -131,30 +143,32 @@ class DataService(NodeService, ABC):
 
     @classmethod
     def local_section(cls, first_port: int) -> msgspec.Struct | None:
-        """Its section on a node of a cluster that `loggos up` or loggos.testing makes, whose PORTS_PER_NODE begin with this one
-        (app/ports.py). None: such nodes do not serve it."""
+        """Return the section for a node that `loggos up` or loggos.testing starts, or None if such nodes do not run the service.
+
+        The node's PORTS_PER_NODE ports start at `first_port` (app/ports.py).
+        """
         return None
 
     @classmethod
     def import_modules(cls) -> None:
-        """Import what `serve` needs and nobody else."""
+        """Import the modules that only `serve` needs."""
 
     @classmethod
     def files_max(cls, env: Environment) -> int:
-        """How many files it keeps open in the data process, which is as many connections less."""
+        """Return how many files the service keeps open in the data process. They are deducted from the connection limits."""
         return 0
 
     @classmethod
     def with_advertised_host(cls, section: Any, host: str) -> Any:
-        """The same section, for clients that reach the node at this host."""
+        """Return a copy of the section for clients that reach the node at `host`."""
         return section
 
     @classmethod
     def client_ports(cls, section: Any) -> dict[str, int]:
-        """The ports for clients that this section names, by protocol."""
+        """Return the section's client ports by protocol."""
         return {}
 
     @classmethod
     @abstractmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
-        """Open doors in the data process. Gives where they are."""
+        """Start the service in the data process, and return the addresses of its listeners."""

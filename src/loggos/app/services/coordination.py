@@ -1,4 +1,4 @@
-"""Coordination on a node: the service that every node has, with its door for ZooKeeper's clients."""
+"""Connects the coordination service and its ZooKeeper server to a node. Every node runs it."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ from loggos.node.replica import Replica
 
 
 def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLimits()) -> ServiceOptions:
-    """What the coordination service is told. The version that monitoring reads is the ZooKeeper release whose protocol is spoken,
-    then ours; its date is that of our release."""
+    """Derive the coordination service's options from the node's configuration.
+
+    The version that monitoring tools read is the ZooKeeper release whose protocol is served, followed by the Loggos release. The
+    build date is that of the Loggos release.
+    """
     shown = (
         ("clientPort", str(config.ports.zookeeper)),
         ("dataDir", config.data),
@@ -47,7 +50,7 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
 
 
 class CoordinationNodeService(NodeService):
-    """`port`: the door's real one, once it is open."""
+    """The coordination service of a node. Once the listener is open, `port` is its actual port."""
 
     machine: CoordinationStateMachine
 

@@ -1,4 +1,6 @@
-"""Files as a data service: the cell's process sweeps up deleted trees; the data process stores blocks and speaks WebHDFS."""
+"""Connects the file system to a node. The control process cleans up deleted trees; the data process stores blocks and serves
+WebHDFS.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +21,15 @@ from loggos.node.members.state_machine import Address
 from loggos.node.metrics import MetricSet
 from loggos.node.replica import Replica
 
-if TYPE_CHECKING:  # the cell's process does without them
+if TYPE_CHECKING:  # the control process does not need these modules
     from loggos.files.maintenance.reconciler import BlockReconciler
     from loggos.files.service import FileService
     from loggos.files.webhdfs.server import WebHdfsServer
 
 
 class FilesNodeService(DataService):
+    """The file system as a data service."""
+
     NAME = "files"
     SECTION = FilesConfig
     MACHINE = FilesStateMachine
@@ -43,7 +47,7 @@ class FilesNodeService(DataService):
 
     @classmethod
     def local_section(cls, first_port: int) -> FilesConfig:
-        """The first node on standard ports takes Hadoop's own, if that is free."""
+        """Return the section for a local cluster. The first node on the standard ports takes Hadoop's port if it is free."""
         is_first = first_port == Ports().zookeeper - ports.ZOOKEEPER and ports.is_free("127.0.0.1", FilesConfig().port)
         return FilesConfig(FilesConfig().port if is_first else first_port + ports.WEBHDFS, gone_after_s=10)
 
@@ -63,6 +67,7 @@ class FilesNodeService(DataService):
 
     @classmethod
     def parts(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
+        """Create the file service and its block reconciler. Tests override this to plant bugs."""
         from loggos.files.maintenance.reconciler import BlockReconciler
         from loggos.files.service import FileService
 

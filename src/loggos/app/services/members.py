@@ -1,5 +1,7 @@
-"""Who is there beside the cell itself: the members machine with its judge. A node without a data process has them too, for it may
-come to lead a cell in which others have one."""
+"""Connects the registrations of data processes to a node: the members state machine and its failure detector.
+
+A node without a data process runs them too, because it may become the leader of a cluster in which other nodes have one.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,7 @@ from loggos.node.replica import Replica
 
 
 class MembersNodeService(NodeService):
-    """On every node."""
+    """The members state machine and the failure detector of a node."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
@@ -29,11 +31,13 @@ class MembersNodeService(NodeService):
 
     async def stop(self) -> None:
         if self._context.members.registrations:
-            await self.failure_detector.wait_until_recorded()  # so others take over at once from what has ended here
+            # so that other nodes take over from the stopped data process at once
+            await self.failure_detector.wait_until_recorded()
         self.failure_detector.stop()
 
 
 def describe_registration(registration: Registration) -> dict[str, Any]:
+    """Return a registration as JSON-compatible values, for the node's status."""
     addresses = {address.protocol: address.at for address in registration.addresses}
     return {
         "node": registration.node,

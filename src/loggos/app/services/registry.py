@@ -1,4 +1,4 @@
-"""The data services of this release, and what follows from them: sections of a configuration, ports, what to import."""
+"""The registry of this release's data services, with their configuration sections, ports and imports."""
 
 from __future__ import annotations
 
@@ -12,18 +12,21 @@ from loggos.app.services.files import FilesNodeService
 from loggos.app.services.streams import StreamsNodeService
 from loggos.node.config import Sections
 
-SERVICES: Final[tuple[type[DataService], ...]] = (StreamsNodeService, FilesNodeService)  # of this release, beside coordination
+SERVICES: Final[tuple[type[DataService], ...]] = (StreamsNodeService, FilesNodeService)  # all services except coordination
 
 
 def sections() -> Sections:
-    """What may stand in a configuration for them."""
+    """Return the type of each service's configuration section, by section name."""
     return {service.NAME: service.SECTION for service in SERVICES}
 
 
 def local_sections(
     first_port: int, services: Iterable[type[DataService]] = SERVICES, advertised: str = ""
 ) -> dict[str, dict[str, Any]]:
-    """The sections of a node of a local cluster. `advertised`: the host at which clients reach it; "": where they come to."""
+    """Return the service sections for a node of a local cluster.
+
+    `advertised` is the host at which clients reach the node. By default it is the address to which they connected.
+    """
     found = {service.NAME: (service, service.local_section(first_port)) for service in services}
     there = {name: (service, section) for name, (service, section) in found.items() if section is not None}
     return {
@@ -33,7 +36,7 @@ def local_sections(
 
 
 def client_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]] = SERVICES) -> dict[str, int]:
-    """The ports by protocol, of the sections of a configuration."""
+    """Return the client ports by protocol, for the service sections of a configuration."""
     found: dict[str, int] = {}
     for kind in kinds:
         if kind.NAME in services:
@@ -52,7 +55,7 @@ def service_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]
 
 
 def load_services(names: Iterable[str], kinds: Iterable[type[DataService]] = SERVICES) -> None:
-    """Import what their data process needs, so that those that are forked have it."""
+    """Import the modules that the named services need in the data process, so that forked processes inherit them."""
     for kind in kinds:
         if kind.NAME in names:
             kind.import_modules()

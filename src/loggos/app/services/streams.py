@@ -1,4 +1,4 @@
-"""Streams as a data service: who decides, in the cell's process; the broker and its door, in the data process."""
+"""Connects streams to a node. The control process runs the controllers; the data process runs the broker and its Kafka server."""
 
 from __future__ import annotations
 
@@ -31,12 +31,18 @@ Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 
 class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[streams]. `advertised`: "host" or "host:port" at which Kafka's clients come back, where that is not what the node sees: it
-    is in a container, or behind a forwarded port. `replica_port`: where the other brokers come in. `partitions`, `copies`: of a
-    topic that does not say. `create_topics`: when somebody asks for one that is not there. `first_rebalance_ms`: how long a group
-    that was empty waits for more members. `consumer_heartbeat_ms`: how often members of the newer protocol
-    say that they are there. `offsets_retention_minutes`: how long a group's offsets are kept after its last member has left.
-    `session_ms_min`: the shortest session that a member may ask for."""
+    """The [streams] section of the configuration.
+
+    - `advertised`: the "host" or "host:port" that Kafka clients are told to connect to. Set it if the node is in a container or
+      behind a forwarded port.
+    - `replica_port`: the port for replication between brokers.
+    - `partitions`, `copies`: the default partition count and replication factor of a topic.
+    - `create_topics`: whether a request for an unknown topic creates it.
+    - `first_rebalance_ms`: how long a group that was empty waits for more members.
+    - `consumer_heartbeat_ms`: the heartbeat interval in the consumer group protocol of KIP-848.
+    - `offsets_retention_minutes`: how long a group's offsets are kept after its last member has left.
+    - `session_ms_min`: the shortest session timeout that a member may request.
+    """
 
     port: Port = 9092
     replica_port: Port = 0
@@ -50,12 +56,12 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     session_ms_min: int = GROUP_SESSION_MS.start
 
     def __post_init__(self) -> None:
-        """ValueError: an address that is none."""
+        """Raise ValueError if `advertised` is malformed."""
         if self.advertised:
             self.advertised_at(self.port or 1)
 
     def advertised_at(self, port: int) -> str:
-        """With this port, unless it names its own."""
+        """Return the advertised "host:port", using `port` unless `advertised` has its own."""
         if is_host(self.advertised):
             return f"[{self.advertised}]:{port}" if ":" in self.advertised else f"{self.advertised}:{port}"
         try:
@@ -66,6 +72,8 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class StreamsNodeService(DataService):
+    """Streams as a data service."""
+
     NAME = "streams"
     SECTION = Section
     MACHINE = StreamsMachine
@@ -82,7 +90,7 @@ class StreamsNodeService(DataService):
         )
 
     def explain(self, what: list[str]) -> list[str]:
-        """["group", name], or ["topic", name, number]."""
+        """Explain the state of ["group", name] or of ["topic", name, partition]."""
         machine = cast(StreamsMachine, self.machine)
         if len(what) == 2 and what[0] == "group":
             return diagnostics.explain_group(machine, what[1])
@@ -96,8 +104,11 @@ class StreamsNodeService(DataService):
 
     @classmethod
     def local_section(cls, first_port: int) -> Section:
-        """The first node on standard ports takes Kafka's own, if that is free. A group waits a moment for its first rebalance:
-        kafka-python may never take its assignment if it comes to lead before it knows the topic."""
+        """Return the section for a local cluster. The first node on the standard ports takes Kafka's port if it is free.
+
+        The first rebalance is briefly delayed, because kafka-python may never take its assignment if it becomes the group leader
+        before it has the topic's metadata.
+        """
         is_first = first_port == Ports().zookeeper - ZOOKEEPER and is_free("127.0.0.1", Section().port)
         port = Section().port if is_first else first_port + KAFKA
         return Section(port, first_port + DATA, first_rebalance_ms=200, consumer_heartbeat_ms=200)
@@ -120,13 +131,14 @@ class StreamsNodeService(DataService):
 
     @classmethod
     def broker(cls, context: DataServiceContext) -> Broker:
+        """Create the broker. Tests override this to plant bugs."""
         from loggos.streams.broker import Broker
 
         return Broker(context)
 
     @classmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
-        from loggos.streams.broker import REPLICAS  # here: the cell's process does without it
+        from loggos.streams.broker import REPLICAS  # imported late: the control process does not need it
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
         from loggos.streams.kafka.server import KafkaServer
 

@@ -1,1 +1,1 @@
-"""The ZooKeeper wire protocol: codec (pure), and the front door that serves it."""
+"""The ZooKeeper wire protocol: the codec, and the server with its client connections."""

@@ -1,13 +1,12 @@
-"""ZooKeeper's wire format: numbers, jute primitives, frames. Pure: bytes in, values out.
+"""ZooKeeper's wire format: constants, jute primitives and frames. This module does no I/O.
 
-Rules:
-- A decoder gives a value, says need-more (`frame_length` only), or raises FrameError. Never a silent truncation: every length is
-  checked against what is there before anything is allocated, so the cost is linear in the bytes received.
-- Null (length -1) and empty are the same to us: both decode to empty. (kazoo writes null for an empty string.) Only a node's
-  data may be null.
-- Bytes after a record's last field are ignored, as ZooKeeper does.
-- Strings stay bytes: the tree's paths are UTF-8 bytes, checked by coordination/paths.py.
-Must not know: sockets, sessions, the tree. Source: zookeeper.jute, ZooDefs.java, KeeperException.java of Apache ZooKeeper 3.9.
+- A decoder returns a value or raises FrameError; only `frame_length` can also ask for more bytes. Nothing is truncated silently.
+  Every length is checked against the available bytes before anything is allocated, so the cost is linear in the bytes received.
+- Null (length -1) decodes to empty, because kazoo writes null for an empty string. Only a znode's data keeps the difference.
+- Bytes after a record's last field are ignored, as in ZooKeeper.
+- Strings stay bytes. Paths are validated by coordination/paths.py.
+
+The format follows zookeeper.jute, ZooDefs.java and KeeperException.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -56,7 +55,7 @@ OP_CREATE_SESSION: Final = -10
 OP_CLOSE_SESSION: Final = -11
 OP_ERROR: Final = -1
 
-# what must go through the log; all else the door answers itself
+# The requests that go through the log. The server answers all others locally.
 WRITE_OPS: Final = frozenset(
     (
         *(OP_CREATE, OP_CREATE2, OP_CREATE_CONTAINER, OP_CREATE_TTL),
@@ -64,12 +63,12 @@ WRITE_OPS: Final = frozenset(
     )
 )
 
-# those that clients may have in numbers; and the ones of them that are taken even where there is no room for more: they give some
-# back, and nobody's lock outlives its holder's will
+# BATCHED_WRITES are those that clients pipeline in large numbers. LOW_SPACE_WRITES are accepted even when the node is out of
+# space: a delete frees space, and the holder of a lock must always be able to release it.
 BATCHED_WRITES: Final = WRITE_OPS - {OP_AUTH, OP_CLOSE_SESSION}
 LOW_SPACE_WRITES: Final = frozenset((OP_DELETE, OP_CHECK))
 
-# --- xids that are no request numbers --------------------------------------------------------------------------------------
+# --- reserved xids --------------------------------------------------------------------------------------------------------------
 XID_EVENT: Final = -1
 XID_PING: Final = -2
 XID_AUTH: Final = -4
@@ -126,14 +125,14 @@ PERM_ALL: Final = 31
 
 FLAG_EPHEMERAL: Final = 1
 FLAG_SEQUENTIAL: Final = 2
-FLAG_CONTAINER: Final = 4  # counts in a multi only: alone, the opcode makes the container
+FLAG_CONTAINER: Final = 4  # only has an effect inside a multi; in a single request the opcode decides
 
 # --- layouts -----------------------------------------------------------------------------------------------------------------
 INT32: Final = struct.Struct(">i")
 INT64: Final = struct.Struct(">q")
 REQUEST_HEAD: Final = struct.Struct(">iii")  # frame length, xid, opcode
 REPLY_HEAD: Final = struct.Struct(">iiqi")  # frame length, xid, zxid, error
-REPLY_HEAD_BYTES: Final = 16  # of the payload: without the length itself
+REPLY_HEAD_BYTES: Final = 16  # excludes the frame's length prefix
 STAT: Final = struct.Struct(">qqqqiiiqiiq")  # czxid mzxid ctime mtime version cversion aversion owner data_length children pzxid
 REPLY_STAT: Final = struct.Struct(">iiqi" + "qqqqiiiqiiq")  # a whole reply frame whose body is one Stat
 MULTI_HEADER: Final = struct.Struct(">i?i")  # opcode, done, error
@@ -145,7 +144,7 @@ PASSWORD_BYTES: Final = 16
 
 
 class Acl(NamedTuple):
-    """One entry of an access control list: PERM_* bits for whoever is `scheme`:`id`."""
+    """One entry of an access control list: the PERM_* bits granted to `scheme`:`id`."""
 
     perms: int
     scheme: bytes
@@ -153,7 +152,7 @@ class Acl(NamedTuple):
 
 
 class ConnectRequest(NamedTuple):
-    """The first frame of a connection. `read_only` is None when the client is too old to send it (then do not send it back)."""
+    """The first frame of a connection. `read_only` is None for an old client, whose reply must then omit the flag too."""
 
     last_zxid_seen: int
     timeout_ms: int
@@ -166,8 +165,10 @@ class ConnectRequest(NamedTuple):
 
 
 def frame_length(buffer: Buffer, at: int = 0, length_max: int = JUTE_FRAME_BYTES_MAX) -> int | None:
-    """Bytes of the whole frame (with its 4 length bytes) that begins at `at`; None: need more bytes to know its length.
-    FrameError: negative or over `length_max`. The frame itself may still be incomplete: compare with what is there."""
+    """Return the size of the frame at `at`, including its 4-byte length prefix, or None if the prefix is incomplete.
+
+    The frame itself may still be incomplete. Raises FrameError if the length is negative or above `length_max`.
+    """
     if len(buffer) - at < 4:
         return None
     length: int = INT32.unpack_from(buffer, at)[0]
@@ -177,7 +178,7 @@ def frame_length(buffer: Buffer, at: int = 0, length_max: int = JUTE_FRAME_BYTES
 
 
 class Reader:
-    """Reads jute values one after another from `data[at:end]`. FrameError where they do not fit. Gives copies, never views."""
+    """Reads consecutive jute values from `data[at:end]`. It returns copies, and raises FrameError if a value does not fit."""
 
     __slots__ = ("_data", "_end", "at")
 
@@ -195,28 +196,32 @@ class Reader:
 
     @property
     def remaining(self) -> int:
+        """The number of unread bytes."""
         return self._end - self.at
 
     def int32(self) -> int:
+        """Read a signed 32-bit integer."""
         value: int = INT32.unpack_from(self._data, self._take(4))[0]
         return value
 
     def int64(self) -> int:
+        """Read a signed 64-bit integer."""
         value: int = INT64.unpack_from(self._data, self._take(8))[0]
         return value
 
     def boolean(self) -> bool:
+        """Read a one-byte boolean."""
         return self._data[self._take(1)] != 0
 
     def nullable(self) -> bytes | None:
-        """A buffer that may be null, which is not the same as empty: a node's data."""
+        """Read a buffer, returning None for null. This is for a znode's data, where null differs from empty."""
         if self._end - self.at >= 4 and INT32.unpack_from(self._data, self.at)[0] == -1:
             self.at += 4
             return None
         return self.buffer()
 
     def buffer(self) -> bytes:
-        """A buffer or a ustring; empty for null."""
+        """Read a buffer or a ustring, returning empty bytes for null."""
         at = self.at + 4
         left = self._end - at
         if left < 0:
@@ -230,7 +235,7 @@ class Reader:
         return bytes(self._data[at : at + size])
 
     def skip(self, expected: bytes) -> bool:
-        """Step over these very bytes, if they come next."""
+        """Skip `expected` and return True if exactly these bytes come next."""
         end = self.at + len(expected)
         if end > self._end or self._data[self.at : end] != expected:
             return False
@@ -238,7 +243,9 @@ class Reader:
         return True
 
     def vector(self, item_bytes_min: int) -> int:
-        """The item count of a vector, checked against what is left: no count can make us allocate more than was sent."""
+        """Read a vector's item count. It is checked against the remaining bytes, so a false count cannot cause a large
+        allocation.
+        """
         count = self.int32()
         if count == -1:
             return 0
@@ -247,14 +254,16 @@ class Reader:
         return count
 
     def strings(self) -> list[bytes]:
+        """Read a vector of ustrings."""
         return [self.buffer() for _ in range(self.vector(4))]
 
     def acl(self) -> tuple[Acl, ...]:
+        """Read a vector of ACL entries."""
         return tuple([Acl(self.int32(), self.buffer(), self.buffer()) for _ in range(self.vector(12))])
 
 
 def read_connect(payload: Buffer) -> ConnectRequest:
-    """`payload`: the first frame without its length. FrameError if it is none."""
+    """Decode a connect request from the first frame, without its length prefix. Raises FrameError if it is malformed."""
     reader = Reader(payload)
     reader.int32()  # protocol version: always 0
     last_zxid_seen, timeout_ms, session, password = reader.int64(), reader.int32(), reader.int64(), reader.buffer()
@@ -268,12 +277,12 @@ def read_connect(payload: Buffer) -> ConnectRequest:
 
 
 def encode_buffer(value: bytes) -> bytes:
-    """A buffer or a ustring."""
+    """Encode a buffer or a ustring."""
     return INT32.pack(len(value)) + value
 
 
 def encode_strings(values: Iterable[bytes]) -> bytes:
-    """A vector of ustrings (the body of getChildren)."""
+    """Encode a vector of ustrings."""
     pack = INT32.pack
     parts = [b""]
     for value in values:
@@ -284,6 +293,7 @@ def encode_strings(values: Iterable[bytes]) -> bytes:
 
 
 def encode_acl(acl: Sequence[Acl]) -> bytes:
+    """Encode a vector of ACL entries."""
     parts = [INT32.pack(len(acl))]
     for perms, scheme, identity in acl:
         parts.append(INT32.pack(perms) + encode_buffer(scheme) + encode_buffer(identity))
@@ -291,26 +301,26 @@ def encode_acl(acl: Sequence[Acl]) -> bytes:
 
 
 def encode_reply(xid: int, zxid: int, error: int, body: bytes = b"") -> bytes:
-    """A whole reply frame. `body` only if error is 0."""
+    """Encode a whole reply frame. Pass `body` only if `error` is 0."""
     return REPLY_HEAD.pack(REPLY_HEAD_BYTES + len(body), xid, zxid, error) + body
 
 
 def encode_event(kind: int, path: bytes, zxid: int, state: int = STATE_SYNC_CONNECTED) -> bytes:
-    """A whole watch event frame."""
+    """Encode a whole watch event frame."""
     return EVENT_HEAD.pack(28 + len(path), XID_EVENT, zxid, 0, kind, state, len(path)) + path
 
 
 def encode_connect_reply(timeout_ms: int, session: int, password: bytes, read_only: bool | None) -> bytes:
-    """A whole frame. `read_only`: None leaves it out, for clients that did not send it. A refused session: 0, 0, zeros."""
+    """Encode a whole connect reply frame. `read_only=None` omits the flag. A rejection has timeout, session and password zero."""
     tail = b"" if read_only is None else b"\1" if read_only else b"\0"
     return CONNECT_REPLY.pack(36 + len(tail), 0, timeout_ms, session, PASSWORD_BYTES, password) + tail
 
 
 def encode_request(xid: int, opcode: int, body: bytes = b"") -> bytes:
-    """A whole request frame, as a client sends it."""
+    """Encode a whole request frame, as a client sends it."""
     return REQUEST_HEAD.pack(8 + len(body), xid, opcode) + body
 
 
 def encode_auth(xid: int, scheme: bytes, identity: bytes) -> bytes:
-    """The auth request as the log carries it: the client's packet with its secret replaced by the id it proves."""
+    """Encode an auth request for the log, with the authenticated id in place of the client's secret."""
     return encode_request(xid, OP_AUTH, INT32.pack(0) + encode_buffer(scheme) + encode_buffer(identity))

@@ -1,17 +1,15 @@
-"""One client's connection: bytes in, runs of writes and answered reads out, everything in the order of the requests. It owns what
-has a job of its own: input, output, writes on their way to the log, and until the session is there the greeting.
+"""One client connection. It parses requests, batches writes for the log and answers reads, all in the order of the requests.
 
-Rules:
-- Write requests are copied verbatim out of what arrived and gathered over a loop turn into one command per run; nothing is
-  made per frame.
-- A read is answered at once unless this session has writes (or reads that wait for them) before it: then it waits for those,
-  and for nothing else. A write behind a waiting read begins a new command, so that the read is answered between the two.
-- A write behind a sync, or a count of many nodes, that is not done yet is not taken from the input until it is.
-- Output is queued in the order in which it must be seen and leaves in one write per loop turn.
-- Everything is bounded: frames before they are kept, unanswered requests, waiting reads, unread output; and all of it together
-  for all clients of the node. What is no request of the protocol closes the connection, and harms no other.
+- Write requests are copied verbatim from the input, and a run of them within a loop turn becomes one command. No object is
+  created per frame.
+- A read is answered at once, unless earlier writes or queued reads of this session are outstanding. Then it waits for exactly
+  those. A write after a queued read starts a new command, so that the read is answered between the two.
+- A write after an unfinished sync or subtree count stays in the input buffer until that has finished.
+- Output is queued in the order in which the client must see it, and is sent with one write per loop turn.
+- Frame sizes, unanswered requests, queued reads and unread output are all bounded, and so is their sum over all clients of the
+  node. Malformed input closes only the connection that sent it.
 
-Must not know: the tree, the log beyond the service. Source: NIOServerCnxn.java, CommitProcessor.java of Apache ZooKeeper 3.9.
+The behaviour follows NIOServerCnxn.java and CommitProcessor.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -69,7 +67,10 @@ logger = logging.getLogger(__name__)
 
 
 class ZooKeeperConnection(asyncio.Protocol):
-    """An asyncio protocol; a `Client` of the service."""
+    """The asyncio protocol of one client.
+
+    It implements the service's `ClientConnection` and the budget's `BudgetedConnection`.
+    """
 
     __slots__ = (
         "_dirty", "_gathering", "_reply_overrides", "_pending_bytes", "_waiting", "address", "answered_to", "close_reason", "counters",
@@ -92,13 +93,11 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.handshake: Handshake | None = Handshake(self)
         self._dirty = False  # the service will call `flush`
         self._gathering = False  # the service will call `flush_writes`
-        self._pending_bytes = 0  # of all that is not answered yet
-        self.sequence = 0  # of the last write taken from the input
-        self.answered_to = 0  # of the last write whose reply is queued
-        self._reply_overrides: dict[
-            int, bytes
-        ] = {}  # by sequence, writes of our own making: this is sent instead of their replies
-        self._waiting: list[QueuedRead] = []  # reads behind writes
+        self._pending_bytes = 0  # the size of all unanswered requests
+        self.sequence = 0  # the sequence number of the last write taken from the input
+        self.answered_to = 0  # the sequence number of the last write whose reply is queued
+        self._reply_overrides: dict[int, bytes] = {}  # by sequence: what to send instead of the reply to a generated write
+        self._waiting: list[QueuedRead] = []  # reads that wait for earlier writes
         self.syncs = 0
 
     # --- the transport -----------------------------------------------------------------------------------------------------
@@ -115,7 +114,7 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.state in (LIVE, ENDING):
-            self.flush_writes()  # what it asked for last, the end of its session perhaps, is still done if anybody leads
+            self.flush_writes()  # its last writes, perhaps a closeSession, are still proposed if there is a leader
         self.release("the client is gone", NO_EVENT)
         self.server.remove(self)
 
@@ -139,26 +138,26 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- the session -------------------------------------------------------------------------------------------------------
 
     def attached(self, answer: Attached) -> None:
-        """The log's word on our connect request."""
+        """Pass the result of the connect request to the handshake."""
         handshake, self.handshake = self.handshake, None
         assert handshake is not None, "a connection is attached once"
         handshake.attached(answer)
 
     def start_session(self, reply: bytes) -> None:
-        """The session is there: its client may be told, and what it asked for meanwhile is taken."""
+        """Send the connect reply, and process the requests that arrived during the handshake."""
         self.state = LIVE
         self.queue(reply)
         self._record_heartbeat()
         self.unblock()
 
     def end_session(self, reply: bytes) -> None:
-        """End the session in the log; then the client gets `reply`, and the connection closes."""
+        """Close the session through the log, then send `reply` and close the connection."""
         self.state = ENDING
         self._add_writes(encode_request(0, OP_CLOSE_SESSION), 1)
         self._reply_overrides[self.sequence] = reply
 
     def _record_heartbeat(self) -> None:
-        """Any byte of a client counts as a sign of life."""
+        """Record a session heartbeat. Any byte from the client counts as one."""
         if not self.heartbeat_pending and self.state == LIVE:
             self.service.session_tracker.record_heartbeat(self)
 
@@ -186,15 +185,15 @@ class ZooKeeperConnection(asyncio.Protocol):
     def _handle_handshake(self, data: bytes) -> None:
         assert self.handshake is not None
         taken = self.handshake.receive(data)
-        if self.state == LIVE:  # a log that answers at once
+        if self.state == LIVE:  # the log answered synchronously
             self._parse_requests(data[taken:])
         elif self.state < LIVE:
             self._buffer_partial(data, taken)
-            # and read on: whoever is gone shall not be attached
+            # Keep reading while blocked, so that a client that has disconnected is noticed before it is attached.
             self.input.is_blocked = self.state == ATTACHING or self.output.is_congested
 
     def _buffer_partial(self, data: bytes, at: int) -> None:
-        """Hold what is left of the input until its request is whole: in time, and counted among what all clients hold."""
+        """Buffer the unprocessed input from `at` on. It counts against the memory budget and the frame deadline."""
         if at < len(data):
             self.input.keep(data, at)
             self.server.frame_started(self)
@@ -207,11 +206,12 @@ class ZooKeeperConnection(asyncio.Protocol):
         return data
 
     def _block(self) -> None:
-        """The input held back cannot be taken now; `unblock` tries again."""
+        """Stop processing and reading input until `unblock` is called."""
         self.input.is_blocked = True
         self.input.pause(BLOCKED)
 
     def unblock(self) -> None:
+        """Process the buffered input again, and resume reading unless it blocks again."""
         if not self.input.is_blocked or self.state == ATTACHING or self.state > LIVE:
             return
         self.input.is_blocked = False
@@ -225,13 +225,14 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.server.reading_resumed(self)
 
     def reject_input(self, reason: str) -> None:
+        """Close the connection because of a malformed frame."""
         self.counters.bad_frames += 1
         self.close(reason, event=BAD_FRAME)
 
     # --- requests --------------------------------------------------------------------------------------------------------
 
     def _parse_requests(self, data: bytes) -> None:
-        """Take every whole request. The hot loop: writes are only counted here, and copied as a run."""
+        """Process every complete request in `data`. This is the hot loop: writes are only counted, and copied as one slice."""
         head, plain_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
         size = len(data)
         at = run_at = count = 0
@@ -264,8 +265,10 @@ class ZooKeeperConnection(asyncio.Protocol):
         self._finish_parsing(data, at)
 
     def _handle_single_request(self, data: bytes) -> bool:
-        """One whole request of a client that waits for nothing, as clients without a pipeline send them: a read is answered, a
-        write handed to the log, at once. False: it is anything else, and nothing was done."""
+        """Handle the common case of a client that does not pipeline: exactly one request, with nothing outstanding.
+
+        A read is answered and a write is proposed immediately. Returns False, without any effect, in every other case.
+        """
         length, xid, opcode = REQUEST_HEAD.unpack_from(data)
         if length != len(data) - 4 or self._waiting or length > JUTE_FRAME_BYTES_MAX:
             return False
@@ -291,7 +294,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         return True
 
     def _finish_parsing(self, data: bytes, at: int) -> None:
-        """What has been taken is under way; keep the rest, and send what could be answered."""
+        """Buffer the unparsed rest, apply backpressure if too much is outstanding, and send the queued replies."""
         if self.state == LIVE:
             left = len(data) - at
             if left:
@@ -307,7 +310,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.flush()
 
     def _handle_request(self, opcode: int, xid: int, frame: bytes) -> bool:
-        """A request that is no plain write. False: it cannot be taken now (then the input is blocked), or no further one may."""
+        """Handle a request that is not a batched write. Return False if the input is blocked or no more requests are accepted."""
         if opcode in WRITE_OPS and (opcode not in BATCHED_WRITES or opcode in self.service.accepted_writes):
             if self.syncs:
                 self._block()
@@ -331,14 +334,14 @@ class ZooKeeperConnection(asyncio.Protocol):
         return self.state == LIVE
 
     def _answer(self, opcode: int, xid: int, frame: bytes) -> None:
-        """Answer a read now and queue the reply; a long one leaves at once, so that we notice who does not read."""
+        """Answer a read and queue the reply. Large output is sent at once, so that a client that does not read is noticed."""
         reply = requests.answer(self, opcode, xid, frame)
         self.output.add(reply)
         if self.output.size_bytes > CLIENT_OUTPUT_PAUSE_BYTES:
             self.flush()
 
     def _queue_read(self, opcode: int, xid: int, frame: bytes, *, done: bool = True) -> QueuedRead:
-        """Queue a read behind the writes before it; the next write begins a new run."""
+        """Queue a read behind the earlier writes. The next write starts a new command."""
         if self.batcher.count:
             self._seal()
         waiting = QueuedRead(self.sequence, opcode, xid, frame, self.service.clock.monotonic(), done)
@@ -347,11 +350,11 @@ class ZooKeeperConnection(asyncio.Protocol):
         return waiting
 
     def _drain(self) -> None:
-        """Answer the waiting reads whose turn has come."""
+        """Answer the queued reads whose earlier writes have been applied."""
         waiting = self._waiting
         while waiting and waiting[0].after <= self.answered_to and waiting[0].done:
             if self.output.is_congested and self.state == LIVE:
-                return  # each reply may have megabytes: not all at once
+                return  # each reply may have megabytes, so wait until the client has read
             first = waiting[0]
             if first.opcode == OP_GET_ALL_CHILDREN_NUMBER and first.reply is None:
                 self._start_count(first)
@@ -374,7 +377,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.unblock()
 
     def _start_count(self, waiting: QueuedRead) -> None:
-        """It is its turn; until it is done, writes behind it wait as behind a sync."""
+        """Start a getAllChildrenNumber. Later writes wait for it, as they do for a sync."""
 
         def on_counted(reply: bytes) -> None:
             waiting.reply, waiting.done = reply, True
@@ -400,7 +403,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- writes ----------------------------------------------------------------------------------------------------------
 
     def _handle_special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
-        """Authentication, whose secret must not reach the log, and the end of the session, after which nothing is read."""
+        """Handle auth, whose secret must not reach the log, and closeSession, after which no request is read."""
         if opcode == OP_CLOSE_SESSION:
             self._add_writes(frame, 1)
             self.state = ENDING
@@ -422,7 +425,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         return True
 
     def _add_writes(self, chunk: bytes, count: int) -> None:
-        """Writes are taken from the input: they will be in a command of this loop turn."""
+        """Add `count` write frames to the batch that is proposed at the end of this loop turn."""
         if not self.batcher.fits(chunk, count):
             self._seal()
         self.batcher.add(chunk, count)
@@ -431,13 +434,13 @@ class ZooKeeperConnection(asyncio.Protocol):
         self._schedule_flush_writes()
 
     def _schedule_flush_writes(self) -> None:
-        """Have the service call `flush_writes` at the end of this turn."""
+        """Ask the service to call `flush_writes` at the end of this loop turn."""
         if not self._gathering:
             self._gathering = True
             self.service.schedule_flush_writes(self)
 
     def _seal(self) -> None:
-        """Close the run that is being gathered: one command."""
+        """Turn the writes collected so far into one command."""
         self._pending_bytes += self.batcher.seal(self.session, self.generation, self.sequence, self.service.clock.monotonic())
 
     def flush_writes(self) -> bool:
@@ -506,7 +509,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         unanswered = self.sequence - self.answered_to
         return unanswered <= CLIENT_PIPELINE_MAX // 2 and self._pending_bytes <= CLIENT_PIPELINE_BYTES_MAX // 2
 
-    # --- what it holds, for the node's budget --------------------------------------------------------------------------------
+    # --- the memory budget ------------------------------------------------------------------------------------------------------
 
     def held_bytes(self) -> int:
         waiting = sum([len(request.frame) for request in self._waiting]) if self._waiting else 0
@@ -519,7 +522,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._resume(BUDGET)
 
     def evict(self, reason: str) -> None:
-        self.output.clear_backlog()  # nobody counts it any more
+        self.output.clear_backlog()  # the unread output no longer counts against the budget
         if self.state == CLOSED:
             self.output.transport.abort()
         else:
@@ -528,27 +531,28 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- output ------------------------------------------------------------------------------------------------------------
 
     def notify(self, event: int, path: bytes, index: int) -> None:
-        """A watch fired; `index` -1: not by one change."""
+        """Queue a watch event. `index` is the zxid of the change, or -1 if there is no single change."""
         if self.state in (LIVE, ENDING):
             self.counters.events_sent += 1
             self.queue_event(encode_event(event, path, index))
 
     def queue_event(self, frame: bytes) -> None:
-        """An event takes its place behind every reply queued so far: the one that registered it among them."""
+        """Queue an event after all replies so far, which include the reply that registered its watch."""
         self.queue(frame)
 
     def queue(self, frame: bytes) -> None:
+        """Queue a frame, to be sent at the end of the batch."""
         self.output.add(frame)
         self.mark_dirty()
 
     def mark_dirty(self) -> None:
-        """Something is queued that nobody else will flush: the service does, when the batch is done."""
+        """Ask the service to flush this connection at the end of the batch."""
         if not self._dirty:
             self._dirty = True
             self.service.schedule_flush(self)
 
     def flush(self) -> None:
-        """Send what is queued, in one write."""
+        """Send the queued output with one write."""
         self._dirty = False
         output = self.output
         if output.frames and self.state != CLOSED:
@@ -557,19 +561,19 @@ class ZooKeeperConnection(asyncio.Protocol):
             if was_unread:
                 self.pause_writing()
 
-    # --- the end -----------------------------------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------------------------------------
 
     def finish(self) -> None:
         self.close("the session ended", event=NO_EVENT)
 
     def close_after_flush(self, reason: str, event: str = DISCONNECTED) -> None:
-        """No further request is taken; close once the queue of this turn is sent."""
+        """Accept no more requests, and close the connection after this loop turn's output has been sent."""
         if self.state < CLOSED:
             self.state = ENDING
             self.server.loop_soon(lambda: self.close(reason, event=event))
 
     def close(self, reason: str, *, abort: bool = False, event: str = DISCONNECTED) -> None:
-        """Send what is queued, then close; or `abort`: drop everything."""
+        """Send the queued output and close the connection. With `abort`, drop the output instead."""
         if self.state == CLOSED:
             return
         if not abort:
@@ -584,8 +588,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.server.linger(self)
 
     def release(self, reason: str, event: str) -> None:
-        """Nothing more will come of this connection: forget all input and everything outstanding, and be forgotten by the
-        service."""
+        """Mark the connection closed, drop its buffers and outstanding requests, and remove it from the service."""
         if self.state == CLOSED:
             return
         self.state = CLOSED
@@ -605,5 +608,5 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     @property
     def outstanding(self) -> int:
-        """Requests that were taken and not answered yet."""
+        """The number of requests that were accepted and not answered yet."""
         return self.sequence - self.answered_to + len(self._waiting)

@@ -1,4 +1,4 @@
-"""What one client has asked for and how long it took, for people who look at connections."""
+"""The request counts and latencies of one connection, which the four-letter words and the admin commands report."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _NEVER_S: Final = float("inf")
 
 
 class ConnectionStats:
-    """Counts in the node's figures, too. Every request passes here: an addition or two for each, and nothing else."""
+    """The statistics of one connection. It also updates the node's counters. Every request passes here, so it must stay cheap."""
 
     __slots__ = (
         "_clock",
@@ -35,27 +35,28 @@ class ConnectionStats:
         self._min_s = _NEVER_S
 
     def record_connect(self) -> None:
-        """The connect request counts as received; how long it took is no request's latency."""
+        """Count the connect request as received. Its duration is not a request latency."""
         self.received += 1
         self._connects = 1
         self.last_opcode = OP_CREATE_SESSION
         self._counters.packets_received += 1
 
     def record_writes(self, count: int) -> None:
+        """Count `count` write requests."""
         self.received += count
         counters = self._counters
         counters.writes += count
         counters.packets_received += count
 
     def record_request(self, opcode: int) -> None:
-        """One that is no write."""
+        """Count one request that is not a write."""
         self.received += 1
         counters = self._counters
         counters.packets_received += 1
         counters.requests[CLASS_OF.get(opcode, OTHER)] += 1
 
     def record_immediate_read(self, opcode: int, xid: int) -> None:
-        """A read that was alone and is answered now: all that is counted of it, in one call."""
+        """Count a single read that is answered immediately, including its zero latency, in one call."""
         self.last_opcode, self.last_xid = opcode, xid
         self.received += 1
         self._min_s = 0.0
@@ -66,7 +67,7 @@ class ConnectionStats:
         counters.latency_min_s = 0.0
 
     def record_latency(self, since_s: float, count: int) -> None:
-        """`count` requests that came at `since_s` are answered now."""
+        """Record the latency of `count` requests that arrived at `since_s` and are being answered."""
         seconds = self._clock.monotonic() - since_s
         self.last_s = seconds
         self.total_s += seconds * count
@@ -77,15 +78,15 @@ class ConnectionStats:
         self._counters.record_latency(seconds, count)
 
     def record_zero_latency(self) -> None:
-        """A request was answered at once."""
+        """Record the latency of a request that was answered immediately."""
         self._counters.latency_count += 1
         self._counters.latency_min_s = self._min_s = 0.0
 
     @property
     def min_s(self) -> float:
-        """0 while nothing was answered."""
+        """The lowest latency, or 0 if no request has been answered."""
         return 0.0 if self._min_s == _NEVER_S else self._min_s
 
     def average_s(self, outstanding: int) -> float:
-        """Of all that was received but so much; what was answered at once took no time."""
+        """Return the mean latency of all requests except the `outstanding` ones. Immediate answers count as 0 s."""
         return self.total_s / max(self.received - self._connects - outstanding, 1)

@@ -1,8 +1,7 @@
-"""Four-letter words: what an operator or a monitor asks a server before any session, in ZooKeeper's own texts so that
-existing tools parse them.
+"""ZooKeeper's four-letter words (ruok, srvr, mntr, …), which operators and monitoring tools send without a session.
 
-A word outside the whitelist gets the refusal that ZooKeeper gives. Pure text over what the door and the service know.
-Must not know: sockets, the log. Source: server/command/*.java, ServerStats.java, ServerCnxn.java, WatchManager.java of Apache
+The output has ZooKeeper's exact format, so that existing tools can parse it. A word outside the whitelist gets ZooKeeper's
+rejection text. The texts follow server/command/*.java, ServerStats.java, ServerCnxn.java and WatchManager.java of Apache
 ZooKeeper 3.8.
 """
 
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from loggos.coordination.zookeeper.connection import ZooKeeperConnection
     from loggos.coordination.zookeeper.server import ZooKeeperServer
 
-# every word that ZooKeeper knows: others are no words, but the length of an impossible frame
+# Every word that ZooKeeper knows. Any other four bytes are read as a frame length.
 _KNOWN_WORDS: Final = b"conf cons crst dirs dump envi gtmk hash isro lead mntr orst ruok srst srvr stat stmk wchc wchp wchs"
 KNOWN: Final = tuple(_KNOWN_WORDS.split())
 NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
@@ -60,11 +59,12 @@ Word = Callable[["ZooKeeperServer"], str]
 
 
 def is_known(word: bytes) -> bool:
+    """Return whether these four bytes are a word that ZooKeeper knows."""
     return word in KNOWN
 
 
 def answer(server: ZooKeeperServer, word: bytes) -> bytes:
-    """The whole text that answers a known word."""
+    """Return the whole response to a known word."""
     name = word.decode("ascii")
     handler = WORDS.get(name)
     if handler is None or name not in server.service.options.words:
@@ -75,7 +75,7 @@ def answer(server: ZooKeeperServer, word: bytes) -> bytes:
 
 
 def hexadecimal(number: int) -> str:
-    """As Java prints a long."""
+    """Format a number in hexadecimal, as Java prints a long."""
     return f"0x{number & _UINT64:x}"
 
 
@@ -83,10 +83,12 @@ def hexadecimal(number: int) -> str:
 
 
 def ruok(server: ZooKeeperServer) -> str:
+    """Report that the process is running."""
     return "imok"
 
 
 def isro(server: ZooKeeperServer) -> str:
+    """Report "rw" if the node accepts writes, and otherwise "ro"."""
     return "rw" if server.service.is_serving() and not server.service.write_refusal else "ro"
 
 
@@ -97,6 +99,7 @@ def _latencies_ms(server: ZooKeeperServer) -> tuple[int, float, int]:
 
 
 def version(server: ZooKeeperServer) -> str:
+    """Return the version line: the release and its date."""
     options = server.service.options
     return f"{options.version}, built on {options.built_on}"
 
@@ -124,18 +127,22 @@ def _statistics(server: ZooKeeperServer) -> str:
 
 
 def srvr(server: ZooKeeperServer) -> str:
+    """Report the server's version, statistics and role."""
     return f"Zookeeper version: {version(server)}\n" + _statistics(server)
 
 
 def stat(server: ZooKeeperServer) -> str:
+    """Report the same as srvr, with a list of the client connections."""
     clients = "".join([_brief(connection) + "\n" for connection in server.connections])
     return f"Zookeeper version: {version(server)}\nClients:\n{clients}\n" + _statistics(server)
 
 
 def monitor_values(server: ZooKeeperServer) -> dict[str, object]:
-    """What monitors read, under ZooKeeper's names. All are numbers but the version and the two states: there are exporters that
-    pass every line on. What does not exist here (TLS, sessions of one server, sizes of proposals) has the value of a server that
-    has none."""
+    """Return the values of mntr, under ZooKeeper's names.
+
+    All are numbers except the version and the two states, because some exporters forward every line as a metric. Features that
+    Loggos lacks (TLS, local sessions, proposal sizes) have the values of a ZooKeeper server that does not use them.
+    """
     service = server.service
     low, average, high = _latencies_ms(server)
     counters, sessions = service.counters, service.machine.sessions.values()
@@ -181,15 +188,18 @@ def monitor_values(server: ZooKeeperServer) -> dict[str, object]:
 
 
 def mntr(server: ZooKeeperServer) -> str:
+    """Report the monitoring values, one per line."""
     return "".join([f"zk_{key}\t{value}\n" for key, value in monitor_values(server).items()])
 
 
 def srst(server: ZooKeeperServer) -> str:
+    """Reset the server's statistics."""
     server.service.counters.reset()
     return "Server stats reset.\n"
 
 
 def conf(server: ZooKeeperServer) -> str:
+    """Report the configuration."""
     options = server.service.options
     values: dict[str, object] = {
         "clientPort": server.port,
@@ -205,6 +215,7 @@ def conf(server: ZooKeeperServer) -> str:
 
 
 def envi(server: ZooKeeperServer) -> str:
+    """Report the environment."""
     values = {"zookeeper.version": version(server), **dict(server.service.options.environment)}
     return "Environment:\n" + "".join([f"{key}={value}\n" for key, value in values.items()])
 
@@ -213,6 +224,7 @@ def envi(server: ZooKeeperServer) -> str:
 
 
 def operation_name(opcode: int) -> str:
+    """Return ZooKeeper's four-letter abbreviation of an opcode, or "NA"."""
     return _OPERATION_NAMES.get(opcode, "NA")
 
 
@@ -240,10 +252,12 @@ def _detail(connection: ZooKeeperConnection) -> str:
 
 
 def cons(server: ZooKeeperServer) -> str:
+    """Report each connection with its session and statistics."""
     return "".join([_detail(connection) + "\n" for connection in server.connections]) + "\n"
 
 
 def crst(server: ZooKeeperServer) -> str:
+    """Reset the statistics of all connections."""
     for connection in server.connections:
         last = connection.stats
         stats = connection.stats = ConnectionStats(connection.service.clock, connection.counters)
@@ -253,7 +267,7 @@ def crst(server: ZooKeeperServer) -> str:
 
 
 def dump(server: ZooKeeperServer) -> str:
-    """Sessions and what they own. Deadlines are known to the leader only."""
+    """Report the sessions and their ephemerals. Expiry times are left out, because only the leader knows them."""
     sessions = server.service.machine.sessions
     owners = [session for session in sessions.values() if session.ephemerals]
     lines = ["SessionTracker dump:", f"Session Sets (1)/({len(sessions)}):"]
@@ -271,11 +285,13 @@ def dump(server: ZooKeeperServer) -> str:
 
 
 def wchs(server: ZooKeeperServer) -> str:
+    """Report the number of watches."""
     summary = server.service.watches.summary()
     return f"{summary.connections} connections watching {summary.paths} paths\nTotal watches:{summary.watches}\n"
 
 
 def wchc(server: ZooKeeperServer) -> str:
+    """Report the watched paths by session."""
     lines = []
     for client, paths in server.service.watches.by_watcher():
         lines.append(hexadecimal(client.session))
@@ -284,6 +300,7 @@ def wchc(server: ZooKeeperServer) -> str:
 
 
 def wchp(server: ZooKeeperServer) -> str:
+    """Report the watching sessions by path."""
     lines = []
     for path, clients in server.service.watches.by_path():
         lines.append(path.decode("utf-8", "replace"))

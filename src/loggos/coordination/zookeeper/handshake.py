@@ -1,13 +1,15 @@
-"""How a client's connection begins: a four-letter word, which is answered, or a connect request, which is brought to the log.
+"""The start of a client connection: either a four-letter word, which is answered, or a connect request, which is proposed to the
+log.
 
-Rules:
-- A node without a leader takes up no session, and one that knows less than the client has seen lets it find another.
-- A client that has seen more than all that was acknowledged anywhere has seen another history: that of a cell that was wiped,
-  restored or replaced behind the same address. Its session is over, in the log too if that knows it, and the client is told so.
-- Nothing is made for a client before the log has given it its session.
-- Who asks for no more than to read may do so where no leader has been known for a while.
+- A node without a leader accepts no session. A node that is behind the client's last zxid, and cannot catch up, closes the
+  connection so that the client tries another node.
+- A client whose last zxid is beyond everything that the cluster has acknowledged comes from another history: the cluster at this
+  address was wiped, restored or replaced. Its session is closed, in the log too if it exists there, and the client is notified of
+  the expiry.
+- No request of a client is processed before the log has attached its session.
+- A client that accepts read-only mode gets it if the node has had no leader for a while.
 
-Must not know: requests. Source: ZooKeeperServer.processConnectRequest of Apache ZooKeeper 3.9.
+The behaviour follows ZooKeeperServer.processConnectRequest of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -39,8 +41,10 @@ NO_NONCE: Final = -1
 
 
 class Handshake:
-    """A connection has it until its session is there, or it is closed. `nonce`: of its connect request at the service, once that
-    has it."""
+    """The state of a connection until it has a session.
+
+    `nonce` identifies its connect request once the service has accepted it.
+    """
 
     __slots__ = ("_connection", "_has_foreign_history", "_read_only", "_reader", "_service", "nonce")
 
@@ -48,11 +52,11 @@ class Handshake:
         self._connection, self._service = connection, connection.service
         self._read_only: bool | None = None
         self._reader: ReadOnlySession | None = None
-        self._has_foreign_history = False  # it has seen another history
+        self._has_foreign_history = False  # the client has seen a zxid that this cluster never issued
         self.nonce = NO_NONCE
 
     def receive(self, data: bytes) -> int:
-        """The first bytes: a four-letter word, or a connect request. Gives how many were taken."""
+        """Handle a four-letter word, a connect request, or requests in read-only mode. Return the number of bytes consumed."""
         if self._reader is not None:
             return self._reader.receive(data)
         connection = self._connection
@@ -89,7 +93,7 @@ class Handshake:
             self._attach(request)
 
     def _catch_up(self, request: ConnectRequest) -> None:
-        """Perhaps this node has only not heard yet of what the client has seen."""
+        """Wait for a read barrier, because this node may merely lag behind what the client has seen."""
         server, clock = self._connection.server, self._service.clock
         began_s = clock.monotonic()
 
@@ -102,8 +106,10 @@ class Handshake:
         server.loop_later(server.catch_up_wait_s, lambda: self.caught_up(request, False))
 
     def caught_up(self, request: ConnectRequest, is_current: bool) -> None:
-        """`has_all`: this node has applied all that was acknowledged anywhere before the client came. Else it could not for a
-        while."""
+        """Continue after the barrier. `is_current` is False if it failed or timed out.
+
+        If it is True, this node has applied everything that was acknowledged before the client connected.
+        """
         connection = self._connection
         if connection.state != ATTACHING or self.nonce != NO_NONCE:
             return
@@ -132,11 +138,11 @@ class Handshake:
             connection.state = ATTACHING
 
     def is_ahead(self, last_zxid_seen: int) -> bool:
-        """A client must never read less than it has seen: let it find another node."""
+        """Return whether the client has seen a later zxid than this node. Serving it would break monotonic reads."""
         return last_zxid_seen > self._service.index
 
     def attached(self, answer: Attached) -> None:
-        """The log's word on our connect request."""
+        """Answer the connect request with the result of its ATTACH command."""
         connection, refusal = self._connection, encode_connect_reply(0, 0, bytes(PASSWORD_BYTES), self._read_only_flag())
         if not answer.session:
             connection.server.handshake_done(connection)
@@ -151,5 +157,5 @@ class Handshake:
         connection.start_session(encode_connect_reply(answer.timeout_ms, answer.session, answer.password, self._read_only_flag()))
 
     def _read_only_flag(self) -> bool | None:
-        """The reply's readOnly byte: who has a session may write; clients too old to send it do not get it."""
+        """Return the reply's readOnly flag: False, since a session can write, or None for an old client that did not send it."""
         return None if self._read_only is None else False

@@ -1,11 +1,6 @@
-"""The incoming part of a client's connection: bytes that are no whole request yet, or that cannot be taken now, and why nothing
-more is read.
+"""The input side of a client connection: buffered bytes, and the reasons for which reading is paused (backpressure).
 
-Rules:
-- While `is_blocked`, what came is kept whole, and nothing is taken of it.
-- The client is read from when no reason against it is left.
-
-Must not know: requests beyond their length, the log, whose input it is.
+Bytes are buffered while their request is incomplete, and while `is_blocked` is set. Reading resumes when no reason is left.
 """
 
 from __future__ import annotations
@@ -15,50 +10,51 @@ from typing import Final, cast
 
 from loggos.coordination.zookeeper.codec import INT32
 
-# why nothing is read from the client
-BLOCKED: Final = 1  # what has been read cannot be taken yet
-PIPELINE: Final = 2  # too much is unanswered
-OUTPUT: Final = 4  # the client does not read
+# The reasons to pause reading, as bits.
+BLOCKED: Final = 1  # the buffered input cannot be processed yet
+PIPELINE: Final = 2  # too many requests are unanswered
+OUTPUT: Final = 4  # the client does not read its replies
 LOG_FULL: Final = 8
-BUDGET: Final = 16  # all clients together hold too much, and this one most
+BUDGET: Final = 16  # the node's memory budget is exceeded, and this connection is among the heaviest
 
 
 class InputBuffer:
-    """`held` is what was kept; its first request is whole once `need` bytes are there."""
+    """The buffered input of one connection. The first request in `held` is complete once it has `needed_bytes` bytes."""
 
     __slots__ = ("held", "is_blocked", "needed_bytes", "paused", "transport")
 
     def __init__(self) -> None:
-        self.transport: asyncio.Transport = cast(asyncio.Transport, None)  # until there is one
+        self.transport: asyncio.Transport = cast(asyncio.Transport, None)  # set by connection_made
         self.held = bytearray()
         self.needed_bytes = 0
         self.is_blocked = False
-        self.paused = 0  # all reasons that hold
+        self.paused = 0  # the bits of all current reasons
 
     def keep(self, data: bytes, at: int) -> None:
-        """Hold what is left of the input from `at` on."""
+        """Buffer `data` from offset `at` on. The buffer must be empty."""
         assert not self.held
         self.held += data[at:]
         self.needed_bytes = 4 + INT32.unpack_from(data, at)[0] if len(data) - at >= 4 else 4
 
     def keep_more(self, data: bytes) -> bool:
-        """Is the request that is held still not whole, or may it not be taken?"""
+        """Append to the buffer. Return True if its first request is still incomplete or blocked."""
         self.held += data
         return self.is_blocked or len(self.held) < self.needed_bytes
 
     def release(self) -> bytes:
+        """Return the buffered bytes and empty the buffer."""
         data = bytes(self.held)
         self.held.clear()
         return data
 
     def pause(self, reason: int) -> None:
-        """Read nothing from the client until every reason for it is gone."""
+        """Pause reading for a reason, until all reasons are removed."""
         if not self.paused and not self.transport.is_closing():
             self.transport.pause_reading()
         self.paused |= reason
 
     def resume(self, reason: int) -> bool:
-        """A reason is gone. Is the client read from again?"""
+        """Remove a reason to pause. Return True if that resumed reading."""
         if not self.paused & reason:
             return False
         self.paused &= ~reason
@@ -68,6 +64,8 @@ class InputBuffer:
         return True
 
     def is_delayed_by_server(self) -> bool:
-        """Is it on our side that what is held is not a whole request yet? Not where the client has brought it about by what it
-        holds."""
+        """Return whether the server is what delays the buffered request.
+
+        Throttling by the budget counts as the client's fault.
+        """
         return self.is_blocked or bool(self.paused & ~BUDGET)

@@ -1,10 +1,7 @@
-"""The outgoing part of a client's connection: one queue, sent in one write per loop turn, and what the client has not read of it.
+"""The output side of a client connection: a queue that is sent with one write per loop turn, and the backlog of unread bytes.
 
-Rules:
-- What is queued leaves in the order in which it was queued: replies, events, everything.
-- How much is unread is asked only of a client that was slow to read, so that it costs the others nothing.
-
-Must not know: requests, the log, whose output it is.
+Replies and events are sent in the order in which they were queued. The transport's buffer size is queried only for a client that
+has a backlog, so that other clients do not pay for it.
 """
 
 from __future__ import annotations
@@ -17,25 +14,26 @@ from loggos.coordination.metrics import Counters
 
 
 class OutputQueue:
-    """`frames` is the queue, of `size_bytes` as far as they were counted; append to it what is small and sent at once."""
+    """The output queue of one connection. Small frames may be appended to `frames` directly, bypassing `size_bytes`."""
 
     __slots__ = ("_counters", "frames", "is_congested", "has_backlog", "sent", "size_bytes", "transport")
 
     def __init__(self, counters: Counters) -> None:
         self._counters = counters
-        self.transport: asyncio.Transport = cast(asyncio.Transport, None)  # until there is one
+        self.transport: asyncio.Transport = cast(asyncio.Transport, None)  # set by connection_made
         self.frames: list[bytes] = []
         self.size_bytes = 0
         self.sent = 0
-        self.has_backlog = False  # more than CLIENT_OUTPUT_COUNT_BYTES are
-        self.is_congested = False  # more than CLIENT_OUTPUT_PAUSE_BYTES are
+        self.has_backlog = False  # more than CLIENT_OUTPUT_COUNT_BYTES are unread
+        self.is_congested = False  # more than CLIENT_OUTPUT_PAUSE_BYTES are unread
 
     def add(self, frame: bytes) -> None:
+        """Queue a frame and count its size."""
         self.frames.append(frame)
         self.size_bytes += len(frame)
 
     def send(self) -> None:
-        """All that is queued, in one write."""
+        """Send all queued frames with one write."""
         frames, counters = self.frames, self._counters
         data = frames[0] if len(frames) == 1 else b"".join(frames)
         self.sent += len(frames)
@@ -46,7 +44,7 @@ class OutputQueue:
         self.transport.write(data)
 
     def send_now(self, frame: bytes) -> None:
-        """One frame, at once, where nothing is queued."""
+        """Send one frame immediately. The queue must be empty."""
         counters = self._counters
         self.sent += 1
         counters.packets_sent += 1
@@ -54,10 +52,11 @@ class OutputQueue:
         self.transport.write(frame)
 
     def unread_bytes(self) -> int:
+        """Return the size of the transport's write buffer, or 0 if there is no backlog."""
         return self.transport.get_write_buffer_size() if self.has_backlog else 0
 
     def update_backlog(self) -> bool:
-        """More is unread than before: is it more than any client may leave?"""
+        """Record that the backlog has grown. Return True if it exceeds the limit and the client must be disconnected."""
         self.has_backlog = True
         size = self.unread_bytes()
         if self.is_congested and size > CLIENT_OUTPUT_BYTES_MAX:
@@ -67,4 +66,5 @@ class OutputQueue:
         return False
 
     def clear_backlog(self) -> None:
+        """Record that the backlog is gone."""
         self.has_backlog = self.is_congested = False

@@ -1,10 +1,10 @@
-"""What a client gets that asks for it at a node which knows no leader: reads of what the node has, and nothing else.
+"""ZooKeeper's read-only mode, for a client that asks for it at a node without a leader. Reads are served from the local state.
 
-Rules:
-- Nothing reaches the log. A write, and a sync, are refused; of authentication only what the log knows of the session counts.
-- It ends when a leader is known: the client comes back for a session with which it can write.
+- Nothing is proposed to the log. Writes and syncs are rejected. An auth request has no effect: only the identities that the log
+  has for the session count.
+- The connection is closed once a leader is known, so that the client reconnects for a session that can write.
 
-Must not know: the log. Source: ReadOnlyZooKeeperServer.java, ReadOnlyRequestProcessor.java of Apache ZooKeeper 3.9.
+The behaviour follows ReadOnlyZooKeeperServer.java and ReadOnlyRequestProcessor.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -39,12 +39,14 @@ _IDS: Final = 1 << 62
 
 
 class ReadOnlySession:
-    """A connection has it in the place of its greeting."""
+    """Serves the requests of a read-only connection. The connection's handshake passes all input to it."""
 
     __slots__ = ("_connection",)
 
     def __init__(self, connection: ZooKeeperConnection, request: ConnectRequest) -> None:
-        """A session that the node knows goes on being the client's; any other client gets an id that no session ever has."""
+        """Send the connect reply. A client keeps a session that the node knows; any other gets a negative id, which no session
+        has.
+        """
         self._connection, service = connection, connection.service
         machine, options = service.machine, service.options
         known = machine.sessions.get(SessionId(request.session))
@@ -59,7 +61,7 @@ class ReadOnlySession:
         connection.queue(encode_connect_reply(connection.timeout_ms, connection.session, password, True))
 
     def receive(self, data: bytes) -> int:
-        """Answer the whole requests in `data`, while the client reads the answers. Gives how many bytes were taken."""
+        """Answer the complete requests in `data` until the output is congested. Return the number of bytes consumed."""
         connection, at = self._connection, 0
         while len(data) - at >= 12 and connection.state == READ_ONLY and not connection.output.is_congested:
             length, xid, opcode = REQUEST_HEAD.unpack_from(data, at)
@@ -87,7 +89,7 @@ class ReadOnlySession:
             connection.close_after_flush("the client is through", NO_EVENT)
         if opcode in (OP_CLOSE_SESSION, OP_AUTH):
             return encode_reply(xid, index, 0)
-        if opcode == OP_GET_ALL_CHILDREN_NUMBER:  # what would be counted bit by bit is not
+        if opcode == OP_GET_ALL_CHILDREN_NUMBER:  # a subtree that needs an incremental count gets a timeout
             counted = requests.answer_count(connection, xid, frame, lambda _: None, lambda: False)
             return counted or encode_reply(xid, index, REQUEST_TIMEOUT)
         return requests.answer(connection, opcode, xid, frame)

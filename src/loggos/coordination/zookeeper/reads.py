@@ -1,15 +1,13 @@
-"""Reads of the tree, answered by this node alone from the state it has applied (ZooKeeper's reads: possibly behind, never
-ahead, never back).
+"""The handlers of read requests, which a node answers from its own applied state.
 
-Rules:
-- A handler gets a whole request frame and gives a whole reply frame; `ReadError` becomes its error code. It changes nothing
-  but watches.
-- A watch is registered where the read succeeded; exists also registers where the node is missing.
-- READ is checked against the identities that the log knows of the session, never against anything of this connection.
+As in ZooKeeper, a read may be stale, but it never shows uncommitted state and never goes back in time.
+
+- A handler takes a whole request frame and returns a whole reply frame, or raises `ReadError`. It changes nothing except watches.
+- A watch is registered if the read succeeds. exists also registers one if the znode is missing.
+- READ permission is checked against the identities that the log has for the session, never against connection state.
 - The zxid of a reply is the index that this node has applied.
 
-Must not know: sockets, the log, the order of requests. Source: FinalRequestProcessor.java and DataTree.java of Apache
-ZooKeeper 3.9.
+The behaviour follows FinalRequestProcessor.java and DataTree.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -73,17 +71,17 @@ from loggos.coordination.zookeeper.codec import (
     encode_strings,
 )
 
-BODY_AT: Final = 12  # of a request's body in its frame: after length, xid and opcode
+BODY_AT: Final = 12  # the offset of a request's body in its frame, after length, xid and opcode
 _STAT_BYTES: Final = STAT.size
-_DATA_HEAD: Final = struct.Struct(REPLY_HEAD.format + "i")  # and how long the data is
-_COPIED_BYTES: Final = 4096  # below it one more copy costs less than a join
-_NULL: Final = INT32.pack(-1)  # the data of a node that was given none
-_COUNT: Final = b"count="  # what the statistics of a quota begin with
-NO_ZXID: Final = -1  # of events that catch a client up: not of one change
+_DATA_HEAD: Final = struct.Struct(REPLY_HEAD.format + "i")  # the reply header and the data length
+_COPIED_BYTES: Final = 4096  # below this size, concatenation is cheaper than a join
+_NULL: Final = INT32.pack(-1)  # null data
+_COUNT: Final = b"count="  # the prefix of a quota's statistics
+NO_ZXID: Final = -1  # for events that a reconnecting client has missed, which stand for no single change
 
 
 class ReadError(ClientError):
-    """A read that is answered with an error code."""
+    """A read failed with ZooKeeper's error `code`."""
 
     def __init__(self, code: int) -> None:
         super().__init__(f"error {code}")
@@ -91,7 +89,7 @@ class ReadError(ClientError):
 
 
 class ReadingClient(ClientConnection, Protocol):
-    """What a read needs of its connection."""
+    """What a read handler needs from its connection."""
 
     service: CoordinationService
 
@@ -105,12 +103,13 @@ Handler = Callable[[ReadingClient, int, bytes], bytes]
 
 
 def identities_of(client: ReadingClient) -> Identities:
+    """Return the identities of the client's session, or none if the session does not exist."""
     session = client.service.machine.sessions.get(SessionId(client.session))
     return session.identities if session is not None else ()
 
 
 def _path_and_watch(frame: bytes) -> tuple[bytes, bool]:
-    """The body of exists, getData and getChildren: ustring path, bool watch."""
+    """Decode the body of exists, getData and getChildren: a path and a watch flag."""
     if len(frame) < BODY_AT + 5:
         raise FrameError(f"a request of {len(frame)} bytes is too short for a path and a watch flag")
     size: int = INT32.unpack_from(frame, BODY_AT)[0]
@@ -121,7 +120,7 @@ def _path_and_watch(frame: bytes) -> tuple[bytes, bool]:
 
 
 def _readable_node(client: ReadingClient, path: bytes) -> Znode:
-    """The node at `path`, if this client may read it."""
+    """Return the znode at `path`. Raises ReadError if it is missing or the client may not read it."""
     node = client.service.machine.tree.nodes.get(path)
     if node is None:
         raise ReadError(NO_NODE)
@@ -135,8 +134,11 @@ def _may_read(client: ReadingClient, node: Znode) -> bool:
 
 
 def _client_view(client: ReadingClient, path: bytes, node: Znode) -> Znode:
-    """The node as clients see it: /zookeeper/config says who the members are, unless somebody has written there, and below
-    /zookeeper/quota is what a path holds now."""
+    """Return the znode as clients see it, with generated data for the special paths.
+
+    /zookeeper/config lists the members unless a client has written to it, and the statistics under /zookeeper/quota show current
+    usage.
+    """
     if path == CONFIG and not node.data:
         data = client.service.options.members()
     elif path.startswith(QUOTA) and path.endswith(QUOTA_STATS):
@@ -150,7 +152,7 @@ def _client_view(client: ReadingClient, path: bytes, node: Znode) -> Znode:
 
 
 def _watch(client: ReadingClient, path: bytes, mode: int) -> None:
-    """Register, unless the connection holds too many watches already."""
+    """Register a watch. Raises ReadError if the connection already has the maximum number of watches."""
     service = client.service
     watches_max = service.options.watches_per_connection_max
     if service.watches.count_of(client) >= watches_max:
@@ -162,10 +164,11 @@ def _watch(client: ReadingClient, path: bytes, mode: int) -> None:
     service.watches.add(client, path, mode)
 
 
-# --- one node ------------------------------------------------------------------------------------------------------------
+# --- one znode ------------------------------------------------------------------------------------------------------------------
 
 
 def exists(client: ReadingClient, xid: int, frame: bytes) -> bytes:
+    """Answer exists with the znode's Stat."""
     path, watch = _path_and_watch(frame)
     if b"\0" in path:
         raise ReadError(BAD_ARGUMENTS)
@@ -176,18 +179,19 @@ def exists(client: ReadingClient, xid: int, frame: bytes) -> bytes:
         _watch(client, path, DATA)
     if node is None:
         raise ReadError(NO_NODE)
-    if not node.data or node.data.startswith(_COUNT):  # no others are shown as anything else
+    if not node.data or node.data.startswith(_COUNT):  # only such znodes can have generated data
         node = _client_view(client, path, node)
     return REPLY_HEAD.pack(REPLY_HEAD_BYTES + _STAT_BYTES, xid, client.service.index, 0) + encode_stat(node)
 
 
 def get_data(client: ReadingClient, xid: int, frame: bytes) -> bytes:
+    """Answer getData with the znode's data and Stat."""
     path, watch = _path_and_watch(frame)
     node = _readable_node(client, path)
     if watch:
         _watch(client, path, DATA)
     data = node.data
-    if not data or data.startswith(_COUNT):  # no others are shown as anything else
+    if not data or data.startswith(_COUNT):  # only such znodes can have generated data
         node = _client_view(client, path, node)
         data = node.data
         if data is None:
@@ -206,22 +210,23 @@ def _node_to_list(client: ReadingClient, frame: bytes) -> Znode:
 
 
 def get_children(client: ReadingClient, xid: int, frame: bytes) -> bytes:
+    """Answer getChildren with the children's names."""
     return _reply_of_parts(xid, client.service.index, listing_of_children(_node_to_list(client, frame)))
 
 
 def get_children2(client: ReadingClient, xid: int, frame: bytes) -> bytes:
+    """Answer getChildren2 with the children's names and the znode's Stat."""
     node = _node_to_list(client, frame)
     return _reply_of_parts(xid, client.service.index, [*listing_of_children(node), encode_stat(node)])
 
 
 def _reply_of_parts(xid: int, index: int, parts: list[bytes | bytearray]) -> bytes:
-    """A listing can have many times the usual 1 MiB of a frame: as with ZooKeeper it is the client that says how much it takes
-    (jute.maxbuffer)."""
+    """Join a reply that may be many times the usual 1 MiB. As with ZooKeeper, the client's jute.maxbuffer sets the limit."""
     return b"".join((REPLY_HEAD.pack(REPLY_HEAD_BYTES + sum(map(len, parts)), xid, index, 0), *parts))
 
 
 def get_acl(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    """Whoever may not change the list sees its digests without the hash."""
+    """Answer getACL. A client without ADMIN permission sees digest ids with the hash masked."""
     path = Reader(frame, BODY_AT).buffer()
     node = client.service.machine.tree.nodes.get(path)
     if node is None:
@@ -235,11 +240,11 @@ def get_acl(client: ReadingClient, xid: int, frame: bytes) -> bytes:
     return encode_reply(xid, client.service.index, 0, encode_acl(acl) + encode_stat(node))
 
 
-# --- many nodes ----------------------------------------------------------------------------------------------------------
+# --- many znodes ----------------------------------------------------------------------------------------------------------------
 
 
 def multi_read(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    """getData and getChildren, as one; each has its own result or error."""
+    """Answer a multiRead of getData and getChildren operations. Each has its own result or error."""
     reader = Reader(frame, BODY_AT)
     results: list[bytes] = []
     size = 0
@@ -250,7 +255,7 @@ def multi_read(client: ReadingClient, xid: int, frame: bytes) -> bytes:
         if len(results) >= MULTI_READS_MAX or opcode not in (OP_GET_DATA, OP_GET_CHILDREN):
             raise FrameError(f"operation {opcode} in a multi read of {len(results)} so far")
         path = reader.buffer()
-        reader.boolean()  # watches are not for multi reads
+        reader.boolean()  # the watch flag, which a multiRead ignores
         try:
             results.append(_read_one(client, opcode, path))
         except ReadError as error:
@@ -271,7 +276,7 @@ def _read_one(client: ReadingClient, opcode: int, path: bytes) -> bytes:
 
 
 def get_ephemerals(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    """Those of the client's own session under a prefix."""
+    """Answer getEphemerals with the session's own ephemerals under a prefix."""
     prefix = Reader(frame, BODY_AT).buffer()
     session = client.service.machine.sessions.get(SessionId(client.session))
     paths = list(session.ephemerals) if session is not None else []
@@ -283,13 +288,13 @@ def get_ephemerals(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 def get_all_children_number(
     client: ReadingClient, xid: int, frame: bytes, on_done: Callable[[bytes], None], is_wanted: Callable[[], bool]
 ) -> bytes | None:
-    """All descendants of a node. If they are many they are counted bit by bit: None, and `later` gets the reply."""
+    """Answer getAllChildrenNumber. For a large subtree, return None and pass the reply to `on_done` later."""
     path = Reader(frame, BODY_AT).buffer()
     _readable_node(client, path)
     service = client.service
 
     def reply(nodes: int) -> bytes:
-        return encode_reply(xid, service.index, 0, INT32.pack(max(nodes - 1, 0)))  # it does not count itself
+        return encode_reply(xid, service.index, 0, INT32.pack(max(nodes - 1, 0)))  # the znode itself is not counted
 
     if path == ROOT:
         return reply(len(service.machine.tree.nodes))
@@ -301,7 +306,7 @@ def get_all_children_number(
 
 
 def who_am_i(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    """The identities this session has proved; of a digest the user only."""
+    """Answer whoAmI with the session's identities. Only the user name of a digest id is shown."""
     parts = []
     identities = identities_of(client)
     for scheme, identity in identities:
@@ -312,7 +317,7 @@ def who_am_i(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 # --- watches -------------------------------------------------------------------------------------------------------------
 
-# what checkWatches and removeWatches name: 1 children, 2 data, 3 any, 4 persistent, 5 persistent and recursive
+# The watcher types of checkWatches and removeWatches: 1 children, 2 data, 3 any, 4 persistent, 5 persistent and recursive.
 _MODES_OF_TYPE: Final = {1: (CHILD,), 2: (DATA,), 3: (DATA, CHILD, PERSISTENT, RECURSIVE), 4: (PERSISTENT,), 5: (RECURSIVE,)}
 _MODE_OF_ADD: Final = {0: PERSISTENT, 1: RECURSIVE}
 
@@ -327,6 +332,7 @@ def _path_and_modes(frame: bytes) -> tuple[bytes, tuple[int, ...]]:
 
 
 def check_watches(client: ReadingClient, xid: int, frame: bytes) -> bytes:
+    """Answer checkWatches, with NoWatcher if the connection has no such watch."""
     path, modes = _path_and_modes(frame)
     if not client.service.watches.contains(client, path, modes):
         raise ReadError(NO_WATCHER)
@@ -334,7 +340,7 @@ def check_watches(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def remove_watches(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    """Clients themselves tell their watchers that they were removed: the server sends no event for it."""
+    """Answer removeWatches. The server sends no event, because client libraries notify their removed watchers themselves."""
     path, modes = _path_and_modes(frame)
     if not client.service.watches.remove(client, path, modes):
         raise ReadError(NO_WATCHER)
@@ -342,7 +348,7 @@ def remove_watches(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def add_watch(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    """Persistent (0) or persistent and recursive (1), on a node that need not exist. The body is an ErrorResponse."""
+    """Answer addWatch, which sets a persistent or recursive watch on a path that need not exist. The body is an ErrorResponse."""
     reader = Reader(frame, BODY_AT)
     path, kind = reader.buffer(), reader.int32()
     mode = _MODE_OF_ADD.get(kind)
@@ -355,16 +361,17 @@ def add_watch(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def set_watches(client: ReadingClient, xid: int, frame: bytes) -> bytes:
+    """Answer setWatches, which restores one-shot watches after a reconnect."""
     return _set_watches(client, xid, frame, with_persistent=False)
 
 
 def set_watches2(client: ReadingClient, xid: int, frame: bytes) -> bytes:
+    """Answer setWatches2, which also restores persistent and recursive watches."""
     return _set_watches(client, xid, frame, with_persistent=True)
 
 
 def _set_watches(client: ReadingClient, xid: int, frame: bytes, *, with_persistent: bool) -> bytes:
-    """A client that reconnected brings its watches: those whose change it missed fire at once, before this reply. Of a node
-    that it may not read it is not told."""
+    """Restore the watches of a reconnected client. A watch whose change it missed fires at once, before the reply."""
     reader = Reader(frame, BODY_AT)
     seen = reader.int64()
     data, exist, child = reader.strings(), reader.strings(), reader.strings()
@@ -396,7 +403,7 @@ def _set_watches(client: ReadingClient, xid: int, frame: bytes, *, with_persiste
 
 
 def _notify_missed(client: ReadingClient, path: bytes, node: Znode | None, event: int) -> None:
-    """That this happened to a node while its client was away, or that it is gone."""
+    """Send the event that a client missed, or Deleted if the znode is gone. Nothing is sent for a znode that it may not read."""
     if node is None:
         client.notify(EVENT_DELETED, path, NO_ZXID)
     elif _may_read(client, node):

@@ -1,7 +1,7 @@
-"""Requests that the door answers without the tree: pings, refusals; and how an authentication is rewritten for the log.
+"""Dispatch of all requests that do not go through the log, handlers that need no tree, and the rewriting of auth requests.
 
-One table, `HANDLERS`, finds the handler of every opcode that is not a write; whatever is not in it is unimplemented.
-Must not know: sockets, the log. Source: ZooKeeperServer.java, ProviderRegistry.java, DigestAuthenticationProvider.java (3.9).
+`HANDLERS` maps opcodes to handlers. Any other opcode gets Unimplemented. The behaviour follows ZooKeeperServer.java,
+ProviderRegistry.java and DigestAuthenticationProvider.java of Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ from loggos.coordination.zookeeper.states import AUTHENTICATION_FAILED
 
 
 class RequestingClient(reads.ReadingClient, Protocol):
-    """What a request needs of its connection."""
+    """What a request handler needs from its connection."""
 
     def close_after_flush(self, reason: str, event: str = ...) -> None:
-        """Close once everything queued, this request's reply included, is sent."""
+        """Close the connection once all queued output, including this request's reply, has been sent."""
         ...
 
 
@@ -49,7 +49,7 @@ Handler = Callable[[RequestingClient, int, bytes], bytes]
 
 
 def answer(client: RequestingClient, opcode: int, xid: int, frame: bytes) -> bytes:
-    """The reply to any request that is not a write, now. A body that is none is a marshalling error, as in ZooKeeper."""
+    """Return the reply to a request that does not go through the log. As in ZooKeeper, a malformed body gets MarshallingError."""
     try:
         return HANDLERS.get(opcode, unimplemented)(client, xid, frame)
     except (reads.ReadError, FrameError) as error:
@@ -59,7 +59,7 @@ def answer(client: RequestingClient, opcode: int, xid: int, frame: bytes) -> byt
 def answer_count(
     client: RequestingClient, xid: int, frame: bytes, on_done: Callable[[bytes], None], is_wanted: Callable[[], bool]
 ) -> bytes | None:
-    """The reply to getAllChildrenNumber, now; or None, and `later` gets it, if it `is_wanted` then."""
+    """Return the reply to getAllChildrenNumber, or return None and pass it to `on_done` later if `is_wanted()` still holds."""
     try:
         return reads.get_all_children_number(client, xid, frame, on_done, is_wanted)
     except (reads.ReadError, FrameError) as error:
@@ -72,34 +72,38 @@ def _error_reply(client: RequestingClient, xid: int, error: reads.ReadError | Fr
 
 
 def ping(client: RequestingClient, xid: int, frame: bytes) -> bytes:
+    """Answer a ping."""
     return encode_reply(XID_PING, client.service.index, 0)
 
 
 def synced(client: RequestingClient, xid: int, frame: bytes) -> bytes:
-    """This node has applied all that was acknowledged before the sync arrived."""
+    """Answer a sync, once this node has applied everything that was acknowledged before the sync arrived."""
     return encode_reply(xid, client.service.index, 0, encode_buffer(Reader(frame, reads.BODY_AT).buffer()))
 
 
 def sync_failed(client: RequestingClient, xid: int, frame: bytes) -> bytes:
-    """No leader answered in time; clients retry this code."""
+    """Answer a sync whose read barrier failed with OperationTimeout, which clients retry."""
     return encode_reply(xid, client.service.index, OPERATION_TIMEOUT)
 
 
 def reconfig(client: RequestingClient, xid: int, frame: bytes) -> bytes:
+    """Reject reconfig with ReconfigDisabled."""
     return encode_reply(xid, client.service.index, RECONFIG_DISABLED)
 
 
 def refuse_write(client: RequestingClient, xid: int, frame: bytes) -> bytes:
-    """The code of ZooKeeper's read-only mode. Why, the status tells."""
+    """Reject a write with NotReadOnly, as ZooKeeper's read-only mode does. The node's status gives the reason."""
     return encode_reply(xid, client.service.index, NOT_READ_ONLY)
 
 
 def refuse_sasl(client: RequestingClient, xid: int, frame: bytes) -> bytes:
+    """Reject SASL authentication and close the connection."""
     _refuse_authentication(client, "SASL is not offered")
     return encode_reply(xid, 0, AUTH_FAILED)
 
 
 def auth_failed(client: RequestingClient, xid: int, frame: bytes) -> bytes:
+    """Reject an auth request and close the connection."""
     _refuse_authentication(client, "an authentication scheme that is not known, or a request that cannot be read")
     return encode_reply(xid, 0, AUTH_FAILED)
 
@@ -110,16 +114,17 @@ def _refuse_authentication(client: RequestingClient, reason: str) -> None:
 
 
 def unimplemented(client: RequestingClient, xid: int, frame: bytes) -> bytes:
+    """Reject a request with Unimplemented."""
     return encode_reply(xid, client.service.index, UNIMPLEMENTED)
 
 
 def digest_id(secret: bytes) -> bytes:
-    """The id that "user:password" proves: user:base64(sha1(user:password))."""
+    """Return the digest id of "user:password", which is user:base64(sha1(user:password))."""
     return secret.partition(b":")[0] + b":" + base64.b64encode(hashlib.sha1(secret, usedforsecurity=False).digest())
 
 
 def authenticated_ids(frame: bytes, address: str, super_digest: bytes | None) -> list[tuple[bytes, bytes]]:
-    """The (scheme, id) pairs that an auth request proves; none: refuse it. FrameError: it is no auth request."""
+    """Return the (scheme, id) pairs that an auth request proves, or none if it fails. Raises FrameError if it is malformed."""
     reader = Reader(frame, reads.BODY_AT)
     reader.int32()
     scheme, secret = reader.buffer(), reader.buffer()
@@ -134,8 +139,7 @@ def authenticated_ids(frame: bytes, address: str, super_digest: bytes | None) ->
 
 
 def rewrite_auth(xid: int, frame: bytes, address: str, super_digest: bytes | None) -> list[bytes]:
-    """An auth request as the log may hold it: a request for each id that it proves, none of them with the secret. Empty: refuse
-    it."""
+    """Rewrite an auth request for the log, as one request per proven id and without the secret. An empty list means failure."""
     try:
         return [encode_auth(xid, *proved) for proved in authenticated_ids(frame, address, super_digest)]
     except FrameError:
@@ -143,7 +147,7 @@ def rewrite_auth(xid: int, frame: bytes, address: str, super_digest: bytes | Non
 
 
 HANDLERS: Final[dict[int, Handler]] = {
-    **dict.fromkeys(BATCHED_WRITES, refuse_write),  # others go through the log
+    **dict.fromkeys(BATCHED_WRITES, refuse_write),  # a write only gets here while writes are being rejected
     **reads.HANDLERS,
     OP_PING: ping,
     OP_SYNC: synced,
@@ -152,7 +156,7 @@ HANDLERS: Final[dict[int, Handler]] = {
     OP_AUTH: auth_failed,
 }
 
-# how requests are counted; writes are counted as runs
+# The counter of each opcode. Writes are counted separately, per run.
 OTHER: Final = "other_requests"
 CLASS_OF: Final[dict[int, str]] = {
     **dict.fromkeys(reads.HANDLERS, "reads"),

@@ -1,8 +1,8 @@
-"""The ZooKeeper front door: a listening end point and the connections behind it.
+"""The ZooKeeper server: it listens for clients and keeps track of their connections.
 
-It admits connections within the limits, where the oldest that has said nothing makes room for the newest, closes those that
-do not introduce themselves in time, do not end a request that they began or do not take their last bytes, and knows them all for
-the four-letter words. Must not know: requests, the log.
+It enforces the connection limits; at a limit, the oldest connection that has sent no connect request is closed in favour of the
+new one. It also closes connections that miss a deadline: for the handshake, for completing a request, or for reading their last
+output.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from loggos.coordination.zookeeper.states import CONNECTING, NO_EVENT, REFUSED
 
 
 class ZooKeeperServer:
-    """`listen` as often as there are addresses; `factory` for protocols on other transports. `refused()` is told of each
-    connection for which there is no room."""
+    """Accepts ZooKeeper clients. `on_refused()` is called for each connection that arrives above a connection limit."""
 
     def __init__(self, service: CoordinationService, on_refused: Callable[[], None] = lambda: None) -> None:
         self.service = service
@@ -28,28 +27,29 @@ class ZooKeeperServer:
         self.connections: dict[ZooKeeperConnection, None] = {}
         self.port = 0
         self.started_s = service.clock.monotonic()
-        self.catch_up_wait_s = CATCH_UP_WAIT_MS / 1000  # of a client that has seen more than this node
+        self.catch_up_wait_s = CATCH_UP_WAIT_MS / 1000  # how long a client that is ahead of this node may wait
         self._by_address: dict[str, int] = {}
         self._servers: list[Server] = []
-        # when to give up on whom: all entries wait for the same time, so the first is due first
+        # Deadlines by connection. All entries of a dict have the same timeout, so the first entry is due first.
         self._handshaking: dict[ZooKeeperConnection, float] = {}
         self._lingering: dict[ZooKeeperConnection, float] = {}
         self._read_only: dict[ZooKeeperConnection, None] = {}
-        self._partial_frames: dict[ZooKeeperConnection, float] = {}  # a request that is not whole yet
+        self._partial_frames: dict[ZooKeeperConnection, float] = {}  # connections with an incomplete request
         service.tick_hooks.append(self.sweep)
 
     async def listen(self, network: Network, host: str, port: int) -> Server:
-        """Serve on an address; port 0 picks a free one. OSError when the port is taken."""
+        """Listen on an address; call it once per address. Port 0 picks a free port. Raises OSError if the port is taken."""
         server = await network.listen(host, port, self.factory)
         self._servers.append(server)
         self.port = self.port or server.port
         return server
 
     def factory(self) -> ZooKeeperConnection:
+        """Create the protocol for a new connection."""
         return ZooKeeperConnection(self)
 
     def close(self) -> None:
-        """Stop listening, and disconnect everyone."""
+        """Stop listening and close all connections."""
         for server in self._servers:
             server.close()
         self._servers.clear()
@@ -57,19 +57,21 @@ class ZooKeeperServer:
             connection.close("the node stops", event=NO_EVENT)
 
     def loop_soon(self, callback: Callable[[], None]) -> None:
+        """Run a callback in the next loop turn."""
         asyncio.get_running_loop().call_soon(callback)
 
     def loop_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Run a callback after a delay."""
         asyncio.get_running_loop().call_later(seconds, callback)
 
     def outstanding(self) -> int:
-        """Requests of all connections that were taken and not answered yet."""
+        """Return the number of unanswered requests of all connections."""
         return sum(connection.outstanding for connection in self.connections)
 
-    # --- connections come and go -----------------------------------------------------------------------------------------
+    # --- connection tracking ----------------------------------------------------------------------------------------------------
 
     def admit(self, connection: ZooKeeperConnection) -> bool:
-        """Count a new connection. False: over a limit."""
+        """Track a new connection. Return False if it exceeds a limit and must be closed."""
         options = self.service.options
         here = self._by_address.get(connection.address, 0)
         self.connections[connection] = None
@@ -85,8 +87,11 @@ class ZooKeeperServer:
         return True
 
     def _evict_idle(self, address: str | None) -> bool:
-        """Close the connection that has been silent for longest, from `address` if that is told: whoever connects only to be
-        silent keeps nobody out. It is not looked for far behind those that wait for a session."""
+        """Close the oldest connection that has sent no connect request, only from `address` if given. Return whether there was
+        one.
+
+        So idle connections cannot lock clients out. The search covers a bounded number of the oldest handshakes.
+        """
         for oldest in islice(self._handshaking, IDLE_CONNECTION_SCAN_MAX):
             if oldest.state == CONNECTING and address in (None, oldest.address):
                 oldest.close("it said nothing, and others need its place", abort=True)
@@ -95,7 +100,7 @@ class ZooKeeperServer:
         return False
 
     def remove(self, connection: ZooKeeperConnection) -> None:
-        """The socket is closed."""
+        """Stop tracking a connection whose socket has closed."""
         if connection not in self.connections:
             return
         del self.connections[connection]
@@ -111,33 +116,33 @@ class ZooKeeperServer:
             del self._by_address[connection.address]
 
     def handshake_done(self, connection: ZooKeeperConnection) -> None:
-        """The connection has its session, or knows that it has none: its deadline is void."""
+        """Cancel the handshake deadline of a connection whose connect request has been answered."""
         self._handshaking.pop(connection, None)
 
     def track_read_only(self, connection: ZooKeeperConnection) -> None:
-        """The connection reads here until a leader is known."""
+        """Track a read-only connection, which is closed once a leader is known."""
         self.handshake_done(connection)
         self._read_only[connection] = None
 
     def record_catch_up(self, seconds: float) -> None:
-        """So long it took this node to know all that its clients can have seen."""
+        """Adapt `catch_up_wait_s` to the time that a read barrier took."""
         self.catch_up_wait_s = min(max(2 * seconds, CATCH_UP_WAIT_MS / 1000), CATCH_UP_WAIT_MS_MAX / 1000)
 
     def linger(self, connection: ZooKeeperConnection) -> None:
-        """The connection is closed on our side; its client has some time to take what was sent."""
+        """Give the client of a closed connection some time to read its remaining output."""
         self._handshaking.pop(connection, None)
         self._lingering[connection] = self._deadline_s()
 
     def frame_started(self, connection: ZooKeeperConnection) -> None:
-        """A request's first bytes are there: the others must follow in time."""
+        """Start the deadline for completing a partial request."""
         self._partial_frames[connection] = self.service.clock.monotonic() + self.service.options.frame_deadline_ms / 1000
 
     def frame_finished(self, connection: ZooKeeperConnection) -> None:
-        """The request that was begun is whole, or nobody waits for it any more."""
+        """Cancel the deadline of a partial request."""
         self._partial_frames.pop(connection, None)
 
     def reading_resumed(self, connection: ZooKeeperConnection) -> None:
-        """The connection was not read from, and is again: its client cannot help what time was lost."""
+        """Restart the deadline of a partial request, because the client could not send while reading was paused."""
         if self._partial_frames.pop(connection, None) is not None:
             self.frame_started(connection)
 
@@ -145,7 +150,7 @@ class ZooKeeperServer:
         return self.service.clock.monotonic() + CONNECT_DEADLINE_MS / 1000
 
     def sweep(self, now_s: float) -> None:
-        """Give up on connections whose deadline has passed."""
+        """Close the connections whose deadline has passed, and the read-only connections if a leader is known."""
         for connection in self._due(self._handshaking, now_s):
             connection.close("no session within the deadline", abort=True, event=REFUSED)
         if self._read_only and self.service.accepts_sessions():

@@ -1,17 +1,17 @@
-"""What has been agreed with a client, and what is said when its connection ends."""
+"""The states of a client connection, and the events that are logged when it closes."""
 
 from __future__ import annotations
 
 from typing import Final
 
-CONNECTING: Final = 0  # nothing yet
-ATTACHING: Final = 1  # its connect request is with the log
-READ_ONLY: Final = 2  # it reads at a node without a leader, and has no session here
+CONNECTING: Final = 0  # no connect request yet
+ATTACHING: Final = 1  # the connect request is being processed
+READ_ONLY: Final = 2  # served in read-only mode, without an attached session
 LIVE: Final = 3
-ENDING: Final = 4  # no further requests are read; what is outstanding is answered, then the connection closes
+ENDING: Final = 4  # no more requests are read; the outstanding ones are answered, and then the connection closes
 CLOSED: Final = 5
 
-# what is written to the log of events when a connection ends; nothing where the client is through
+# The event that is logged when a connection closes. A regular close is not logged.
 DISCONNECTED: Final = "client disconnected"
 REFUSED: Final = "client refused"
 BAD_FRAME: Final = "bad frame"

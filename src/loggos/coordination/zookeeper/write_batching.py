@@ -1,7 +1,4 @@
-"""Writes of one client on their way to the log: gathered into a run over a loop turn, sealed as a command, in flight.
-
-Must not know: requests, replies, the log beyond the size of a command.
-"""
+"""Batching of one client's writes: they are collected during a loop turn, sealed into a command, and tracked while in flight."""
 
 from __future__ import annotations
 
@@ -18,31 +15,35 @@ assert RUN_BYTES_MAX >= 4 + JUTE_FRAME_BYTES_MAX, "every legal frame fits a comm
 
 
 class WriteBatcher:
-    """`sealed`: commands that the log has not taken, each with its last sequence and when it came. `in_flight`: of those that it
-    has, the last sequence, the size and when they came."""
+    """The writes of one connection that have not been applied yet.
+
+    `sealed` holds (command, last sequence, time) for commands that the log has not accepted yet. `in_flight` holds (last
+    sequence, size, time) for those that it has.
+    """
 
     __slots__ = ("_chunks", "_size_bytes", "count", "in_flight", "sealed")
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []
         self._size_bytes = 0
-        self.count = 0  # writes in the run that is being gathered
+        self.count = 0  # the writes in the open batch
         self.sealed: deque[tuple[bytes, int, float]] = deque()
         self.in_flight: deque[tuple[int, int, float]] = deque()
 
     def fits(self, chunk: bytes, count: int) -> bool:
-        """Do these writes fit into the run that is being gathered?"""
+        """Return whether these writes fit into the open batch."""
         return not self.count or (
             self._size_bytes + len(chunk) <= RUN_BYTES_MAX and self.count + count <= REQUESTS_PER_COMMAND_MAX
         )
 
     def add(self, chunk: bytes, count: int) -> None:
+        """Add a chunk of `count` write frames to the open batch."""
         self._chunks.append(chunk)
         self._size_bytes += len(chunk)
         self.count += count
 
     def seal(self, session: SessionId, generation: int, last: int, now_s: float) -> int:
-        """Close the run that was gathered, whose last write has the sequence `last`: one command, of so many bytes."""
+        """Turn the open batch, whose last write has the sequence `last`, into a command. Return its size in bytes."""
         count = self.count
         command = encode_request_chunks(session, generation, last - count + 1, count, self._chunks)
         self.sealed.append((command, last, now_s))
@@ -51,10 +52,10 @@ class WriteBatcher:
         return len(command)
 
     def propose_sealed(self, propose: Callable[[bytes], bool]) -> bool:
-        """Give the log what is sealed. False: it takes no more."""
+        """Propose the sealed commands in order. Return False if the log does not accept them all."""
         while self.sealed:
             command, last, when_s = first = self.sealed.popleft()
-            self.in_flight.append((last, len(command), when_s))  # before it is proposed: a log may answer at once
+            self.in_flight.append((last, len(command), when_s))  # before proposing, because the log may answer synchronously
             if not propose(command):
                 self.in_flight.pop()
                 self.sealed.appendleft(first)
@@ -62,10 +63,11 @@ class WriteBatcher:
         return True
 
     def held_bytes(self) -> int:
-        """Commands that are with the log are bounded there, for all clients of the node."""
+        """Return the size of the sealed commands. Commands in flight are not counted, because the log bounds them."""
         return sum([len(command) for command, _, _ in self.sealed]) if self.sealed else 0
 
     def drop(self) -> None:
+        """Discard all writes, because the connection has closed."""
         self.sealed.clear()
         self._chunks.clear()
         self._size_bytes = self.count = 0

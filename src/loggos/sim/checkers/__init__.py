@@ -1,14 +1,14 @@
-"""History checkers: pure functions from what clients saw, and what the log says, to a list of violations.
+"""History checkers in the style of Jepsen: pure functions from the clients' history and the log to a list of violations.
 
-- `history`        the values: operations, the log, watch events
-- `matching`       which log entry is which client operation, where the recorder could not tell
-- `model`          an independent, simple model of the tree
-- `witness`        O(n): the log as the witness of every reply (run on every simulated seed)
-- `linearizable`   black box: Wing & Gong's search with Lowe's memory, per key, for short histories
-- `watches`        what a watcher must and must not see
-- `locks`          tokens, exclusion, guarded writes, exact counters
+- `history`: the values of a history: operations, log entries and watch events.
+- `matching`: matches log entries to client operations, if the recorder could not.
+- `model`: a simple model of the znode tree, independent of the real one.
+- `witness`: checks every reply against the order of the log. It runs on every simulated seed.
+- `linearizable`: a black-box linearizability search per key, for short histories.
+- `watches`: the watch guarantees.
+- `locks`: fencing tokens, mutual exclusion, guarded writes and exact counters.
 
-May know: loggos.base. Must not know: asyncio, time, random, os; any production code it judges.
+The checkers may import loggos.base. They must not import asyncio, time, random, os, or the production code that they check.
 """
 
 from __future__ import annotations

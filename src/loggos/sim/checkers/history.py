@@ -1,8 +1,7 @@
-"""What was seen: the values that the checkers judge.
+"""The values that make up a history: client operations, log entries and watch events.
 
-Times are numbers of one clock that orders everything (virtual time in simulation, a machine's monotonic clock for real processes
-on one machine); two events at the same time count as unordered. Paths are text. An index is the log's (the zxid).
-A recorder appends to plain lists; nothing here is clever.
+All times come from one clock: virtual time in a simulation, or the monotonic clock for real processes on one host. Two events
+with the same time are concurrent. Paths are text. An index is a position in the log (the zxid).
 """
 
 from __future__ import annotations
@@ -17,8 +16,8 @@ Time = float
 WRITES = ("create", "delete", "set", "multi", "check")  # `check` alone goes through the log, too
 READS = ("get", "exists", "children")
 ENDS = ("close", "expire")  # the end of a session, in the log
-REAP = "reap"  # the cell deletes a container that was left empty
-ATTACH = "attach"  # a session was begun, or taken up by another connection: in the log, without effect on the tree
+REAP = "reap"  # the cluster deletes an empty container
+ATTACH = "attach"  # a session is created or resumed; it is in the log but does not affect the tree
 
 OK = 0
 NO_NODE = -101
@@ -27,17 +26,19 @@ NO_CHILDREN_FOR_EPHEMERALS = -108
 NODE_EXISTS = -110
 NOT_EMPTY = -111
 RUNTIME_INCONSISTENCY = -2
-NOT_APPLIED = (-112, -118, -119, -124, -127)  # refused before the log: such an operation has no entry
+NOT_APPLIED = (-112, -118, -119, -124, -127)  # codes of operations that were rejected without a log entry
 
 
 class Outcome(Enum):
-    KNOWN = "known"  # a reply came, good or bad
-    UNKNOWN = "unknown"  # no reply: applied once, or not at all
-    FAILED = "failed"  # certainly not applied (never sent)
+    """What the client knows about an operation."""
+
+    KNOWN = "known"  # a reply arrived, with success or with an error
+    UNKNOWN = "unknown"  # indeterminate: no reply arrived, so it was applied once or not at all
+    FAILED = "failed"  # definitely not applied, because it was never sent
 
 
 class StatView(NamedTuple):
-    """What a reply showed of a node; None: not shown, not checked."""
+    """The Stat fields that a reply showed. A field that is None is not checked."""
 
     version: int | None = None
     czxid: int | None = None
@@ -51,24 +52,24 @@ class StatView(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What was asked. `create`: path is the one asked for, without a sequence suffix."""
+    """A client's request. For a sequential create, `path` has no sequence suffix."""
 
     kind: str  # one of WRITES, READS, ENDS, or "sync", "add_watch" (persistent), "remove_watches"
     path: str = ""
     data: bytes = b""
-    version: int = -1  # of a reap: the pzxid that its proposer saw
+    version: int = -1  # for a reap: the pzxid that its proposer saw
     ephemeral: bool = False
     sequential: bool = False
     container: bool = False
-    parts: tuple[Request, ...] = ()  # of a multi
-    watch: bool = False  # a one-shot watch was asked for
-    recursive: bool = False  # of an add_watch
+    parts: tuple[Request, ...] = ()  # the operations of a multi
+    watch: bool = False  # whether it sets a one-shot watch
+    recursive: bool = False  # for add_watch
     linearizable: bool = False  # a read that must not be stale
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """What was answered. `zxid`: the header's; 0: not recorded."""
+    """A server's reply. `zxid` comes from the reply header, and is 0 if it was not recorded."""
 
     code: int = OK
     zxid: int = 0
@@ -76,14 +77,16 @@ class Reply:
     stat: StatView | None = None
     path: str | None = None  # create
     children: tuple[str, ...] | None = None  # in any order
-    codes: tuple[int, ...] = ()  # multi: one per part
+    codes: tuple[int, ...] = ()  # multi: one per operation
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One request of a client. `sequence`: its number in the session, from 1, in the order it was sent (0 for none). `order`: the
-    place
-    of its reply among everything its connection received, watch events included (0: by time)."""
+    """One request of a client, with its outcome.
+
+    `sequence` numbers the session's requests from 1 in the order of sending (0 for none). `order` is the position of the reply
+    among everything that the connection received, including watch events (0 to order by time).
+    """
 
     process: int
     session: int
@@ -99,8 +102,10 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """One operation of the log. `code`: of a multi, that of the part that failed. `sequence`: the client's number of it, 0 where
-    the recorder could not tell (see matching.py).
+    """One operation in the log.
+
+    For a multi, `code` is that of the operation that failed. `sequence` is the client's sequence number, or 0 if the recorder
+    could not determine it (see matching.py).
     """
 
     index: int
@@ -109,36 +114,36 @@ class Applied:
     code: int = OK
     sequence: int = 0
     applied_at: Time | None = None  # when the first node applied it
-    last_seen: int | None = None  # of an expire: the session's last index as its proposer saw it
+    last_seen: int | None = None  # for an expire: the session's last index as its proposer saw it
 
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """A watch event as a client received it. `order`: as of an Operation."""
+    """A watch event as a client received it. `order` has the same meaning as in `Operation`."""
 
     process: int
     session: int
     at: Time
     kind: str  # created, deleted, changed, children
     path: str
-    zxid: int = 0  # 0: the server did not say
+    zxid: int = 0  # 0 if the server sent none
     connection: int = 0
     order: int = 0
 
 
 @dataclass(slots=True)
 class History:
-    """Everything of one run. `operations` in any order; `log` by index."""
+    """The history of one run. `operations` may be in any order, and `log` is ordered by index."""
 
     operations: Sequence[Operation] = ()
     log: Sequence[Applied] = ()
     events: Sequence[WatchEvent] = ()
     session_timeouts: dict[int, Time] = field(default_factory=dict)
-    kept: Sequence[tuple[int, Time, Time]] = ()  # (session, since, until): kept alive by answered pings while nothing was wrong
+    kept: Sequence[tuple[int, Time, Time]] = ()  # (session, since, until): kept alive by answered pings, without faults
 
 
 class Violation(NamedTuple):
-    """A rule that was broken: by name, and told with the operations concerned."""
+    """A violated rule: its name, and a message that describes the operations involved."""
 
     rule: str
     message: str

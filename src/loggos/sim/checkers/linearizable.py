@@ -1,10 +1,11 @@
-"""Is there an order that explains a history? Wing & Gong's search with Lowe's memory, one key at a time.
+"""A black-box linearizability checker: Wing and Gong's search with Lowe's memoization, one key at a time.
 
-Rules: linearizability is a property per object, so a history is first cut by key (Herlihy and Wing's locality;
-P-compositionality, Horn and Kroening): many short searches instead of one hopeless one. An operation of unknown outcome may have
-taken effect at any time after it was invoked, or never. The search is bounded: beyond `steps_max` the verdict is UNDECIDED, never
-a guess. Black box: knows no log. For short histories; the witness check is for all.
-Source: Wing and Gong 1993; Lowe, "Testing for linearizability" (2017).
+Linearizability is local (Herlihy and Wing; P-compositionality in Horn and Kroening), so the history is first partitioned by key.
+That gives many short searches in place of an intractable one. An indeterminate operation may take effect at any time after its
+invocation, or never. The search is bounded: after `steps_max` steps the verdict is UNDECIDED.
+
+It needs no log, but suits only short histories; the witness check handles any length. Sources: Wing and Gong (1993); Lowe,
+"Testing for linearizability" (2017).
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ STEPS_MAX = 1_000_000  # about 2 s; a legal history of a thousand operations of 
 
 
 class Verdict(Enum):
+    """Whether a history is linearizable (LEGAL), is not (ILLEGAL), or exceeded the search's bound (UNDECIDED)."""
+
     LEGAL = "legal"
     ILLEGAL = "illegal"
     UNDECIDED = "undecided"
@@ -27,7 +30,7 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One operation on one object. `returned_at` None: its outcome is unknown, `result` means nothing."""
+    """One operation on one object. If `returned_at` is None, the operation is indeterminate and `result` is ignored."""
 
     key: str
     invoked_at: float
@@ -38,17 +41,18 @@ class Call:
 
 
 class Model(Protocol[S]):
-    """One object. `step` gives the state after `call`, or None when its result cannot come from `state`; `check` False: any
-    result.
-    """
+    """The sequential specification of one object."""
 
     initial: S
 
-    def step(self, state: S, call: Call, check: bool) -> tuple[S] | None: ...
+    def step(self, state: S, call: Call, check: bool) -> tuple[S] | None:
+        """Return the state after `call` in a 1-tuple, or None if `check` is set and the call's result is
+        impossible in `state`.
+        """
 
 
 class Register:
-    """read() → value; write(value); cas((old, new)) → whether it was done. Initially `initial`."""
+    """A register with read() → value, write(value), and cas((old, new)) → whether it succeeded."""
 
     def __init__(self, initial: Hashable = None) -> None:
         self.initial: Hashable = initial
@@ -67,7 +71,7 @@ class Register:
 
 
 class Count:
-    """add(n) → the number after it; read() → the number. Initially 0."""
+    """A counter that starts at 0, with add(n) → the new value, and read() → the value."""
 
     initial: int = 0
 
@@ -78,7 +82,7 @@ class Count:
 
 
 class Finding(NamedTuple):
-    """The verdict on one key; `longest`: how many of its calls the best attempt could put in order."""
+    """The verdict on one key. `longest` is the most calls that the search could linearize."""
 
     key: str
     verdict: Verdict
@@ -132,7 +136,7 @@ class _Search(Generic[S]):
                 else:
                     event = event.after
                 continue
-            if not stack:  # a call returned before it could be placed, and nothing is left to try
+            if not stack:  # a call returned before it could be linearized, and there is nothing to backtrack to
                 return Verdict.ILLEGAL
             last, state, known = stack.pop()
             done &= ~(1 << last.number)
@@ -143,7 +147,7 @@ class _Search(Generic[S]):
 
 
 def _linked(calls: Sequence[Call]) -> _Event:
-    """The events by time; at one time invocations first (such calls overlap). Unknown calls return after everything."""
+    """Link the events in time order. Invocations come first at equal times, and indeterminate calls return last."""
     marks: list[tuple[float, int, int, _Event]] = []
     for number, call in enumerate(calls):
         invoked, returned = _Event(number), _Event(number)
@@ -177,7 +181,7 @@ def _unlift(invoked: _Event) -> None:
 
 
 def partition(calls: Sequence[Call]) -> dict[str, list[Call]]:
-    """The calls by key, keys in order of appearance."""
+    """Group the calls by key, with the keys in order of appearance."""
     parts: dict[str, list[Call]] = {}
     for call in calls:
         parts.setdefault(call.key, []).append(call)
@@ -185,12 +189,12 @@ def partition(calls: Sequence[Call]) -> dict[str, list[Call]]:
 
 
 def without_unknown_reads(calls: Sequence[Call]) -> list[Call]:
-    """Without reads of unknown outcome: they showed nothing and changed nothing."""
+    """Drop indeterminate reads, which neither observed nor changed anything."""
     return [call for call in calls if call.returned_at is not None or call.action != "read"]
 
 
 def check_linearizable(calls: Sequence[Call], model: Model[S], steps_max: int = STEPS_MAX) -> list[Finding]:
-    """One finding per key. The history is linearizable if every verdict is LEGAL."""
+    """Return one finding per key. The history is linearizable if every verdict is LEGAL."""
     findings = []
     for key, part in partition(without_unknown_reads(calls)).items():
         search = _Search(model, part, steps_max)

@@ -1,5 +1,5 @@
-"""What locks and counters promise: tokens that increase, no two holders at once, no stale write accepted, no increment lost or
-doubled.
+"""Checkers for locks and counters: increasing fencing tokens, mutual exclusion, no stale writes, and no lost or duplicated
+increments.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from loggos.sim.checkers.history import Time, Violation
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """One hold. `ended_at`: when the holder released it, or learned that it was lost; None: it never came to know (killed)."""
+    """One acquisition of a lock. `ended_at` is when the holder released it or learned of its loss, or None if it never did."""
 
     lock: str
     holder: str
@@ -23,7 +23,7 @@ class Grant:
 
 @dataclass(frozen=True, slots=True)
 class GuardedWrite:
-    """A guarded write as the log has it. `code` 0: accepted."""
+    """A write that is guarded by a fencing token, as the log has it. `code` is 0 if it was accepted."""
 
     index: int
     lock: str
@@ -32,9 +32,9 @@ class GuardedWrite:
 
 
 def check_grants(grants: Sequence[Grant], exclusive: bool = True) -> list[Violation]:
-    """Per lock: tokens differ, increase in the order of acquisition, and (`exclusive`) no hold begins while another lasts.
+    """Check that each lock's tokens are unique and increase in order of acquisition, and with `exclusive` that no holds overlap.
 
-    A hold whose end nobody saw is not known to last: only its token counts.
+    For a hold without a recorded end, only the token is checked.
     """
     violations: list[Violation] = []
     by_lock: dict[str, list[Grant]] = {}
@@ -66,7 +66,7 @@ def check_grants(grants: Sequence[Grant], exclusive: bool = True) -> list[Violat
 
 
 def check_guarded_writes(writes: Sequence[GuardedWrite]) -> list[Violation]:
-    """Per lock, in the order of the log: once a holder's write was accepted, no smaller token's is."""
+    """Check that no write with a smaller token is accepted after one with a larger token, per lock and in log order."""
     violations: list[Violation] = []
     highest: dict[str, GuardedWrite] = {}
     for write in sorted(writes, key=lambda write: write.index):
@@ -82,7 +82,7 @@ def check_guarded_writes(writes: Sequence[GuardedWrite]) -> list[Violation]:
 
 
 def check_counter(initial: int, acknowledged: Sequence[int], unknown: Sequence[int], final: int) -> list[Violation]:
-    """Is `final` the sum of all acknowledged additions and of some of the unknown ones?"""
+    """Check that `final` equals `initial` plus all acknowledged additions plus some subset of the indeterminate ones."""
     base = initial + sum(acknowledged)
     possible = {base: None}
     for delta in unknown:

@@ -1,8 +1,9 @@
-"""Which entry of the log is which operation of a client, where the recorder could not number them.
+"""Matches log entries to client operations, for histories whose recorder could not number the entries.
 
-A session's operations reach the log in the order they were sent. So its entries are a subsequence of its operations in which only
-those of unknown outcome (or refused before the log) may be missing. Contents decide; where several assignments fit, one that
-leaves out no acknowledged operation is chosen. Cost: linear when requests differ, else the length of a run of equal ones.
+A session's operations reach the log in the order of sending. So its entries are a subsequence of its operations, from which only
+indeterminate or rejected operations may be missing. Entries are matched by content. If several assignments fit, one that omits no
+acknowledged operation is chosen. The cost is linear if requests differ, and otherwise grows with the length of a run of equal
+requests.
 """
 
 from __future__ import annotations
@@ -14,12 +15,15 @@ from loggos.sim.checkers.history import NOT_APPLIED, WRITES, Applied, Operation,
 
 
 def must_be_in_log(operation: Operation) -> bool:
-    """Was it answered in a way that only the log can give?"""
+    """Return whether the operation got a reply that implies a log entry."""
     return operation.outcome is Outcome.KNOWN and operation.reply is not None and operation.reply.code not in NOT_APPLIED
 
 
 def assign_sequences(operations: Sequence[Operation], log: Sequence[Applied]) -> list[Applied]:
-    """The log with every entry's `sequence` filled in from the operation it fits; 0 where it fits none (the witness says so)."""
+    """Return the log with each entry's `sequence` set from its operation.
+
+    An unmatched entry gets 0, which the witness reports.
+    """
     sent: dict[int, list[Operation]] = {}
     for operation in operations:
         if operation.request.kind in (*WRITES, "close"):
@@ -37,8 +41,8 @@ def assign_sequences(operations: Sequence[Operation], log: Sequence[Applied]) ->
 
 
 def _fit(operations: list[Operation], entries: list[Applied]) -> list[int]:
-    """For every entry of one session the sequence of its operation, or 0."""
-    layers: list[dict[int, int]] = []  # per entry: position of its operation -> position of the one before
+    """Return for each entry of one session the sequence of its operation, or 0."""
+    layers: list[dict[int, int]] = []  # per entry: candidate position of its operation -> position of the previous one
     reached: dict[int, int] = {-1: -1}
     for entry in entries:
         layer: dict[int, int] = {}

@@ -1,9 +1,10 @@
-"""A small model of the tree, written for judging and not for speed: dict path → Node, nodes never changed once stored.
+"""A small reference model of the znode tree, written for clarity and not for speed.
 
-Rules: every change gives a new Node, so that a checker can keep every state a path ever had. Modelled: create (ephemeral,
-sequential, container), delete, set, check, multi, the end of a session and of a container. Not modelled: ACLs, quotas, TTL; an
-entry whose code says that one of those refused it is taken at its word and has no effect.
-Source: ZooKeeper's protocol as in the reference; not the production tree, on purpose.
+Nodes are immutable, so a checker can keep every state that a path ever had. The model covers create (ephemeral, sequential,
+container), delete, set, check, multi, the end of a session and the deletion of a container. It does not cover ACLs, quotas or
+TTLs: an entry that failed because of one of these is trusted, and has no effect.
+
+It follows ZooKeeper's protocol, and deliberately shares no code with the production tree.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ MODELLED_CODES = (OK, NO_NODE, BAD_VERSION, NO_CHILDREN_FOR_EPHEMERALS, NODE_EXI
 
 
 class Node(NamedTuple):
+    """One state of a znode."""
+
     value: bytes
     version: int
     czxid: int
@@ -40,13 +43,14 @@ class Node(NamedTuple):
 
     @property
     def stat(self) -> StatView:
+        """The Stat that a client should see."""
         cversion = 2 * self.creates - len(self.children)
         length = len(self.value)
         return StatView(self.version, self.czxid, self.mzxid, self.pzxid, cversion, self.owner, length, len(self.children))
 
 
 class Result(NamedTuple):
-    """What applying gave. `path`: of a create, with its suffix. `codes`: of a multi, one per part."""
+    """The result of an operation. `path` is a created path with its suffix, and `codes` has one code per operation of a multi."""
 
     code: int
     path: str | None = None
@@ -54,17 +58,20 @@ class Result(NamedTuple):
 
 
 def parent_of(path: str) -> str:
+    """Return the parent of a path."""
     return path.rsplit("/", 1)[0] or "/"
 
 
 def name_of(path: str) -> str:
+    """Return the last name of a path."""
     return path.rsplit("/", 1)[1]
 
 
 class Tree:
-    """The state after the last applied index. `changed`: paths that the last `apply` changed; `events`: (kind, path) of what
-    watchers
-    are told of it, in order."""
+    """The model's state after the last applied index.
+
+    `changed` holds the paths that the last `apply` changed, and `events` its watch events as (kind, path), in order.
+    """
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {"/": Node(b"", 0, 0, 0, 0, 0, 0, ())}
@@ -74,12 +81,13 @@ class Tree:
         self._undo: list[tuple[str, Node | None]] | None = None
 
     def add(self, path: str) -> None:
-        """Put in a persistent node that was there before the history begins (with its parents)."""
+        """Add a persistent znode that existed before the history, with its parents."""
         if path not in self.nodes:
             self.add(parent_of(path))
             self._create(0, 0, Request("create", path))
 
     def apply(self, index: int, session: int, request: Request) -> Result:
+        """Apply one operation of a session at a log index."""
         self.changed, self.events = {}, []
         if request.kind in ("close", "expire"):
             return self._end(index, session)
@@ -142,7 +150,7 @@ class Tree:
         self.events += [("deleted", path), ("children", parent_path)]
 
     def _reap(self, index: int, session: int, request: Request) -> Result:
-        """Right only for a container that has had children and has none, with none in between since its proposer looked."""
+        """Delete a container. That is valid only if it has had children, has none, and has had none since its proposer saw it."""
         node = self.nodes.get(request.path)
         if node is None:
             return Result(NO_NODE)

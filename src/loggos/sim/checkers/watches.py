@@ -1,15 +1,19 @@
-"""What a watcher must see, and must not.
+"""Checks ZooKeeper's watch guarantees.
 
-Rules checked, per connection (a watch lives and dies with its connection), in the order in which things were received
-- watch-unasked   an event has a watch that was registered by a reply received before it, and that had not fired
-- watch-wrong     a one-shot watch fires for the first matching change after its registration; a persistent one for every change,
-  in order
-- watch-late      no reply shows a state (by its zxid) that includes a change whose event has not been received
-- watch-missed    a connection that lived to the end of the history was told everything it asked for
-A watch of `get` and `exists` hears created, changed, deleted; one of `children` hears children, deleted; a persistent one hears
-all of them on its node, a recursive one created, changed, deleted on its node and all below. A deletion is told once per
-connection, whatever watches it had on the node. Needs the zxids of replies (a registration without one is not judged); those of
-events are used if given. Source: ZooKeeper's watch guarantees; zookeeper-protocol.md, "Subtle points".
+A watch ends with its connection, so each connection is checked separately, in the order in which it received replies and events.
+The rules are:
+
+- watch-unasked: every event has a watch that an earlier reply registered and that has not fired yet.
+- watch-wrong: a one-shot watch fires for the first matching change after its registration, and a persistent watch for every
+  change, in order.
+- watch-late: no reply has a zxid at or beyond a change whose event has not been received.
+- watch-missed: a connection that lasts until the end of the history has received all its events.
+
+A `get` or `exists` watch matches created, changed and deleted. A `children` watch matches children and deleted. A persistent
+watch matches all four on its znode, and a recursive watch matches created, changed and deleted on its whole subtree. A connection
+gets one event per deletion, however many watches it had on the znode.
+
+A registration is checked only if its reply has a zxid. The zxids of events are checked if they are present.
 """
 
 from __future__ import annotations
@@ -26,13 +30,15 @@ CHILD_KINDS = ("children", "deleted")
 
 
 class WatchChange(NamedTuple):
+    """A change that watches can match."""
+
     zxid: int
     kind: str
     path: str
 
 
 class ChangeIndex:
-    """Everything that watchers are told, from the log."""
+    """All changes that the log implies, indexed by path."""
 
     def __init__(self, log: Sequence[Applied], existing: Sequence[str]) -> None:
         tree = Tree()
@@ -50,12 +56,13 @@ class ChangeIndex:
                 self._by_path.setdefault(path, []).append(change)
 
     def first(self, path: str, kinds: tuple[str, ...], after: int) -> WatchChange | None:
+        """Return the first change of one of these kinds to `path` after a zxid, or None."""
         changes = self._by_path.get(path, [])
         start = bisect_right(changes, after, key=lambda change: change.zxid)
         return next((change for change in changes[start:] if change.kind in kinds), None)
 
     def every(self, path: str, recursive: bool, after: int) -> list[WatchChange]:
-        """What a persistent watch is told, in order."""
+        """Return the changes after a zxid that a persistent or recursive watch must report, in order."""
         if not recursive:
             return [change for change in self._by_path.get(path, []) if change.zxid > after]
         below = path.rstrip("/") + "/"
@@ -67,22 +74,24 @@ class ChangeIndex:
 
 
 class PersistentWatch:
-    """A persistent watch: what it has yet to be told."""
+    """A persistent watch, with the changes that it must report and the number that it has delivered."""
 
     def __init__(self, path: str, recursive: bool, due: list[WatchChange]) -> None:
         self.path, self.recursive, self.due, self.delivered = path, recursive, due, 0
 
     def next(self) -> WatchChange | None:
+        """Return the next change to report, or None."""
         return self.due[self.delivered] if self.delivered < len(self.due) else None
 
     def covers(self, event: WatchEvent) -> bool:
+        """Return whether an event matches this watch."""
         if not self.recursive:
             return event.path == self.path
         return event.kind in DATA_KINDS and (event.path == self.path or event.path.startswith(self.path.rstrip("/") + "/"))
 
 
 class ConnectionWatches:
-    """One connection: walks over what it received. Each rule is a method of its own."""
+    """Replays what one connection received, and tracks its watches."""
 
     def __init__(self, name: tuple[int, int], changes: ChangeIndex, violations: list[Violation]) -> None:
         self.name, self.changes, self.violations = name, changes, violations
@@ -90,9 +99,11 @@ class ConnectionWatches:
         self.persistent: list[PersistentWatch] = []
 
     def report(self, rule: str, message: str) -> None:
+        """Record a violation on this connection."""
         self.violations.append(Violation(rule, f"connection {self.name[1]} of session {self.name[0]}: {message}"))
 
     def replied(self, operation: Operation) -> None:
+        """Check a reply, and register or remove the watch that its request names."""
         reply = operation.reply
         if reply is None or operation.outcome is not Outcome.KNOWN:
             return
@@ -110,17 +121,18 @@ class ConnectionWatches:
             self.one_shot.setdefault((request.path, kinds), reply.zxid)
 
     def registers(self, operation: Operation) -> bool:
-        """`exists` watches a node that is not there, too; the others only one that is."""
+        """Return whether a read sets its watch. It does on success, and `exists` also does if the znode is missing."""
         assert operation.reply is not None
         return operation.reply.code == OK or (operation.request.kind == "exists" and operation.reply.code == NO_NODE)
 
     def due_changes(self) -> list[WatchChange]:
-        """The next change that every watch has to tell."""
+        """Return the next change that each watch must report."""
         due = [self.changes.first(path, kinds, index) for (path, kinds), index in self.one_shot.items()]
         due += [watch.next() for watch in self.persistent]
         return [change for change in due if change is not None]
 
     def check_not_late(self, operation: Operation, zxid: int) -> None:
+        """Report each change up to a reply's zxid whose event has not been received."""
         for change in self.due_changes():
             if change.zxid <= zxid:
                 description = f"{operation.request.kind} {operation.request.path} (operation {operation.sequence})"
@@ -128,6 +140,7 @@ class ConnectionWatches:
                 self._forget(change)
 
     def received(self, event: WatchEvent) -> None:
+        """Check an event against the watches that it matches."""
         expected = self._take(event)
         if not expected:
             self.report("watch-unasked", f"no watch was waiting for {event.kind} {event.path} at zxid {event.zxid}")
@@ -138,10 +151,11 @@ class ConnectionWatches:
                 self.report("watch-wrong", f"told {event.kind} {event.path} at zxid {event.zxid}, due was {wanted}")
 
     def matches(self, event: WatchEvent, change: WatchChange) -> bool:
+        """Return whether an event reports this change."""
         return event.kind == change.kind and event.path == change.path and event.zxid in (0, change.zxid)
 
     def _take(self, event: WatchEvent) -> list[WatchChange | None]:
-        """The changes that the watches concerned were waiting for; one-shot ones are gone then."""
+        """Return the changes that the event's watches were waiting for, and consume the one-shot watches."""
         expected: list[WatchChange | None] = []
         for kinds in (DATA_KINDS, CHILD_KINDS):
             key = (event.path, kinds)
@@ -154,7 +168,7 @@ class ConnectionWatches:
         return expected
 
     def _forget(self, change: WatchChange) -> None:
-        """It is reported once; do not let it spoil what follows."""
+        """Skip a change that was reported as late, so that it causes no further violations."""
         for key, index in list(self.one_shot.items()):
             if self.changes.first(*key, index) == change:
                 del self.one_shot[key]
@@ -163,6 +177,7 @@ class ConnectionWatches:
                 watch.delivered += 1
 
     def check_not_missed(self) -> None:
+        """Report each change whose event never arrived."""
         for change in self.due_changes():
             self.report("watch-missed", f"was never told of {_describe(change)}")
 
@@ -170,7 +185,10 @@ class ConnectionWatches:
 def check_watches(
     history: History, alive: Sequence[tuple[int, int]] = (), existing: Sequence[str] = ("/zookeeper",)
 ) -> list[Violation]:
-    """`alive`: (session, connection) of those that stood, with nothing on its way, when the history ended."""
+    """Return the violations of the watch guarantees.
+
+    `alive` lists the (session, connection) pairs that were open, with nothing in flight, when the history ended.
+    """
     violations: list[Violation] = []
     changes = ChangeIndex(history.log, existing)
     received: dict[tuple[int, int], list[Operation | WatchEvent]] = {}
@@ -192,7 +210,10 @@ def check_watches(
 
 
 def _receive_order(item: Operation | WatchEvent) -> tuple[int, float, bool]:
-    """Where order is not recorded, time decides, and at one time the event counts as the first (the benefit of the doubt)."""
+    """Return the sort key of a reply or event: the recorded order, then time.
+
+    At equal times, the event is assumed to be first.
+    """
     if isinstance(item, WatchEvent):
         return item.order, item.at, False
     assert item.returned_at is not None

@@ -1,21 +1,21 @@
-"""The witness check: the log says in which order everything happened; every reply must agree with it. O(n log n).
+"""The witness check: the log gives the order of all writes, and every reply must be consistent with it. It takes O(n log n).
 
-Rules checked (the names that violations carry)
-- log-order        indices increase; an entry belongs to a known operation, or to none of the recorded clients
-- log-result       replaying the log through the model gives the code that the log recorded
-- acknowledged     what was acknowledged is in the log, once, with the result, path and stat that were acknowledged
-- at-most-once     no operation is in the log twice; one that failed for certain is not there at all
-- session-order    a session's operations have indices in the order they were sent
-- real-time        an operation invoked after another returned has the larger index; none has an index from before it was invoked
-- read-state       a read shows the state at one index, not beyond what anyone had asked for when it returned
-- read-monotonic   which is never before what its session has seen or written, on whatever connection
-- read-fresh       after a sync, or asked to be linearizable: never before what had been acknowledged when that was invoked; nor
-  is a sync answered by a server that is behind that
-- reply-zxid       the zxids in a connection's replies never go back, nor below the operation's own index
-- session-end      nothing of a session is applied after its end; nothing it owns outlives it (the model), or is read in its name
-- expiry           no session expires that wrote or was taken up since its proposer looked, or that got a write answered within
-  its timeout, or while answered pings kept it alive and nothing was wrong
-Source: safety rules, "The log is the witness"; faults-and-checkers B3 (rung a).
+A violation carries the name of one of these rules:
+
+- log-order: indices increase, and every write of a recorded session belongs to one of its operations.
+- log-result: replaying the log through the model gives the recorded result codes.
+- acknowledged: an acknowledged write is in the log, with the acknowledged result, path and Stat.
+- at-most-once: no operation is in the log twice, and one that definitely failed is not in it at all.
+- session-order: a session's operations are in the log in the order of sending.
+- real-time: an operation that is invoked after another has returned has the larger index.
+- read-state: a read shows the state at one index, which includes no write that was invoked after the read returned.
+- read-monotonic: that index is never below what the session has read or written, on any connection.
+- read-fresh: a linearizable read, or a read after a sync, includes every write that was acknowledged before that was invoked. The
+  server that answers a sync has applied those writes.
+- reply-zxid: the zxids of a connection's replies never decrease, and are never below the operation's own index.
+- session-end: no write of a session is applied after its end, no ephemeral outlives it, and it reads no later state.
+- expiry: a session does not expire if it has written or reconnected since the expiry was proposed, within its timeout after a
+  write, or while answered pings keep it alive and there are no faults.
 """
 
 from __future__ import annotations
@@ -46,21 +46,21 @@ from loggos.sim.checkers.model import MODELLED_CODES, Node, Result, Tree
 
 T = TypeVar("T", int, float)
 
-VIOLATIONS_MAX = 50  # enough to see what is wrong; the rest follows from it
+VIOLATIONS_MAX = 50  # enough to see what is wrong; later violations usually follow from these
 
 
 @dataclass(frozen=True, slots=True)
 class WitnessRules:
-    """What depends on the server under test."""
+    """The settings that depend on the server under test."""
 
-    existing: tuple[str, ...] = ("/zookeeper",)  # persistent nodes from before the history
-    ignored_stats: tuple[str, ...] = ("/",)  # nodes whose stat has a history of its own
-    reads_are_exact: bool = False  # the zxid of a read's reply is the very index whose state it shows
-    zxids_are_positions: bool = True  # reply zxids are the log's indices (False: only their order counts)
+    existing: tuple[str, ...] = ("/zookeeper",)  # persistent znodes that existed before the history
+    ignored_stats: tuple[str, ...] = ("/",)  # znodes whose Stat is affected by changes outside the history
+    reads_are_exact: bool = False  # a read's reply zxid is exactly the index whose state it shows
+    zxids_are_positions: bool = True  # reply zxids are log indices; if False, only their order is checked
 
 
 class PathHistory:
-    """Every state one path ever had: `indices[i]` is the first index of `states[i]`."""
+    """Every state that one path has had. `indices[i]` is the first index at which it had `states[i]`."""
 
     __slots__ = ("indices", "states")
 
@@ -70,7 +70,7 @@ class PathHistory:
 
 
 class Timeline:
-    """The log replayed: results by position, states by path and index, ends of sessions, and what was known when."""
+    """The log replayed through the model: the result of each entry, the states of each path, and the end of each session."""
 
     def __init__(self, log: Sequence[Applied], existing: Sequence[str]) -> None:
         tree = Tree()
@@ -85,7 +85,7 @@ class Timeline:
 
     def _apply(self, tree: Tree, entry: Applied) -> Result:
         if entry.code not in MODELLED_CODES:
-            return Result(entry.code)  # refused for a reason the model does not know: taken at its word, without effect
+            return Result(entry.code)  # rejected for a reason that is not modelled: trusted, and without effect
         if entry.request.kind in ENDS and entry.code == OK:
             self.ends.setdefault(entry.session, entry.index)
         if entry.request.kind == "expire" and entry.code != OK:
@@ -100,7 +100,7 @@ class Timeline:
         return result
 
     def first_index(self, path: str, matches: _Matcher, low: int, high: int) -> int | None:
-        """The smallest index in [low, high] at which the path's state matches."""
+        """Return the smallest index in [low, high] at which the path's state matches, or None."""
         history = self.paths.get(path)
         if history is None:
             return low if low <= high and matches.matches(None) else None
@@ -113,7 +113,7 @@ class Timeline:
 
 
 class _Matcher:
-    """Does a state of the node agree with what a read showed?"""
+    """Tests whether a state of a znode is consistent with a read's reply."""
 
     def __init__(self, operation: Operation, reply: Reply, ignore_stat: bool) -> None:
         self.kind, self.reply = operation.request.kind, reply
@@ -123,7 +123,7 @@ class _Matcher:
         if node is None:
             return self.reply.code == NO_NODE
         if self.reply.code != OK:
-            return self.reply.code not in MODELLED_CODES  # such as no permission: nothing was shown
+            return self.reply.code not in MODELLED_CODES  # for example NoAuth, which reveals nothing about the state
         if self.reply.value is not None and self.reply.value != node.value:
             return False
         if self.reply.children is not None and sorted(self.reply.children) != sorted(node.children):
@@ -132,11 +132,12 @@ class _Matcher:
 
 
 def stat_agrees(shown: StatView, node: Node) -> bool:
+    """Return whether all Stat fields that a reply showed equal those of the model's znode."""
     return all(seen is None or seen == real for seen, real in zip(shown, node.stat, strict=True))
 
 
 class RealTimeBounds:
-    """What had been acknowledged, and what had been asked for, at a time."""
+    """The bounds that real time puts on the applied index, given when writes were invoked and acknowledged."""
 
     def __init__(self, pairs: Sequence[tuple[Operation, Applied]]) -> None:
         returned = sorted(
@@ -149,12 +150,12 @@ class RealTimeBounds:
         self._invoked_latest: list[Time] = _running_maximum([time for _, time in by_index])
 
     def floor(self, time: Time) -> int:
-        """The highest index that was acknowledged to anyone before `time`."""
+        """Return the highest index that was acknowledged to any client before `time`."""
         count = bisect_left(self._return_times, time)
         return self._return_highest[count - 1] if count else 0
 
     def ceiling(self, time: Time, last: int) -> int:
-        """The highest index that can have been applied by `time`: the next one was asked for only later."""
+        """Return the highest index that can have been applied by `time`, because the next entry was invoked later."""
         position = bisect_right(self._invoked_latest, time)
         return self._indices[position] - 1 if position < len(self._indices) else last
 
@@ -167,7 +168,7 @@ def _running_maximum(values: list[T]) -> list[T]:
 
 
 class WitnessChecker:
-    """One run of the check. Each rule is a method of its own."""
+    """One run of the witness check. Each `check_` method appends to `violations`."""
 
     def __init__(self, history: History, rules: WitnessRules) -> None:
         self.history, self.rules = history, rules
@@ -183,6 +184,7 @@ class WitnessChecker:
         self.bounds = RealTimeBounds(self.pairs)
 
     def run(self) -> list[Violation]:
+        """Check all rules, and return at most VIOLATIONS_MAX violations."""
         self.check_log_order()
         self.check_log_results()
         self.check_real_time()
@@ -197,6 +199,7 @@ class WitnessChecker:
         return self.violations[:VIOLATIONS_MAX]
 
     def report(self, rule: str, message: str) -> None:
+        """Record a violation."""
         self.violations.append(Violation(rule, message))
 
     def _index_log(self) -> None:
@@ -213,6 +216,7 @@ class WitnessChecker:
     # --- the log by itself -----------------------------------------------------------------------------------------------
 
     def check_log_order(self) -> None:
+        """Check the rule log-order."""
         last = 0
         sessions = {operation.session: None for operation in self.history.operations}
         for entry in self.history.log:
@@ -226,12 +230,14 @@ class WitnessChecker:
                 )
 
     def check_log_results(self) -> None:
+        """Check the rule log-result."""
         for entry, result in zip(self.history.log, self.timeline.results, strict=True):
             if result.code != entry.code:
                 asked = f"{entry.request.kind} {entry.request.path}"
                 self.report("log-result", f"{asked} at {entry.index} gave {entry.code}, the model says {result.code}")
 
     def check_real_time(self) -> None:
+        """Check the rule real-time."""
         for operation, entry in self.pairs:
             floor = self.bounds.floor(operation.invoked_at)
             if floor >= entry.index:
@@ -241,6 +247,7 @@ class WitnessChecker:
                 )
 
     def check_after_end(self) -> None:
+        """Check that no session writes after its end."""
         for entry in self.history.log:
             end = self.timeline.ends.get(entry.session)
             if end is not None and entry.index > end and entry.code == OK and entry.request.kind in WRITES:
@@ -249,6 +256,7 @@ class WitnessChecker:
                 )
 
     def check_expiries(self) -> None:
+        """Check that no session expires after newer activity, or within its timeout after a write."""
         writes: dict[int, list[int]] = {}
         invoked: dict[int, Time] = {}
         by_entry = {entry.index: operation for operation, entry in self.pairs}
@@ -264,6 +272,7 @@ class WitnessChecker:
                     invoked[entry.session] = max(operation.invoked_at, invoked.get(entry.session, operation.invoked_at))
 
     def check_kept_alive(self) -> None:
+        """Check that no session expires while its pings are answered."""
         expired = {
             entry.session: entry.applied_at for entry in self.history.log if entry.request.kind == "expire" and entry.code == OK
         }
@@ -290,7 +299,8 @@ class WitnessChecker:
     # --- one session -----------------------------------------------------------------------------------------------------
 
     def check_session(self, session: int, operations: list[Operation]) -> None:
-        seen = 0  # the lowest index that explains all this session saw
+        """Check the operations of one session, which must be sorted by sequence."""
+        seen = 0  # the lowest index that explains everything that this session has seen
         last_written = 0
         zxids: dict[int, int] = {}
         for operation in operations:
@@ -316,7 +326,7 @@ class WitnessChecker:
             self._check_zxid(operation, found, zxids)
 
     def sync_floor(self, operation: Operation, reply: Reply) -> int:
-        """What a sync promises. The server that answers it must have applied that itself, whatever is read behind it."""
+        """Return the index that reads after a sync must include, and check that the server had applied it when it replied."""
         if reply.code != OK:
             return 0
         floor = self.bounds.floor(operation.invoked_at)
@@ -337,6 +347,7 @@ class WitnessChecker:
         zxids[operation.connection] = max(last, reply.zxid)
 
     def check_write(self, operation: Operation, found: tuple[Applied, Result] | None) -> None:
+        """Check a write against its log entry, which is None if it has none."""
         if found is None:
             if must_be_in_log(operation):
                 self.report("acknowledged", f"{_describe(operation)} was answered, but is not in the log")
@@ -350,6 +361,7 @@ class WitnessChecker:
             self.check_write_reply(operation, operation.reply, entry, result)
 
     def check_write_reply(self, operation: Operation, reply: Reply, entry: Applied, result: Result) -> None:
+        """Check that a write's reply has the code, path and Stat that the log implies."""
         if operation.request.kind == "multi":
             self._check_multi_reply(operation, reply, entry, result)
         elif reply.code != entry.code:
@@ -369,7 +381,7 @@ class WitnessChecker:
             self.report("acknowledged", f"{_describe(operation)} showed {shown}, the log at {index} gives {node.stat}")
 
     def _check_multi_reply(self, operation: Operation, reply: Reply, entry: Applied, result: Result) -> None:
-        """A failed multi's header says 0; its parts say which one failed."""
+        """Check the codes of a multi's operations. The header of a failed multi has code 0, so it is not compared."""
         if entry.code not in MODELLED_CODES:
             return
         if reply.codes and reply.codes != result.codes:
@@ -378,7 +390,7 @@ class WitnessChecker:
             )
 
     def check_read(self, operation: Operation, reply: Reply, seen: int) -> int:
-        """The lowest index that explains what the session has seen now."""
+        """Check a read, and return the lowest index that explains everything that the session has seen including it."""
         assert operation.returned_at is not None, operation
         high = self.read_ceiling(operation, reply)
         low = seen
@@ -394,7 +406,7 @@ class WitnessChecker:
         return seen
 
     def read_ceiling(self, operation: Operation, reply: Reply) -> int:
-        """No read shows what nobody had asked for, nor what comes after the server's last applied index or the session's end."""
+        """Return the highest index that a read can show, given real time, the reply's zxid and the end of the session."""
         assert operation.returned_at is not None
         high = self.bounds.ceiling(operation.returned_at, self.timeline.last)
         if reply.zxid > 0 and self.rules.zxids_are_positions:
@@ -428,7 +440,7 @@ class WitnessChecker:
 
 
 def check_witness(history: History, rules: WitnessRules | None = None) -> list[Violation]:
-    """All violations found (at most VIOLATIONS_MAX). The log must be numbered: see matching.assign_sequences."""
+    """Return at most VIOLATIONS_MAX violations. The log's entries must have sequences: see `matching.assign_sequences`."""
     return WitnessChecker(history, rules or WitnessRules()).run()
 
 

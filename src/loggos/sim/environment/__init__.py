@@ -1,12 +1,12 @@
-"""The simulated world: the ports of base/interfaces.py over virtual time, a faulty network and faulty disks, from one seed.
+"""The simulated environment: the interfaces of base/interfaces.py on virtual time, a faulty network and faulty disks.
 
-    loop.py       the event loop: a virtual clock, no selector, hosts whose callbacks can be dropped or held back
-    hosts.py      SimWorld and SimHost: what scenarios use
-    network.py    links, partitions, listeners, connections; transport.py: one end of a connection
-    disk.py       the Disk port with faults; inodes.py: which bytes and names survive a power cut
-    trace.py      the running hash of all that happened, counters, recorded lines
-    nemesis.py    schedules of faults from a seed, to be replayed and shrunk
-    interposition.py  interposes time and randomness for third-party clients, only while a world is entered
+- `hosts`: `SimEnvironment` and `SimHost`, which scenarios use.
+- `loop`, `incarnation`: the event loop with a virtual clock, and processes that can be killed or paused.
+- `network`, `transport`: links, partitions, listeners and TCP connections.
+- `disk`, `inodes`: a disk with faults, and the data that survives a power cut.
+- `trace`: the running hash of all events, counters, and random streams.
+- `nemesis`: fault schedules that can be replayed and shrunk.
+- `interposition`: simulated time and randomness for third-party clients.
 
-Same seed, same program: same trace hash. Nothing here knows a service.
+The same seed and the same program give the same trace hash. This package knows no service.
 """

@@ -1,12 +1,12 @@
-"""The simulated disk: ports.Disk over inodes.py, with latencies and faults.
+"""The simulated disk: `interfaces.Disk` on top of inodes.py, with latencies and faults.
 
-Rules: a `DiskDevice` is one machine's disk and survives its lives; a `SimDisk` is one life's port to it. As on the host, journal
-writes (`write_sync`) go one after another on one lane and everything else on another. What a life had handed over but not
-started dies with it; the one operation in progress happened wholly, or not at all, or (a journal write) without its sync, at
-random, so that a power cut can tear it. After a failed write or sync a
-file refuses for good.
+- A `DiskDevice` is one host's disk, and survives restarts. A `SimDisk` is one incarnation's access to it.
+- As on a real host, journal writes (`write_sync`) run in order on one lane, and all other operations on another.
+- When a process dies, its queued operations are lost. The operation in progress, at random, either completes or does not happen.
+  A journal write may also happen without its sync, so that a power cut can tear it.
+- After a failed write or sync, a file rejects all further writes and syncs of that incarnation.
 
-Faults are set on `platter.faults` by whoever torments the disk; each one that fires is counted in the trace.
+The nemesis sets faults on `device.faults`. Each fault that fires is counted in the trace.
 """
 
 from __future__ import annotations
@@ -36,24 +36,24 @@ SURVIVALS: Final = ("none", "all", "prefix", "each", "torn")
 
 @dataclass
 class DiskFaults:
-    """What goes wrong, as probabilities per operation; times in seconds, sizes in bytes. `calm()` is the default."""
+    """The active faults of a disk. Rates are probabilities per operation. By default there are none."""
 
-    latency_s: float = 0.0002  # mean of an operation; a sync takes twice as long
-    slow: float = 0.0  # an operation takes about `slow_s` more
+    latency_s: float = 0.0002  # the mean latency of an operation; a sync takes twice as long
+    slow: float = 0.0  # the probability that an operation takes about `slow_s` longer
     slow_s: float = 0.1
-    sync_s: float = 0.0  # each synced operation takes so much more: an SD card, a busy HDD
-    bytes_per_s: float = 1e12  # of a journal write
+    sync_s: float = 0.0  # added to every synced operation, as on an SD card or a busy HDD
+    bytes_per_s: float = 1e12  # the throughput of journal writes
     write_error: float = 0.0  # EIO
     sync_error: float = 0.0  # EIO, after which unsynced pages may hold old bytes
     read_error: float = 0.0
-    misdirected: float = 0.0  # a write lands elsewhere in the same file, by whole sectors
-    lost: float = 0.0  # a write is reported done and never happens
-    tears: bool = False  # the end of a process finds the journal write in progress written, and not synced
+    misdirected: float = 0.0  # a write lands elsewhere in the same file, shifted by whole sectors
+    lost: float = 0.0  # a write is acknowledged but never happens
+    tears: bool = False  # when a process dies, its journal write in progress is always written but not synced
     quota_bytes: int = 1 << 40
     is_hung: bool = False
 
     def reset(self) -> None:
-        """Everything works again (what was damaged stays so)."""
+        """Clear all faults. Data that was damaged stays damaged."""
         for name, value in vars(DiskFaults()).items():
             setattr(self, name, value)
 
@@ -64,30 +64,29 @@ class _Operation(NamedTuple):
     work: Callable[[], Any]
     future: asyncio.Future[Any]
     is_sync: bool
-    first_half: Callable[[], Any] | None = None  # what comes before the sync, where one operation is both
-    size_bytes: int = 0  # of a journal write
+    first_half: Callable[[], Any] | None = None  # for a combined write and sync: the write alone
+    size_bytes: int = 0  # the size of a journal write
 
 
 class DiskDevice:
-    """One machine's disk."""
+    """One host's disk: its contents, its faults and its queues of operations."""
 
     def __init__(self, host: str, loop: SimLoop, trace: Trace, rng: RandomStream, context: Context) -> None:
         self.host, self.loop, self.trace, self.rng, self.context = host, loop, trace, rng, context
         self.faults = DiskFaults()
-        self.is_copy_on_write = (
-            False  # bytes that take the place of others need room, too, and a part of them may find it (btrfs, ZFS)
-        )
-        self.volume_bytes = 1 << 40  # what a quota leaves of it is the faults' affair
+        self.is_copy_on_write = False  # overwrites need free space too, and may partly fail (btrfs, ZFS)
+        self.volume_bytes = 1 << 40  # the reported capacity; free space is limited by `faults.quota_bytes`
         self.root = DirectoryNode()
-        self.writes_since_tampering = 0  # journal writes that went where they should since the last that did not
+        self.writes_since_tampering = 0  # journal writes since the last lost or misdirected write
         self._recent: deque[tuple[FileNode, int, int]] = deque(maxlen=_RECENT_WRITES)
         self._lanes: tuple[deque[_Operation], deque[_Operation]] = (deque(), deque())
         self._timers: list[asyncio.TimerHandle | None] = [None, None]
-        self._due = [False, False]  # the head's time has come, but the disk hangs
+        self._due = [False, False]  # by lane: the first operation is due, but the disk hangs
 
     # --- operations ---
 
     def submit(self, lane: int, operation: _Operation) -> None:
+        """Queue an operation on a lane."""
         self._lanes[lane].append(operation)
         if len(self._lanes[lane]) == 1:
             self._start(lane)
@@ -122,11 +121,12 @@ class DiskDevice:
                 operation.future.set_result(result)
 
     def hang(self) -> None:
-        """Operations are taken and never answered, until `unhang`."""
+        """Stop completing operations until `unhang` is called."""
         self.faults.is_hung = True
         self.fault("hung disk")
 
     def unhang(self) -> None:
+        """End a hang, and complete the operations that were due."""
         self.faults.is_hung = False
         for lane in (JOURNAL_LANE, OTHER_LANE):
             if self._due[lane]:
@@ -135,14 +135,14 @@ class DiskDevice:
 
     @property
     def journal_sectors(self) -> int:
-        """How many sectors the journal write in progress has; 0: there is none."""
+        """The number of sectors of the journal write in progress, or 0 if there is none."""
         lane = self._lanes[JOURNAL_LANE]
         return -(-lane[0].size_bytes // SECTOR_BYTES) if lane else 0
 
-    # --- the machine's fate ---
+    # --- crashes and damage -----------------------------------------------------------------------------------------------------
 
     def incarnation_ended(self, incarnation: ProcessIncarnation) -> None:
-        """The process is gone: what it had queued never happens; the operation in progress may have."""
+        """Drop the queued operations of a dead process. Its operation in progress may still take effect."""
         for lane in (JOURNAL_LANE, OTHER_LANE):
             queue = self._lanes[lane]
             head = queue[0] if queue and queue[0].incarnation is incarnation else None
@@ -169,17 +169,20 @@ class DiskDevice:
             return
 
     def lose_power(self, survival: str | None = None) -> None:
-        """What was not synced is kept, dropped or torn; `survival` (one of SURVIVALS) is drawn if not given."""
+        """Keep, drop or tear the unsynced changes. `survival` is one of SURVIVALS, and is random by default."""
         survival = survival or self.rng.choice(SURVIVALS)
         self.root.lose_power(self.rng, survival)
         self.trace.event(self.loop.time(), self.host, "unsynced writes", survival)
 
     def wipe(self) -> None:
+        """Erase the disk."""
         self.root = DirectoryNode()
 
     def rot(self, prefix: str = "", sectors: int = 1) -> str:
-        """Damage stored sectors of a file whose path starts with `prefix`: bits flip or the sector reads as zeros. Where; "" if
-        nowhere. The last journal writes are spared: damage there cannot be told from a torn tail (a double fault)."""
+        """Corrupt sectors of a random file whose path starts with `prefix`. Return the location, or "" if nothing was corrupted.
+
+        The latest journal writes are spared, because damage there is indistinguishable from a torn tail (a double fault).
+        """
         files = [(path, node) for path, node in all_files(self.root) if path.startswith(prefix) and node.data]
         for _ in range(_ROT_TRIES if files else 0):
             path, node = self.rng.choice(files)
@@ -192,11 +195,12 @@ class DiskDevice:
         return any(node is written and start < until and end > since for written, since, until in self._recent)
 
     def journal_written(self, node: FileNode, offset: int, size: int) -> None:
+        """Record a journal write, which `rot` then spares for a while."""
         self.writes_since_tampering += 1
         self._recent.append((node, offset, offset + size))
 
     def rot_at(self, path: str, offset: int, sectors: int = 1) -> str:
-        """Damage `sectors` of a file from the sector that holds `offset` on."""
+        """Flip bits in, or zero, `sectors` sectors of a file, starting with the one that holds `offset`. Return the location."""
         node = dict(all_files(self.root))[path]
         start = offset - offset % SECTOR_BYTES
         end = min(len(node.data), start + sectors * SECTOR_BYTES)
@@ -209,12 +213,13 @@ class DiskDevice:
         return f"{path}:{start}"
 
     def fault(self, kind: str, detail: str = "") -> None:
+        """Count a fault in the trace."""
         self.trace.fault(self.loop.time(), self.host, kind, detail)
 
-    # --- names ---
+    # --- directories ------------------------------------------------------------------------------------------------------------
 
     def make_durable_directory(self, path: str) -> None:
-        """A directory that is there for good, however the power goes."""
+        """Create a directory and its parents so that they survive any power cut."""
         node = self.root
         for part in path.split("/"):
             if part not in node.entries:
@@ -225,12 +230,14 @@ class DiskDevice:
             node = inner
 
     def directory(self, path: str) -> DirectoryNode | None:
+        """Return the directory at `path`, or None."""
         node: FileNode | DirectoryNode | None = self.root
         for part in [part for part in path.split("/") if part]:
             node = node.entries.get(part) if isinstance(node, DirectoryNode) else None
         return node if isinstance(node, DirectoryNode) else None
 
     def parent(self, path: str) -> tuple[DirectoryNode, str]:
+        """Return the parent directory and the last name of a path. Raises FileNotFoundError if the directory is missing."""
         if any(part in ("", ".", "..") for part in path.split("/")):
             raise StorageError(f"{path!r} is no path inside the data directory")
         parent_path, _, name = path.rpartition("/")
@@ -240,11 +247,12 @@ class DiskDevice:
         return directory, name
 
     def free_bytes(self) -> int:
+        """Return the space that is left under the quota."""
         return max(0, self.faults.quota_bytes - total_bytes(self.root))
 
 
 class SimFile:
-    """ports.File in the simulated world."""
+    """The simulated `interfaces.File`."""
 
     def __init__(self, disk: SimDisk, path: str, node: FileNode) -> None:
         self.path, self.keep_cached = path, True
@@ -281,7 +289,7 @@ class SimFile:
     async def close(self) -> None:
         await self._disk.run("close", lambda: None)
 
-    # --- what happens when the disk gets to it ---
+    # --- the operations as the device executes them -----------------------------------------------------------------------------
 
     def _read(self, offset: int, size_bytes: int) -> bytes:
         if self._device.rng.chance(self._device.faults.read_error):
@@ -343,7 +351,7 @@ class SimFile:
 
 
 class SimDisk:
-    """ports.Disk in the simulated world: one life's way to its platter, or to the directory `place` of it."""
+    """The simulated `interfaces.Disk`: one incarnation's access to its device, or to the directory `root` on it."""
 
     def __init__(self, device: DiskDevice, incarnation: ProcessIncarnation, root: str = "") -> None:
         self.device = device
@@ -362,12 +370,14 @@ class SimDisk:
         first_half: Callable[[], Any] | None = None,
         size_bytes: int = 0,
     ) -> asyncio.Future[Any]:
+        """Queue `work` on a lane of the device. The future never completes if the process is dead."""
         future = self.device.loop.create_future()
         if not self._incarnation.dead:
             self.device.submit(lane, _Operation(self._incarnation, kind, work, future, is_sync, first_half, size_bytes))
         return future
 
     async def run(self, kind: str, work: Callable[[], Any]) -> Any:
+        """Run `work` on the lane for operations other than journal writes."""
         return await self.submit(OTHER_LANE, kind, work)
 
     def _at(self, path: str) -> str:

@@ -1,12 +1,12 @@
-"""SimWorld and SimHost: a whole simulated site from one seed.
+"""`SimEnvironment` and `SimHost`: simulated hosts, with their processes, disks and network, all driven by one seed.
 
-    with SimWorld(seed) as world:
-        one = world.host("one", "10.0.0.1")
-        one.start(main)                      # main(ports) runs inside the host
-        world.run(scenario())                # the scenario runs outside all hosts
+    with SimEnvironment(seed) as env:
+        one = env.host("one", "10.0.0.1")
+        one.start(main)                      # main(host_env) runs inside the host
+        env.run(scenario())                  # the scenario runs outside all hosts
 
-Rules: all randomness comes from named streams of the seed; the scenario (world code) touches hosts only through SimHost and
-SimNetwork; a supervised task that dies of an error stops its host, as on a real node, and is kept in `world.failures`.
+All randomness comes from named streams of the seed. The scenario affects hosts only through `SimHost` and `SimNetwork`. As on a
+real node, a supervised task that raises stops its process. The error is kept in `env.failures`.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from loggos.sim.environment.network import SimNetwork, SimServer
 from loggos.sim.environment.trace import RandomStream, Trace
 
 EPOCH_MS: Final = 1_700_000_000_000
-_START_UP_S: Final = (0.05, 0.4)  # of a further process, until its program runs
-_ORPHAN_EXIT_S: Final = (0.0001, 0.01)  # until a process knows that its parent has ended
+_START_UP_S: Final = (0.05, 0.4)  # the range of a child process's startup time
+_ORPHAN_EXIT_S: Final = (0.0001, 0.01)  # the range of the delay until a child notices that its parent has exited
 Result = TypeVar("Result")
 Main = Callable[[Environment], Coroutine[Any, Any, None]]
 
 
 class TaskFailure(NamedTuple):
-    """A supervised task that died of an error."""
+    """A supervised task that raised an error."""
 
     at_s: float
     host: str
@@ -42,7 +42,7 @@ class TaskFailure(NamedTuple):
 
 
 class SimEntropy:
-    """ports.Entropy, drawn from the seed."""
+    """The simulated `interfaces.Entropy`, drawn from the seed."""
 
     def __init__(self, rng: RandomStream) -> None:
         self._rng = rng
@@ -55,7 +55,7 @@ class SimEntropy:
 
 
 class SimProcessEnvironment:
-    """ports.World of one life. `place`: the directory of the host's disk that it has."""
+    """The `interfaces.Environment` of one incarnation. `root` is its directory on the host's disk."""
 
     def __init__(self, host: SimHost, incarnation: ProcessIncarnation, root: str = "") -> None:
         self.clock: Clock = incarnation.clock
@@ -80,18 +80,18 @@ class _IncarnationNetwork:
 
     async def listen(self, host: str, port: int, factory: ProtocolFactory) -> SimServer:
         if self._incarnation.dead:
-            await self._network.loop.create_future()  # the end: a dead life waits for ever
+            await self._network.loop.create_future()  # a dead incarnation blocks forever
         return self._network.listen(self._incarnation, host, port, factory)
 
     async def resolve(self, host: str) -> Sequence[str]:
-        return [host]  # `connect` knows names as well
+        return [host]  # `connect` resolves names itself
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         return await self._network.connect(self._incarnation, host, port, factory)
 
     async def listen_local(self, path: str, factory: ProtocolFactory) -> SimServer:
         if self._incarnation.dead:
-            await self._network.loop.create_future()  # the end: a dead life waits for ever
+            await self._network.loop.create_future()  # a dead incarnation blocks forever
         return self._network.listen_local(self._incarnation, path, factory)
 
     async def connect_local(self, path: str, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
@@ -117,8 +117,7 @@ class _IncarnationSpawner:
 
 
 class SimChild:
-    """A process that another one of its host has started: ports.Child, and what may happen to it alone. Its name in the network
-    is "HOST/DIRECTORY"."""
+    """A simulated child process (`interfaces.Child`), which can be faulted separately. Its network name is "HOST/DIRECTORY"."""
 
     def __init__(self, host: SimHost, parent: ProcessIncarnation, directory: str) -> None:
         env = host.env
@@ -132,6 +131,7 @@ class SimChild:
         self._how = ""
 
     def begin(self, program: Program, arguments: bytes) -> None:
+        """Run the program after a random startup delay."""
         self._trace_event("started")
         self._task = self._process_env.spawner.spawn(self._run(program, arguments), self.incarnation.process)
         self._task.add_done_callback(self._on_program_done, context=self._host.env.context)
@@ -158,11 +158,12 @@ class SimChild:
         self.end("killed")
 
     def orphan(self) -> None:
-        """Its parent is gone: it finds out soon, unless it is paused."""
+        """Exit shortly, because the parent has died. A paused child exits only after it resumes."""
         delay_s, how = self._host.rng.uniform(*_ORPHAN_EXIT_S), "its parent has ended"
         self._host.env.loop.call_later(delay_s, self.end, how, context=self.incarnation.context())
 
     def end(self, how: str) -> None:
+        """End the process. `ended` then returns `how`."""
         if self.incarnation.dead:
             return
         self._host.end_incarnation(self.incarnation, silent=False)
@@ -172,10 +173,12 @@ class SimChild:
         self._over.set()
 
     def pause(self) -> None:
+        """Pause the process, as SIGSTOP does."""
         self._trace_event("paused")
         self.incarnation.paused = True
 
     def resume(self) -> None:
+        """Resume the process, as SIGCONT does."""
         if self.incarnation.paused:
             self._trace_event("resumed")
             self._host.env.loop.release(self.incarnation)
@@ -185,7 +188,7 @@ class SimChild:
 
 
 class SimChildren:
-    """ports.Children of one life."""
+    """The `interfaces.Children` of one incarnation."""
 
     def __init__(self, host: SimHost, parent: ProcessIncarnation, root: str) -> None:
         self._host, self._parent, self._root = host, parent, root
@@ -201,8 +204,7 @@ class SimChildren:
 
 
 class SimHost:
-    """One machine: an address, a disk, clocks, and at most one running process (life) with the children that it started, by their
-    directories."""
+    """One simulated host: an address, a disk, clocks, at most one main process, and that process's children by directory."""
 
     def __init__(self, env: SimEnvironment, name: str, address: str) -> None:
         self.env, self.name, self.address = env, name, address
@@ -210,28 +212,30 @@ class SimHost:
         self.device = DiskDevice(name, env.loop, env.trace, env.rng(f"disk/{name}"), env.context)
         self.clock = HostClock(env.loop.time, EPOCH_MS)
         self.on_failure: Callable[[str, BaseException], None] | None = None
-        self.stops_on_callback_error = True  # False: a host of third-party clients, which may be careless
+        self.stops_on_callback_error = True  # set to False for third-party clients, whose callbacks may raise
         self.children: dict[str, SimChild] = {}
         self._incarnation: ProcessIncarnation | None = None
         self._process_env: SimProcessEnvironment | None = None
 
     @property
     def is_running(self) -> bool:
+        """Whether the main process is running or paused."""
         return self._incarnation is not None
 
     @property
     def is_paused(self) -> bool:
+        """Whether the main process is paused."""
         return self._incarnation is not None and self._incarnation.paused
 
     def process_env(self) -> Environment:
-        """The ports of the current life."""
+        """Return the environment of the running main process."""
         assert self._process_env is not None, f"host {self.name} is not running"
         return self._process_env
 
-    # --- life and death ---
+    # --- start and crash --------------------------------------------------------------------------------------------------------
 
     def start(self, main: Main, name: str = "main") -> asyncio.Task[None]:
-        """Run `main(ports)` as a supervised task of this host; begins a life if there is none (a restart has the same disk)."""
+        """Run `main(env)` as a supervised task, starting the main process if it is down. A restart keeps the disk."""
         if self._incarnation is None:
             self._begin()
         assert self._process_env is not None
@@ -244,8 +248,11 @@ class SimHost:
         self._trace_event("started", f"life {self._incarnation.number}")
 
     def crash(self, lose_unsynced: bool = False, silent: bool = False) -> None:
-        """Kill the process: nothing of it runs again, not even `finally`. Its connections are reset for the others (`silent`:
-        they just get no answer any more). The page cache survives unless `lose_unsynced`."""
+        """Kill the main process, without running even its `finally` blocks.
+
+        Its peers see their connections close, or with `silent` just get no more responses. The page cache survives unless
+        `lose_unsynced` is set.
+        """
         if self._incarnation is not None:
             self.env.trace.fault(self.env.loop.time(), self.name, "crash")
             self._end(silent)
@@ -253,7 +260,7 @@ class SimHost:
             self.device.lose_power()
 
     def power_cut(self, survival: str | None = None) -> None:
-        """The machine is off until the next start; unsynced writes are kept, dropped or torn (`survival`: see disk.SURVIVALS)."""
+        """Power the host off until the next start. Unsynced writes are kept, dropped or torn, by `survival` (disk.SURVIVALS)."""
         self.env.trace.fault(self.env.loop.time(), self.name, "power cut")
         if self._incarnation is not None:
             self._end(silent=True)
@@ -263,7 +270,7 @@ class SimHost:
         self.device.lose_power(survival)
 
     def wipe(self) -> None:
-        """The data directory is lost. The host must be down."""
+        """Erase the host's disk. The main process must be down."""
         assert self._incarnation is None, f"crash {self.name} before wiping its disk"
         for child in list(self.children.values()):
             child.end("its disk is gone")
@@ -281,7 +288,7 @@ class SimHost:
                 child.orphan()
 
     def end_incarnation(self, incarnation: ProcessIncarnation, silent: bool) -> None:
-        """Nothing of it runs again."""
+        """Mark an incarnation dead, and drop its callbacks, disk operations and connections."""
         incarnation.dead = True
         incarnation.held.clear()
         self.device.incarnation_ended(incarnation)
@@ -289,35 +296,36 @@ class SimHost:
         self.env.loop.retain_tasks(incarnation)
 
     def task_failed(self, task: str, error: BaseException) -> None:
-        """A supervised task died: the node stops, loudly."""
+        """Record the error of a supervised task, and stop the main process."""
         if self._incarnation is None:
-            return  # it is down already: what a dead life still says does not count
+            return  # the host is already down, and errors of a dead incarnation do not count
         self.env.failures.append(TaskFailure(self.env.loop.time(), self.name, task, error))
         self._trace_event("task failed", f"{task}: {error!r}")
         self._end(silent=False)
         if self.on_failure is not None:
             self.on_failure(task, error)
 
-    # --- lesser evils ---
+    # --- pauses and clock faults ------------------------------------------------------------------------------------------------
 
     def pause(self) -> None:
-        """As SIGSTOP: nothing of this host runs; its machine still takes bytes."""
+        """Pause the main process, as SIGSTOP does. The host still accepts network data."""
         if self._incarnation is not None and not self._incarnation.paused:
             self.env.trace.fault(self.env.loop.time(), self.name, "pause")
             self._incarnation.paused = True
 
     def resume(self) -> None:
+        """Resume the main process, as SIGCONT does."""
         if self._incarnation is not None and self._incarnation.paused:
             self._trace_event("resumed")
             self.env.loop.release(self._incarnation)
 
     def clock_jump(self, milliseconds: int) -> None:
-        """The wall clock jumps; the monotonic one does not."""
+        """Make the wall clock jump. The monotonic clock is not affected."""
         self.env.trace.fault(self.env.loop.time(), self.name, "clock jump", f"{milliseconds} ms")
         self.clock.jump(milliseconds)
 
     def clock_drift(self, rate: float) -> None:
-        """All clocks and new timers of this host run `rate` times as fast as true time."""
+        """Make the host's clocks and its future timers run `rate` times as fast as true time."""
         if rate != 1.0:
             self.env.trace.fault(self.env.loop.time(), self.name, "clock drift", f"{rate:.4f}")
         self.clock.drift(rate)
@@ -327,9 +335,9 @@ class SimHost:
 
 
 class SimEnvironment:
-    """Everything there is. Enter it (`with`) before running; one world at a time per process.
+    """One simulation. Enter it with `with` before running it; a process can be in only one at a time.
 
-    `record`: keep readable lines in `trace.lines`. `adopt`: third-party packages with names of their own for `time` functions.
+    `record` keeps readable lines in `trace.lines`. `adopt` names third-party packages that import `time` functions directly.
     """
 
     def __init__(self, seed: int, record: bool = False, adopt: Sequence[str] = ()) -> None:
@@ -362,28 +370,29 @@ class SimEnvironment:
             self._interposition.leave()
 
     def rng(self, name: str) -> RandomStream:
-        """A stream of randomness of its own: drawing from it changes no other."""
+        """Return an independent random stream. Drawing from it affects no other stream."""
         return RandomStream(self.trace, self.seed, name)
 
     def host(self, name: str, address: str | None = None) -> SimHost:
-        """Add a machine; addresses default to 10.0.0.1, 10.0.0.2, …"""
+        """Add a host. Addresses default to 10.0.0.1, 10.0.0.2, and so on."""
         address = address or f"10.0.0.{len(self.hosts) + 1}"
         self.network.add_host(name, address)
         self.hosts[name] = SimHost(self, name, address)
         return self.hosts[name]
 
     def _callback_failed(self, incarnation: ProcessIncarnation, error: BaseException) -> None:
-        """A callback raised: on a node that is as bad as a task that died."""
+        """Treat an error in a callback like the failure of a supervised task."""
         host = self.hosts[incarnation.host]
         if host.stops_on_callback_error and not incarnation.dead:
             incarnation.failed("callback", error)
 
     def next_incarnation(self) -> int:
+        """Return the number of the next incarnation."""
         self._incarnations += 1
         return self._incarnations
 
     def run(self, scenario: Coroutine[Any, Any, Result], limit_s: float = 3_600.0) -> Result:
-        """Run the scenario, outside all hosts, to its end. SimDeadlockError, SimTimeoutError."""
+        """Run the scenario outside all hosts, and return its result. Raises SimDeadlockError or SimTimeoutError."""
         began = _real_seconds()
         self.loop.limit = self.loop.time() + limit_s
         task = self.loop.create_task(scenario, name="scenario", context=self.context.copy())
@@ -394,18 +403,19 @@ class SimEnvironment:
             self.wall_s += _real_seconds() - began
 
     def probe(self, name: str) -> None:
-        """A rare path was reached."""
+        """Count a rare path that was reached."""
         self.trace.probe(name)
 
     @property
     def simulated_s(self) -> float:
+        """The virtual seconds since the start."""
         return self.loop.time() - START_S
 
     def digest(self) -> str:
-        """The hash of all that happened."""
+        """Return the hash of the trace so far."""
         return self.trace.digest()
 
     def current_host(self) -> str | None:
-        """The host whose code is running now; None for the scenario's own."""
+        """Return the name of the host whose code is running, or None for the scenario's own code."""
         incarnation = current_incarnation.get()
         return incarnation.host if incarnation is not None else None

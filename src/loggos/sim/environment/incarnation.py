@@ -1,7 +1,8 @@
-"""A life of a process: from its start to its end. Every callback carries in its context the life it belongs to.
+"""Incarnations of simulated processes, and the clocks of hosts. An incarnation lasts from a process's start to its end.
 
-Rules: what belongs to a dead life never runs again, not even `finally`; what belongs to a paused life is held back, in order,
-until it is resumed. Callbacks without a life belong to the world itself (wires, platters, the scenario) and always run.
+Every callback carries its incarnation in its context. The callbacks of a dead incarnation never run, not even `finally` blocks.
+Those of a paused incarnation are held back, in order, until it resumes. Callbacks without an incarnation belong to the simulator
+(the network, the disks, the scenario) and always run.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class HostClock:
-    """One machine's clocks: ports.Clock. The wall may jump, both may drift; the monotonic one never goes back."""
+    """One host's `interfaces.Clock`.
+
+    The wall clock may jump and both clocks may drift, but the monotonic clock never goes back.
+    """
 
     def __init__(self, time: Callable[[], float], epoch_ms: int) -> None:
         self._now = time
@@ -32,18 +36,22 @@ class HostClock:
         return self._epoch_ms + self._jumped_ms + int(self.monotonic() * 1000)
 
     def jump(self, milliseconds: int) -> None:
+        """Move the wall clock forward or back."""
         self._jumped_ms += milliseconds
 
     def drift(self, rate: float) -> None:
-        """From now on this clock runs `rate` times as fast as true time."""
+        """Make both clocks run `rate` times as fast as true time from now on."""
         assert rate > 0, rate
         self._base, self._since = self.monotonic(), self._now()
         self.rate = rate
 
 
 class ProcessIncarnation:
-    """One life. `number` is unique in the world and small: it is what the trace hashes. `process`: the name of what lives, which
-    is the host's for its first one. `failed(task, error)` is told of a supervised task or callback that died of an error."""
+    """One incarnation of a process.
+
+    `number` is small and unique in the simulation, and is what the trace hashes. `process` is the process's name, which for a
+    host's main process is the host's name. `failed(task, error)` is called when a supervised task or a callback raises.
+    """
 
     __slots__ = ("clock", "dead", "failed", "held", "host", "number", "paused", "process")
 
@@ -60,7 +68,7 @@ class ProcessIncarnation:
         self.held: list[SimHandle] = []
 
     def context(self) -> Context:
-        """A fresh context that belongs to this life."""
+        """Return a fresh context that belongs to this incarnation."""
         context = copy_context()
         context.run(current_incarnation.set, self)
         return context
@@ -70,7 +78,7 @@ current_incarnation: ContextVar[ProcessIncarnation | None] = ContextVar("current
 
 
 def environment_context() -> Context:
-    """A fresh context that belongs to no host."""
+    """Return a fresh context that belongs to no host."""
     context = copy_context()
     context.run(current_incarnation.set, None)
     return context

@@ -1,8 +1,8 @@
-"""What a disk holds: bytes and names, each either durable or not yet, and what a power cut makes of them.
+"""The contents of a simulated disk: file data and directory entries, each durable or unsynced, and the effect of a power cut.
 
-Rules: reads see all that was written (the page cache). `sync` makes a file's bytes durable, `sync` of a directory its names.
-A power cut keeps, drops or tears each unsynced write by 512-byte sectors, and keeps or drops each unsynced change of names,
-at random. A rename is atomic. Nothing that was synced is ever touched by a power cut.
+Reads see everything that was written, as through a page cache. Syncing a file makes its data durable, and syncing a directory
+makes its entries durable. At random, a power cut keeps, drops or tears (by 512-byte sectors) each unsynced write, and keeps or
+drops each unsynced directory change. A rename is atomic. A power cut never affects synced data.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _TEARS_MAX: Final = 16  # a torn write is torn into at most this many runs of se
 
 
 class Write(NamedTuple):
-    """An unsynced write, with what it overwrote."""
+    """An unsynced write, with the bytes that it overwrote."""
 
     offset: int
     new: bytes
@@ -26,13 +26,14 @@ class Write(NamedTuple):
 
 
 class FileNode:
-    """One file's bytes."""
+    """The data of one file."""
 
     def __init__(self) -> None:
         self.data = bytearray()
         self.unsynced: list[Write] = []
 
     def write(self, offset: int, new: bytes) -> None:
+        """Write bytes, which are visible at once but not durable."""
         old_size = len(self.data)
         self.unsynced.append(Write(offset, new, bytes(self.data[offset : offset + len(new)]), old_size))
         self._store(offset, new)
@@ -43,10 +44,11 @@ class FileNode:
         self.data[offset : offset + len(new)] = new
 
     def sync(self) -> None:
+        """Make all writes durable."""
         self.unsynced.clear()
 
     def revert(self) -> list[Write]:
-        """Back to the durable bytes; gives the writes that were undone, in order."""
+        """Revert to the durable bytes, and return the undone writes in their original order."""
         undone, self.unsynced = self.unsynced, []
         for write in reversed(undone):
             self.data[write.offset : write.offset + len(write.old)] = write.old
@@ -54,7 +56,9 @@ class FileNode:
         return undone
 
     def lose_power(self, rng: RandomStream, survival: str) -> None:
-        """`survival`: all, none, prefix, each (whole writes) or torn (sectors)."""
+        """Apply a power cut. `survival` is "all", "none", "prefix", "each" (whole writes at random) or "torn" (sectors at
+        random).
+        """
         undone = self.revert()
         keep_until = rng.randrange(len(undone) + 1) if survival == "prefix" else 0
         for position, write in enumerate(undone):
@@ -78,7 +82,7 @@ class FileNode:
 
 
 class NameChange(NamedTuple):
-    """An unsynced change of a directory: `removed` goes, `added` (if any) now means `node`."""
+    """An unsynced directory change: the name `removed` is deleted, and the name `added` refers to `node`. Either may be empty."""
 
     removed: str
     added: str
@@ -87,23 +91,25 @@ class NameChange(NamedTuple):
 
 @dataclass
 class DirectoryNode:
-    """One directory's names."""
+    """The entries of one directory."""
 
     entries: dict[str, FileNode | DirectoryNode] = field(default_factory=dict)
     unsynced: list[NameChange] = field(default_factory=list)
     durable: dict[str, FileNode | DirectoryNode] = field(default_factory=dict)
 
     def change(self, removed: str, added: str, node: FileNode | DirectoryNode | None) -> None:
+        """Remove a name, add a name, or do both atomically. The change is visible at once but not durable."""
         change = NameChange(removed, added, node)
         _apply(self.entries, change)
         self.unsynced.append(change)
 
     def sync(self) -> None:
+        """Make the entries durable."""
         self.durable = dict(self.entries)
         self.unsynced.clear()
 
     def lose_power(self, rng: RandomStream, survival: str) -> None:
-        """Names first, then all that is below the names that are left."""
+        """Apply a power cut to the entries, and then to everything under the surviving entries."""
         self.entries = dict(self.durable)
         keep_until = rng.randrange(len(self.unsynced) + 1) if survival == "prefix" else 0
         for position, change in enumerate(self.unsynced):
@@ -115,7 +121,7 @@ class DirectoryNode:
 
 
 def _survives(rng: RandomStream, survival: str, position: int, keep_until: int) -> bool:
-    """Does an unsynced change survive as a whole?"""
+    """Decide whether an unsynced change survives completely."""
     if survival == "prefix":
         return position < keep_until
     return survival == "all" or (survival in ("each", "torn") and rng.chance(0.5))
@@ -129,7 +135,7 @@ def _apply(entries: dict[str, FileNode | DirectoryNode], change: NameChange) -> 
 
 
 def total_bytes(directory: DirectoryNode) -> int:
-    """Bytes that all files below hold."""
+    """Return the total size of all files under a directory."""
     size = 0
     for node in directory.entries.values():
         size += len(node.data) if isinstance(node, FileNode) else total_bytes(node)
@@ -137,7 +143,7 @@ def total_bytes(directory: DirectoryNode) -> int:
 
 
 def all_files(directory: DirectoryNode, prefix: str = "") -> list[tuple[str, FileNode]]:
-    """(path, file) of all files below, sorted by path."""
+    """Return (path, file) for all files under a directory, with each directory's entries sorted by name."""
     found: list[tuple[str, FileNode]] = []
     for name in sorted(directory.entries):
         node = directory.entries[name]

@@ -1,8 +1,8 @@
-"""Interposes time and randomness while a simulated world is entered, for third-party asyncio clients that do not know our ports.
+"""Replaces time and randomness during a simulation, for third-party asyncio clients that do not use Loggos's interfaces.
 
-The only place in Loggos that replaces anything of the standard library (rule 30), and only between `enter` and `leave`:
-`time.*`, the global functions of `random` and unseeded `random.Random`, `os.urandom`, `uuid`, and the garbage collector. Our
-own code uses the ports instead.
+This is the only place in Loggos that patches the standard library (safety rule 30), and it does so only between `enter` and
+`leave`. It covers `time.*`, the global functions of `random`, unseeded `random.Random` objects, `os.urandom`, `uuid` and the
+garbage collector.
 """
 
 from __future__ import annotations
@@ -20,22 +20,26 @@ from loggos.sim.environment.incarnation import HostClock, current_incarnation
 from loggos.sim.environment.loop import SimLoop
 from loggos.sim.environment.trace import RandomStream
 
-# A process that runs many worlds must not grow, but a full collection takes time in proportion to the whole heap.
-# So one runs only after the heap has grown by this factor.
+# A process that runs many simulations must not keep growing, but a full collection takes time proportional to the heap. So one
+# runs only after the heap has grown by this factor.
 _COLLECT_AT_GROWTH: Final = 1.25
 
 
 def ensure_hash_seed() -> None:
-    """Start this program again with PYTHONHASHSEED=0 unless it runs so; sets of strings then have one order in every run."""
+    """Re-execute this program with PYTHONHASHSEED=0 unless that is set, so that sets of strings have the
+    same order in every run.
+    """
     if os.environ.get("PYTHONHASHSEED") != "0":
         sys.stdout.flush()
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], {**os.environ, "PYTHONHASHSEED": "0"})
 
 
 class Interposition:
-    """Replaces, and puts back. `adopt`: packages that bound such functions to names of their own (`from time import time`)."""
+    """Installs and removes the replacements. `adopt` names packages that import such functions directly (`from time import
+    time`).
+    """
 
-    _collect_at_blocks = 0  # of allocated memory in this process
+    _collect_at_blocks = 0  # the number of allocated memory blocks at which the next full collection runs
 
     def __init__(self, loop: SimLoop, rng: RandomStream, clock: HostClock, adopt: Sequence[str]) -> None:
         self._loop, self._rng, self._clock, self._adopt = loop, rng, clock, tuple(adopt)
@@ -48,9 +52,10 @@ class Interposition:
         setattr(owner, name, value)
 
     def enter(self) -> None:
+        """Install the replacements, and disable automatic garbage collection."""
         self._had_gc = gc.isenabled()
         gc.disable()
-        gc.freeze()  # what is garbage already must not be found in the middle of the run
+        gc.freeze()  # existing garbage must not be finalized in the middle of the run
         for name, seconds in (("time", self._wall), ("monotonic", self._monotonic), ("perf_counter", self._monotonic)):
             self._replace(time, name, seconds)
             self._replace(time, name + "_ns", lambda seconds=seconds: int(seconds() * 1_000_000_000))
@@ -67,7 +72,7 @@ class Interposition:
         self._replace_in_adopted()
 
     def _replace_in_adopted(self) -> None:
-        """Wherever a module of an adopted package holds an original under any name, put the replacement."""
+        """Replace every reference that a module of an adopted package holds to an original function."""
         replaced = [(value, getattr(owner, name)) for owner, name, value in self._saved if callable(value)]
         prefixes = tuple(package + "." for package in self._adopt)
         for module_name in sorted(name for name in sys.modules if (name + ".").startswith(prefixes)):
@@ -78,6 +83,7 @@ class Interposition:
                         self._replace(module, name, replacement)
 
     def leave(self) -> None:
+        """Restore the originals and the garbage collector."""
         for owner, name, value in reversed(self._saved):
             setattr(owner, name, value)
         self._saved.clear()

@@ -1,14 +1,14 @@
-"""The simulator's event loop: asyncio's own BaseEventLoop with a virtual clock instead of a selector.
+"""The simulator's event loop: asyncio's BaseEventLoop with a virtual clock in place of the selector.
 
-Rules:
-- Time stands still while callbacks run and jumps to the next timer when nothing is ready. Equal timers run in the order they
-  were made.
-- Each callback belongs to the life in its context (incarnation.py): dropped if that is dead, held back while it is paused.
-- Tasks and futures are hashed by a per-loop counter, so sets of them have one order. The garbage collector runs at fixed
+- Time stands still while callbacks run, and jumps to the next timer when nothing is ready. Timers with equal times run in the
+  order of their creation.
+- Each callback belongs to the incarnation in its context (incarnation.py). It is dropped if that is dead, and held back while
+  that is paused.
+- Tasks and futures are hashed by a per-loop counter, so sets of them have a fixed order. The garbage collector runs at fixed
   virtual times.
-- No threads, no sockets, no signals: what would need them raises a clear error. Connections go to the simulated network.
+- There are no threads, sockets or signals, and calls that need them raise an error. Connections use the simulated network.
 
-CPython's `asyncio/base_events.py` (3.11) is the specification; `_run_once` is the only private method replaced.
+The specification is `asyncio/base_events.py` of CPython 3.11.
 """
 
 from __future__ import annotations
@@ -29,28 +29,28 @@ if TYPE_CHECKING:
     from loggos.sim.environment.network import SimNetwork
 
 Callback = Callable[..., object]
-START_S: Final = 1000.0  # the virtual clock's start: not 0, which some clients take for "never"
+START_S: Final = 1000.0  # not 0, which some clients interpret as "never"
 _COLLECT_EVERY_S: Final = 10.0
-_CANCELLED_KEPT: Final = 200  # cancelled timers kept before the heap is cleaned
+_CANCELLED_KEPT: Final = 200  # the heap is compacted only above this many cancelled timers
 
 
 class SimError(RuntimeError):
-    """The simulated program asked for something that the simulator does not offer, or cannot go on."""
+    """The simulated program used something that the simulator does not support, or cannot continue."""
 
 
 class SimDeadlockError(SimError):
-    """Nothing is ready and no timer is set: the awaited thing can never happen."""
+    """No callback is ready and no timer is set, so the run can never finish."""
 
 
 class SimTimeoutError(SimError):
-    """The run went beyond its limit of virtual time."""
+    """The run exceeded its limit of virtual time."""
 
 
 class SimHandle(asyncio.TimerHandle):
-    """A callback that knows its life and its serial number. Sets asyncio's own slots here: there is one per callback."""
+    """A callback with its incarnation and serial number. For speed, it sets asyncio's slots without calling the base class."""
 
     __slots__ = ("incarnation", "serial")
-    _scheduled: bool  # it lies in the heap
+    _scheduled: bool  # whether it is in the timer heap
     _when: float
     _callback: Callback
     _args: Sequence[Any]
@@ -83,7 +83,7 @@ class SimFuture(asyncio.Future[Any]):
 
 
 class SimTask(asyncio.Task[Any]):
-    """A task hashed by a counter, which knows its life."""
+    """A task that is hashed by a counter and knows its incarnation."""
 
     def __init__(
         self, coroutine: Coroutine[Any, Any, Any], loop: SimLoop, serial: int, name: str | None, context: Context | None
@@ -97,23 +97,23 @@ class SimTask(asyncio.Task[Any]):
 
 
 class SimLoop(asyncio.BaseEventLoop):
-    """See the module. `fabric` is the simulated network; `limit` the virtual time beyond which a run is given up."""
+    """The event loop with virtual time. A run is aborted once the virtual time passes `limit`."""
 
     def __init__(self, trace: Trace) -> None:
         super().__init__()
         self.trace = trace
         self.network: SimNetwork | None = None
         self.limit = float("inf")
-        self.errors: list[dict[str, Any]] = []  # what was left to the loop's exception handler: callbacks, tasks nobody awaited
+        self.errors: list[dict[str, Any]] = []  # unhandled errors of callbacks and of tasks that were never awaited
         self.on_callback_error: Callable[[ProcessIncarnation, BaseException], None] | None = None
         self._now = START_S
         self._timers: list[tuple[float, int, SimHandle]] = []
         self._cancelled = 0
         self._serial = 0
         self._collect_at = START_S + _COLLECT_EVERY_S
-        self._finished = False  # the world is closed: whatever still stirs is ignored
+        self._finished = False  # the simulation has ended, and further callbacks are ignored
         self._generator_incarnations: dict[int, ProcessIncarnation | None] = {}
-        self._retained: list[object] = []  # tasks and generators of dead lives: kept, so that their `finally` does not run
+        self._retained: list[object] = []  # tasks and generators of dead incarnations, kept so that `finally` never runs
         self._ready: Any
 
     # --- time ---
@@ -122,11 +122,12 @@ class SimLoop(asyncio.BaseEventLoop):
         return self._now
 
     def advance(self, seconds: float) -> None:
-        """A callback burns `seconds` of virtual time while nothing else runs."""
+        """Advance the virtual time without running anything, as a blocking call would."""
         assert seconds >= 0, seconds
         self._now += seconds
 
     def next_serial(self) -> int:
+        """Return the next serial number for a callback, future or task."""
         self._serial += 1
         return self._serial
 
@@ -152,7 +153,7 @@ class SimLoop(asyncio.BaseEventLoop):
         if incarnation is not None:
             delay /= incarnation.clock.rate
         when = self._now + delay
-        if when == self._now and delay > 0:  # too short for a float: time would stand still for who waits again and again
+        if when == self._now and delay > 0:  # lost in rounding: a loop of such sleeps would freeze time
             when = nextafter(when, inf)
         return self.call_at(when, callback, *args, context=context)
 
@@ -175,7 +176,7 @@ class SimLoop(asyncio.BaseEventLoop):
             self._cancelled = 0
 
     def _run_once(self) -> None:
-        """One turn: advance the clock if nothing is ready, then run what is ready now."""
+        """Run one turn: advance the clock if nothing is ready, and then run the ready callbacks."""
         ready = self._ready
         if not ready and not self._stopping:  # type: ignore[attr-defined]
             self._advance_to_next_timer()
@@ -220,7 +221,7 @@ class SimLoop(asyncio.BaseEventLoop):
             gc.collect()
 
     def release(self, incarnation: ProcessIncarnation) -> None:
-        """A paused life goes on: what was held back runs first, in its order."""
+        """Resume a paused incarnation. Its held callbacks run first, in their order."""
         incarnation.paused = False
         held, incarnation.held = incarnation.held, []
         self._ready.extendleft(reversed(held))
@@ -241,7 +242,7 @@ class SimLoop(asyncio.BaseEventLoop):
         return SimTask(coro, self, self.next_serial(), name, context)  # type: ignore[arg-type]
 
     def retain_tasks(self, incarnation: ProcessIncarnation | None) -> None:
-        """The life is over: keep its suspended tasks as they are. None: every task that is left."""
+        """Keep a dead incarnation's suspended tasks from being finalized. With None, keep all remaining tasks."""
         tasks = [
             task
             for task in asyncio.all_tasks(self)
@@ -252,9 +253,7 @@ class SimLoop(asyncio.BaseEventLoop):
             self._retained.append(task)
 
     def _asyncgen_firstiter_hook(self, agen: Any) -> None:
-        self._generator_incarnations[id(agen)] = (
-            current_incarnation.get()
-        )  # identity only; overwritten when an address is used again
+        self._generator_incarnations[id(agen)] = current_incarnation.get()  # only a key; overwritten if the address is reused
         super()._asyncgen_firstiter_hook(agen)  # type: ignore[misc]
 
     def _asyncgen_finalizer_hook(self, agen: Any) -> None:
@@ -266,7 +265,9 @@ class SimLoop(asyncio.BaseEventLoop):
         self.call_soon(self.create_task, agen.aclose(), context=context)
 
     def finish(self) -> None:
-        """The end of the world: nothing is scheduled any more; suspended coroutines are closed with their effects ignored."""
+        """End the simulation: drop all callbacks, close the suspended coroutines while ignoring their effects, and close the
+        loop.
+        """
         self._finished = True
         self.retain_tasks(None)
         self._ready.clear()
@@ -290,7 +291,7 @@ class SimLoop(asyncio.BaseEventLoop):
             assert self.on_callback_error is not None
             self.on_callback_error(handle.incarnation, error)
 
-    # --- what the simulator has no use for ---
+    # --- unsupported features ---------------------------------------------------------------------------------------------------
 
     def _process_events(self, event_list: Any) -> None:
         raise SimError("the simulated loop has no selector")
@@ -347,7 +348,7 @@ def _refuse_options(options: dict[str, Any]) -> None:
 
 
 def _close_quietly(coroutine: Any) -> None:
-    """Close a coroutine that nobody will ever resume; whatever it does or raises no longer matters."""
+    """Close a coroutine that will never be resumed, and ignore whatever it raises."""
     try:
         coroutine.close()
     except BaseException:

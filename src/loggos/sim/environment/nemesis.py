@@ -1,18 +1,15 @@
-"""The nemesis: a schedule of faults from a seed, and the hand that carries it out, in two phases: chaos, then heal everything.
+"""The nemesis: it draws a schedule of faults from a seed, injects them, and then heals everything.
 
-Rules:
-- A schedule is data: (time, action, arguments), everything drawn beforehand, each step with its own end. So a step can be
-  dropped without changing the others, and a failing schedule shrinks (`shrink`).
-- Only what is recoverable: storage is never damaged or wiped on more than a minority of voters before the earlier ones are
-  whole again (`Recovery.is_whole`, which the scenario answers). Crashes, power cuts, pauses and partitions may hit all of
-  them.
-- A write that the disk loses or misdirects is recoverable only if the node goes on to write behind it: a missing last batch
-  cannot be told from one that never was. So such a host is spared all else until it has written more; then it is restarted,
-  and finds out.
-- A host that is down when its step comes is left alone. What a step did to a host is undone when its time is up, or by
-  `heal`.
+- A schedule is data: steps of (time, action, arguments), all drawn in advance, each with its own duration. So a step can be
+  dropped without affecting the others, and a failing schedule can be shrunk (`shrink`).
+- All faults are recoverable. Storage is damaged or wiped on at most a minority of the voters at a time, until
+  `HostRecovery.is_recovered` reports them repaired. Crashes, power cuts, pauses and partitions may hit all voters.
+- A lost or misdirected write is recoverable only if the node writes more after it, because a missing last batch is
+  indistinguishable from one that was never written. So such a host gets no other fault until it has written more. Then it is
+  restarted, and detects the damage.
+- A step is skipped if its host is down. A step's fault is undone when its time is up, or by `heal`.
 
-After the fault catalogue of FoundationDB's and TigerBeetle's simulators and of Jepsen.
+The faults are modelled on those of FoundationDB's and TigerBeetle's simulators and of Jepsen.
 """
 
 from __future__ import annotations
@@ -28,9 +25,9 @@ from loggos.sim.environment.network import SimNetwork
 from loggos.sim.environment.trace import RandomStream
 
 Args = dict[str, Any]
-Arguments = Callable[[RandomStream, list[str], list[str]], Args]  # draws an action's arguments, given the voters and the others
+Arguments = Callable[[RandomStream, list[str], list[str]], Args]  # draws an action's arguments from the voters and other hosts
 _WRITE_ON_S: Final = 1.0
-_WRITES_BEHIND: Final = 10  # journal writes behind a bad one
+_WRITES_BEHIND: Final = 10  # the journal writes that must follow a lost or misdirected one
 DAMAGING: Final = ("wipe", "rot", "misdirect", "lose_write")
 DEFAULT_WEIGHTS: Final[dict[str, float]] = {
     "crash": 3, "power_cut": 3, "power_cut_all": 1, "wipe": 0.5, "pause": 3, "stall": 3,
@@ -41,7 +38,7 @@ DEFAULT_WEIGHTS: Final[dict[str, float]] = {
 
 
 class FaultStep(NamedTuple):
-    """One fault. `at_s`: after the start of the chaos."""
+    """One fault. `at_s` is relative to the start of the fault phase."""
 
     at_s: float
     action: str
@@ -50,39 +47,41 @@ class FaultStep(NamedTuple):
 
 @dataclass(frozen=True)
 class FaultSchedule:
-    """What will be done to whom, and when the chaos ends."""
+    """The faults of one run, and the length of its fault phase in seconds."""
 
     chaos_s: float
     steps: tuple[FaultStep, ...]
 
     def to_json(self) -> str:
+        """Serialize the schedule for replay."""
         return json.dumps({"chaos_s": self.chaos_s, "steps": [list(step) for step in self.steps]})
 
     @staticmethod
     def from_json(text: str) -> FaultSchedule:
-        """ValueError or KeyError when it is none."""
+        """Parse the output of `to_json`. Raises ValueError, KeyError or TypeError if it is malformed."""
         raw = json.loads(text)
         steps = tuple(FaultStep(float(at), str(action), dict(args)) for at, action, args in raw["steps"])
         return FaultSchedule(float(raw["chaos_s"]), steps)
 
     def without(self, positions: Sequence[int]) -> FaultSchedule:
+        """Return the schedule without the steps at these positions."""
         dropped = dict.fromkeys(positions)
         return FaultSchedule(self.chaos_s, tuple(step for i, step in enumerate(self.steps) if i not in dropped))
 
     def lines(self) -> list[str]:
-        """For people."""
+        """Return one readable line per step."""
         return [f"{step.at_s:9.3f} s  {step.action}  {json.dumps(step.args)}" for step in self.steps]
 
 
 class HostRecovery(Protocol):
-    """What the nemesis asks of the scenario."""
+    """What the nemesis needs from the scenario."""
 
     def restart(self, host: SimHost) -> None:
         """Start the host's program again."""
         ...
 
     def is_recovered(self, host: SimHost) -> bool:
-        """Has a damaged or wiped host got back all it should have?"""
+        """Return whether a damaged or wiped host has recovered all its data."""
         ...
 
 
@@ -96,9 +95,11 @@ def make_schedule(
     more: dict[str, Arguments] | None = None,
     lasting_s: float = math.inf,
 ) -> FaultSchedule:
-    """Draw a schedule. `others`: hosts (clients) whose links and life may suffer too, but whose disks do not matter. `more`: the
-    arguments of a scenario's own actions. `lasting_s`: all others end sooner: short ones last about as long as
-    ever, long ones almost this long."""
+    """Draw a fault schedule.
+
+    `others` are hosts, such as clients, that network faults may affect too. `more` draws the arguments of a scenario's own
+    actions. All other faults are compressed to last less than `lasting_s`: short ones barely change, and long ones approach it.
+    """
     arguments = _ARGUMENTS | (more or {})
     weights = DEFAULT_WEIGHTS if weights is None else weights
     actions, shares = list(weights), list(weights.values())
@@ -115,7 +116,7 @@ def make_schedule(
 
 
 def shrink(schedule: FaultSchedule, still_fails: Callable[[FaultSchedule], bool], runs_max: int = 100) -> FaultSchedule:
-    """The same failure with fewer steps: drop ever smaller pieces while it still fails (delta debugging)."""
+    """Return a smaller schedule that still fails, by dropping ever smaller ranges of steps (delta debugging)."""
     size = max(1, len(schedule.steps) // 2)
     runs = 0
     while size >= 1 and runs < runs_max:
@@ -143,12 +144,12 @@ def _within(seconds: float | list[float], limit_s: float) -> float | list[float]
 
 
 def _seconds(rng: RandomStream, low: float, high: float) -> float:
-    """Mostly short, sometimes long."""
+    """Draw a duration between `low` and `high`, biased towards short ones."""
     return round(low + (high - low) * rng.random() ** 2, 3)
 
 
 def _one(low_s: float, high_s: float) -> Callable[[RandomStream, list[str], list[str]], Args]:
-    """A fault of one voter, for a while."""
+    """Return a function that draws one voter and a duration."""
     return lambda rng, voters, others: {"host": rng.choice(voters), "for_s": _seconds(rng, low_s, high_s)}
 
 
@@ -162,7 +163,7 @@ def _power_cut(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _power_cut_all(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Often after a while in which every disk is slow, so that much is on its way."""
+    """Draw a power cut of all voters. Half of them follow a period of slow disks, so that many writes are in flight."""
     slow_s = rng.choice([0.0, _seconds(rng, 0.1, 1)])
     return {"hosts": voters, "for_s": [_seconds(rng, 0.2, 3) for _ in voters], "slow_s": slow_s}
 
@@ -188,7 +189,7 @@ def _halves(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _isolate(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """From the other voters only, or from everybody."""
+    """Draw the isolation of one voter, from the other voters or from all hosts."""
     host = rng.choice(voters)
     rest = [name for name in voters + (others if rng.chance(0.5) else []) if name != host]
     return {"groups": [[host], rest], "for_s": _seconds(rng, 0.5, 12), "rejects": rng.chance(0.5)}
@@ -201,7 +202,7 @@ def _ring(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _pair(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Mostly two voters: there are fewer of them than of others, and more depends on them."""
+    """Draw two hosts. Usually both are voters, because their links matter most."""
     one = rng.choice(voters)
     names = voters + (others if rng.chance(0.3) else [])
     return {"source": one, "target": rng.choice([name for name in names if name != one] or [one])}
@@ -215,7 +216,7 @@ def _one_way(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _swizzle(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Links are cut one by one and mended in another order."""
+    """Draw links that are cut one by one and restored in a different order."""
     links = [[one, two] for one in voters for two in voters if one != two and rng.chance(0.6)]
     rng.shuffle(links)
     restore_order = list(range(len(links)))
@@ -241,12 +242,14 @@ _ARGUMENTS: Final[dict[str, Arguments]] = {
 }  # fmt: skip
 
 
-# --- carrying it out -----------------------------------------------------------------------------------------------------
+# --- injecting the faults -------------------------------------------------------------------------------------------------------
 
 
 class Nemesis:
-    """Carries out a schedule. `chaos` takes the schedule's time; then call `heal`. Hosts that stop by themselves are restarted
-    after `restart_after_s`, as a service manager would."""
+    """Injects the faults of a schedule. Await `chaos`, and then call `heal`.
+
+    A host that stops by itself is restarted after `restart_after_s`, as a service manager would do.
+    """
 
     def __init__(
         self,
@@ -258,8 +261,8 @@ class Nemesis:
     ) -> None:
         self.env, self.voters, self.schedule, self.recovery = env, list(voters), schedule, recovery
         self.restart_after_s = restart_after_s
-        self.damaged: dict[str, bool] = {}  # by host: has it been restarted since, so that it knows?
-        self.spared: dict[str, None] = {}  # hosts whose disk is being tampered with
+        self.damaged: dict[str, bool] = {}  # by damaged host: whether it has restarted since, and so could detect it
+        self.spared: dict[str, None] = {}  # hosts that get no other fault while their disk loses or misdirects writes
         self.skipped = 0  # steps that were not recoverable, or whose host was down
         self._undoing: dict[int, tuple[Any, Callable[[], None]]] = {}
         self._next = 0
@@ -270,7 +273,7 @@ class Nemesis:
                 host.on_failure = self._stopped_by_itself(host)
 
     async def chaos(self) -> None:
-        """Carry out the schedule, step by step, and wait for its end."""
+        """Inject each step at its time, and return at the end of the fault phase."""
         loop = self.env.loop
         start = loop.time()
         for step in self.schedule.steps:
@@ -279,7 +282,7 @@ class Nemesis:
         await _sleep_until(self.env, start + self.schedule.chaos_s)
 
     def perform(self, step: FaultStep) -> None:
-        """One step, now."""
+        """Inject one fault now, or skip it if its host is down or the fault would not be recoverable."""
         host = self.env.hosts.get(step.args.get("host", ""))
         if host is not None and (not host.is_running or host.name in self.spared or not self._is_recoverable(step, host)):
             self.skipped += 1
@@ -291,14 +294,14 @@ class Nemesis:
         return step.action not in DAMAGING or self.may_damage(host.name)
 
     def may_damage(self, name: str) -> bool:
-        """Would the cell still be recoverable if this voter lost data now?"""
+        """Return whether the cluster would still be recoverable if this voter lost data now."""
         for other, knows in list(self.damaged.items()):
             if knows and self.env.hosts[other].is_running and self.recovery.is_recovered(self.env.hosts[other]):
                 del self.damaged[other]
         return len(dict.fromkeys([*self.damaged, name])) <= (len(self.voters) - 1) // 2
 
     def heal(self) -> None:
-        """The end of all faults: links, clocks and disks work, paused hosts go on, hosts that are down are started."""
+        """End all faults: restore links, clocks and disks, resume paused hosts, and restart hosts that are down."""
         self._is_healed = True
         pending, self._undoing = self._undoing, {}
         for timer, undo in pending.values():
@@ -317,7 +320,7 @@ class Nemesis:
     # --- helpers ---
 
     def _later(self, seconds: float, undo: Callable[[], None]) -> None:
-        """Undo something after a while, or when everything is healed."""
+        """Call `undo` after a delay, or when everything is healed if that comes first."""
         self._next += 1
         number = self._next
 
@@ -395,7 +398,10 @@ class Nemesis:
     # --- disks ---
 
     def _do_rot(self, args: Args) -> None:
-        """Damage what is stored while the host is down (what runs has read it already), then start it again."""
+        """Crash the host, corrupt its data and restart it.
+
+        A running node would not notice, since it has already read the data.
+        """
         host = self._host(args)
         host.crash()
         if self.rot(host, args["sectors"]):
@@ -403,7 +409,7 @@ class Nemesis:
         self._later(self.restart_after_s, lambda: self._restart(host))
 
     def rot(self, host: SimHost, sectors: int) -> str:
-        """Where to damage; a scenario overrides it to spare what cannot be recovered."""
+        """Corrupt the host's disk and return the location. A scenario overrides this to spare data that cannot be recovered."""
         return host.device.rot(sectors=sectors)
 
     def _set_fault(self, args: Args, name: str, value: Any) -> None:
@@ -426,7 +432,7 @@ class Nemesis:
         self._later(args["for_s"] + _WRITE_ON_S, lambda: self._end_tampering(host))
 
     def _end_tampering(self, host: SimHost) -> None:
-        """Restart it once it has written enough behind the bad writes; at the end of the chaos, leave it alone."""
+        """Restart the host once enough writes have followed the bad ones. After healing, leave it running."""
         if not self._is_healed and host.is_running and host.device.writes_since_tampering < _WRITES_BEHIND:
             self._later(_WRITE_ON_S, lambda: self._end_tampering(host))
             return
@@ -468,7 +474,9 @@ class Nemesis:
         self._later(seconds, lambda: _allow_all(network, pairs))
 
     def _do_halves(self, args: Args) -> None:
-        """Packets across are lost without a word, or (`rejects`) connections are reset and refused, as a firewall may do it."""
+        """Partition two groups. Packets are dropped silently, or with `rejects` connections are reset and refused, as by a
+        firewall.
+        """
         one, two = args["groups"]
         if args.get("rejects"):
             self._reject_for([(a, b) for a in one for b in two], args["for_s"])

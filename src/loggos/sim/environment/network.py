@@ -1,12 +1,11 @@
-"""The simulated network: hosts by address, directed links with their faults, listeners, and the making of connections.
+"""The simulated network: hosts, directed links with their faults, listeners, and connection setup.
 
-Rules: a link is what one host's packets to another go through; each direction has its own delay, loss and cut. A host reaches
-itself always, but the processes of one host have links of their own, "n1/data" and "n1", that can be cut. Connections to a
-machine that is off, or over a cut link, time out; to a machine without a listener they are refused. A connection whose answer is
-lost is a ghost: open at the server, unknown to the client.
-
-`partition*` cut links, `heal*` mend them; nothing else about connections changes by hand: they find out as TCP does
-(transport.py).
+- A link carries the packets from one host to another. Each direction has its own delay, loss and cuts.
+- A process can always reach itself. The processes of one host, such as "n1" and "n1/data", have links between them that can be
+  cut.
+- Connecting to a host that is off, or over a cut link, times out. Connecting to a port without a listener is refused. If the
+  SYN-ACK is lost, the result is a ghost connection, which is open at the server and unknown to the client.
+- Cutting and restoring links does not affect connections directly. They find out as TCP does (transport.py).
 """
 
 from __future__ import annotations
@@ -32,45 +31,46 @@ _FIRST_FREE_PORT: Final = 30_000
 
 @dataclass
 class TcpModel:
-    """What all connections share: times in seconds, sizes in bytes."""
+    """The TCP parameters of all connections."""
 
-    window_bytes: int = 256 << 10  # on the way and unread, per direction
-    send_buffer_bytes: int = 64 << 10  # taken by the sender's machine before the application notices
+    window_bytes: int = 256 << 10  # the most bytes in flight or unread, per direction
+    send_buffer_bytes: int = 64 << 10  # the bytes that the sender's kernel buffers before the application sees a backlog
     retransmit_s: float = 0.2
     retransmit_max_s: float = 3.2
-    break_after_s: float = 15.0  # without progress
-    # a SYN without an answer is sent again after 1, 2, 4, … 64 s, as Linux does it: whoever cannot wait gives up by himself
+    break_after_s: float = 15.0  # a connection breaks after this long without progress
+    # As on Linux, an unanswered SYN is resent after 1, 2, 4, … 64 s. A caller that cannot wait needs its own timeout.
     connect_retry_s: float = 1.0
     connect_timeout_s: float = 127.0
 
 
 @dataclass
 class Link:
-    """One direction between two hosts. Probabilities are per piece sent."""
+    """One direction between two hosts. Probabilities are per segment."""
 
     source: str
     target: str
     delay_s: float = 0.0002
-    jitter_s: float = 0.0002  # mean of an exponential tail
-    loss: float = 0.0  # a piece is lost: it comes a retransmission later, and all behind it
-    split: float = 0.02  # a piece arrives as two
+    jitter_s: float = 0.0002  # the mean of the random extra delay
+    loss: float = 0.0  # a lost segment arrives after a retransmission, and delays all later ones
+    split: float = 0.02  # a segment arrives in two pieces
     bytes_per_s: float = 125e6
-    extra_s: float = 0.0  # a fault: so much slower than it should be
-    cuts: int = 0  # how many partitions cut it now
-    rejects: int = 0  # how many firewalls refuse new connections over it now
-    free_at: float = 0.0  # when it has sent all that was given to it so far
+    extra_s: float = 0.0  # an extra delay that a fault adds
+    cuts: int = 0  # the number of partitions that cut it
+    rejects: int = 0  # the number of firewalls that refuse new connections over it
+    free_at: float = 0.0  # the time at which it will have sent everything queued so far
 
     @property
     def is_local(self) -> bool:
-        """Between processes of one host?"""
+        """Whether the link connects two processes of one host."""
         return self.source.partition("/")[0] == self.target.partition("/")[0]
 
     def clear_faults(self) -> None:
+        """Remove the link's loss, extra delay, cuts and firewalls."""
         self.loss, self.extra_s, self.cuts, self.rejects = 0.0, 0.0, 0, 0
 
 
 class LinkLatency(NamedTuple):
-    """What a link is set to."""
+    """The normal delay and jitter of a link."""
 
     delay_s: float
     jitter_s: float
@@ -78,7 +78,7 @@ class LinkLatency(NamedTuple):
 
 @dataclass(eq=False)
 class SimServer(asyncio.AbstractServer):
-    """A listening end point; both asyncio's server and ports.Server."""
+    """A listener. It implements both asyncio's server and `interfaces.Server`."""
 
     network: SimNetwork
     host: str
@@ -120,11 +120,12 @@ class SimServer(asyncio.AbstractServer):
 
     @property
     def sockets(self) -> tuple[Any, ...]:
+        """The listening socket, of which only `getsockname` is supported."""
         return (_SocketName((self.address, self.port)),)
 
 
 class _SocketName:
-    """What servers are asked for: `server.sockets[0].getsockname()`."""
+    """Supports `server.sockets[0].getsockname()`."""
 
     def __init__(self, name: tuple[str, int]) -> None:
         self._name = name
@@ -134,7 +135,7 @@ class _SocketName:
 
 
 class SimNetwork:
-    """All hosts' network. `add_host` before use; hosts are named, addresses are theirs."""
+    """The network between all hosts. Methods refer to hosts by name, and a host must be added with `add_host` first."""
 
     def __init__(self, loop: SimLoop, trace: Trace, rng: RandomStream, context: Context) -> None:
         self.loop, self.trace, self.rng, self.context = loop, trace, rng, context
@@ -146,8 +147,8 @@ class SimNetwork:
         self._address_of: dict[str, str] = {}
         self._is_up: dict[str, bool] = {}
         self._listeners: dict[tuple[str, int], SimServer] = {}
-        self._local: dict[tuple[str, str], SimServer] = {}  # (host, path) → who serves there, or did last
-        self._ends: dict[SimTransport, None] = {}  # open ends, in the order they were made
+        self._local: dict[tuple[str, str], SimServer] = {}  # the current or last listener by (host, path)
+        self._ends: dict[SimTransport, None] = {}  # the open endpoints, in order of creation
         self._next_port: dict[str, int] = {}
         self._regions: dict[str, str] = {}
         self._region_delay: dict[tuple[str, str], LinkLatency] = {}
@@ -155,6 +156,7 @@ class SimNetwork:
     # --- hosts and links ---
 
     def add_host(self, name: str, address: str) -> None:
+        """Add a host, which is off at first. Raises SimError if the name or the address is taken."""
         if name in self._address_of or address in self._addresses:
             raise SimError(f"host {name} or address {address} exists already")
         self._addresses[address] = self._addresses[name] = name
@@ -163,10 +165,14 @@ class SimNetwork:
         self._next_port[name] = _FIRST_FREE_PORT
 
     def hosts(self) -> list[str]:
+        """Return the names of all hosts."""
         return list(self._address_of)
 
     def resolve(self, host: str | None, incarnation: ProcessIncarnation | None) -> str:
-        """The address for a name or address; loopback means the asking host."""
+        """Return the address of a host name or address.
+
+        Loopback resolves to the caller's host. Raises OSError if it is unknown.
+        """
         if host in _LOOPBACK or not host:
             return self._address_of[incarnation.host] if incarnation is not None else "127.0.0.1"
         if host in self._addresses:
@@ -174,12 +180,15 @@ class SimNetwork:
         raise OSError(errno.ENOENT, f"simulated network: no host {host!r}")
 
     def set_up(self, name: str, is_up: bool) -> None:
+        """Power a host on or off."""
         self._is_up[name] = is_up
 
     def is_up(self, name: str) -> bool:
+        """Return whether a host is powered on."""
         return self._is_up[name]
 
     def link_between(self, source: str, target: str) -> Link:
+        """Return the link from `source` to `target`, creating it on first use."""
         link = self.links.get((source, target))
         if link is None:
             conditions = self._conditions(source, target)
@@ -206,10 +215,11 @@ class SimNetwork:
             link.delay_s, link.jitter_s = self._conditions(link.source, link.target)
 
     def is_cut(self, link: Link) -> bool:
+        """Return whether a partition blocks the link."""
         return link.cuts > 0 and link.source != link.target
 
     def draw_delay(self, link: Link, size_bytes: int) -> float:
-        """How long something that is sent now takes to arrive."""
+        """Draw the seconds until a segment that is sent now arrives, including queueing and retransmissions."""
         delay = link.delay_s + link.extra_s + self.rng.random() * 2 * link.jitter_s
         if size_bytes:
             now = self.loop.time()
@@ -223,28 +233,33 @@ class SimNetwork:
         return delay
 
     def count_fault(self, kind: str, link: Link) -> None:
+        """Count a fault of a link in the trace."""
         self.trace.fault(self.loop.time(), link.source, kind, "to " + link.target)
 
     # --- partitions ---
 
     def cut(self, source: str, target: str) -> None:
-        """Packets from `source` no longer reach `target` (one way), until mended as often as cut."""
+        """Drop the packets from `source` to `target` (one way). Each cut needs its own `restore_link`."""
         self.link_between(source, target).cuts += 1
         self.trace.event(self.loop.time(), source, "cut", "to " + target)
 
     def restore_link(self, source: str, target: str) -> None:
+        """Undo one `cut`."""
         link = self.link_between(source, target)
         link.cuts = max(0, link.cuts - 1)
         self.trace.event(self.loop.time(), source, "mended", "to " + target)
 
     def reject(self, name: str, other: str) -> None:
-        """Reset all connections between the two and refuse new ones at once, until allowed as often: both sides know."""
+        """Reset all connections between two hosts and refuse new ones, so that both sides notice. Each call needs its own
+        `allow`.
+        """
         self.reset_connections(name, other)
         for source, target in ((name, other), (other, name)):
             self.link_between(source, target).rejects += 1
         self.trace.event(self.loop.time(), name, "rejected", "with " + other)
 
     def allow(self, name: str, other: str) -> None:
+        """Undo one `reject`."""
         for source, target in ((name, other), (other, name)):
             link = self.link_between(source, target)
             link.rejects = max(0, link.rejects - 1)
@@ -264,28 +279,29 @@ class SimNetwork:
         self.partition([[name], [other for other in (others or self._address_of) if other != name]])
 
     def ring(self, names: Sequence[str]) -> None:
-        """Each host sees only its two neighbours."""
+        """Partition the hosts so that each reaches only its two neighbours."""
         for source, target in self.ring_links(names):
             self.cut(source, target)
 
     def ring_links(self, names: Sequence[str]) -> list[tuple[str, str]]:
-        """The links to cut for a ring. Of three hosts each pair are neighbours, so there the ring is open: its ends are cut."""
+        """Return the links to cut for a ring. Three hosts are all neighbours, so for them the first and last are separated."""
         near = (0, 1, len(names) - 1) if len(names) > 3 else (0, 1)
         return [(a, b) for i, a in enumerate(names) for j, b in enumerate(names) if abs(i - j) not in near]
 
     def heal(self) -> None:
-        """Mend all links and clear their faults."""
+        """Restore all links and clear their faults."""
         for link in self.links.values():
             link.clear_faults()
         self.trace.event(self.loop.time(), "network", "healed")
 
     def cut_links(self) -> list[tuple[str, str]]:
-        """The links that are cut now, in the order they were made: heal them one by one for a swizzled heal."""
+        """Return the links that are currently cut, in order of creation."""
         return [key for key, link in self.links.items() if link.cuts]
 
     # --- listening and connecting ---
 
     def listen(self, incarnation: ProcessIncarnation, host: str, port: int, factory: ProtocolFactory) -> SimServer:
+        """Listen on a port; port 0 picks a free one. Raises OSError if the port is taken or the address is not the host's."""
         name = incarnation.host
         address = self._address_of[name]
         if host not in _ANY_ADDRESSES and self.resolve(host, incarnation) != address:
@@ -300,11 +316,12 @@ class SimNetwork:
         return server
 
     def unlisten(self, server: SimServer) -> None:
+        """Remove a listener."""
         if self._listeners.get((server.host, server.port)) is server:
             del self._listeners[server.host, server.port]
 
     def listen_local(self, incarnation: ProcessIncarnation, path: str, factory: ProtocolFactory) -> SimServer:
-        """A local socket: a port of this host that is found by its path."""
+        """Listen on a Unix socket, which is simulated as a port that is looked up by its path."""
         served = self._local.get((incarnation.host, path))
         if served is not None and served.is_open and not served.incarnation.dead:
             raise OSError(errno.EADDRINUSE, f"a process already serves at {path} of host {incarnation.host}")
@@ -314,7 +331,7 @@ class SimNetwork:
     async def connect_local(
         self, incarnation: ProcessIncarnation, path: str, factory: ProtocolFactory
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        """Open a connection to a path of this host. OSError when nobody serves there."""
+        """Connect to a Unix socket of this host. Raises OSError if no process listens there."""
         server = self._local.get((incarnation.host, path))
         if server is None:
             raise FileNotFoundError(errno.ENOENT, "nobody has served there", path)
@@ -327,7 +344,7 @@ class SimNetwork:
     async def connect(
         self, incarnation: ProcessIncarnation, host: str, port: int, factory: ProtocolFactory
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        """Open a connection from the host of `life`. ConnectionRefusedError, TimeoutError (both OSError)."""
+        """Connect from the host of `incarnation`. Raises ConnectionRefusedError, TimeoutError or another OSError."""
         target = self._addresses[self.resolve(host, incarnation)]
         context = copy_context()
         context.run(_set_incarnation, incarnation)
@@ -342,28 +359,32 @@ class SimNetwork:
         return transport, protocol
 
     def make_pair(self, client: SimTransport, server: SimTransport, there: Link) -> None:
+        """Join two transports with a wire in each direction. `there` is the link from the client to the server."""
         client.out = server.into = Wire(self, client, server, there)
         server.out = client.into = Wire(self, server, client, self.link_between(there.target, there.source))
         self._ends[client] = self._ends[server] = None
 
     def listener(self, name: str, port: int) -> SimServer | None:
+        """Return the listener on a host's port, or None."""
         return self._listeners.get((name, port))
 
     def forget(self, end: SimTransport) -> None:
+        """Remove a closed endpoint."""
         self._ends.pop(end, None)
 
     def protocol_failed(self, end: SimTransport, method: str, error: Exception) -> None:
+        """Record that a protocol's callback raised an error."""
         self.failures.append((end.incarnation.host, method, error))
         self.trace.event(self.loop.time(), end.incarnation.host, "protocol failed", f"{method}: {error!r}")
 
-    # --- what becomes of connections ---
+    # --- connection faults ------------------------------------------------------------------------------------------------------
 
     def endpoints_of(self, name: str) -> list[SimTransport]:
-        """Of a host, or of one process."""
+        """Return the open endpoints of a host, or of one process."""
         return [end for end in self._ends if name in (end.incarnation.host, end.incarnation.process)]
 
     def incarnation_ended(self, incarnation: ProcessIncarnation, silent: bool) -> None:
-        """Its listeners are gone. Its connections: reset for the others, or (`silent`) simply no longer answered."""
+        """Close the listeners of a dead process. Its peers get a reset or an EOF, or with `silent` no response at all."""
         for key, server in list(self._listeners.items()):
             if server.incarnation is incarnation:
                 del self._listeners[key]
@@ -378,7 +399,7 @@ class SimNetwork:
                 end.vanish()
 
     def half_open(self, name: str, other: str) -> int:
-        """The ends at `name` of its connections with `other` break; the ends at `other` hear nothing. How many."""
+        """Break the connections of `name` with `other` on its side only, without notifying `other`. Return their number."""
         ends = [end for end in self.endpoints_of(name) if end.out.link.target == other]
         for end in ends:
             end.out.cut_off()
@@ -388,7 +409,7 @@ class SimNetwork:
         return len(ends)
 
     def reset_connections(self, name: str, other: str) -> int:
-        """Both ends of all connections between the two are reset at once. How many."""
+        """Reset all connections between two hosts on both sides. Return their number."""
         ends = [end for end in self.endpoints_of(name) if end.out.link.target == other]
         for end in ends:
             end.out.send_reset()
@@ -399,7 +420,7 @@ class SimNetwork:
 
 
 class _ConnectAttempt:
-    """One call of connect: SYN, SYN-ACK, their losses and repetitions."""
+    """One TCP handshake: the SYN and the SYN-ACK, with their losses and retries."""
 
     def __init__(self, network: SimNetwork, incarnation: ProcessIncarnation, context: Context, target: str, port: int) -> None:
         self.network, self.incarnation, self.context, self.target, self.port = network, incarnation, context, target, port
@@ -489,7 +510,7 @@ class _ConnectAttempt:
             self.result.set_exception(error)
 
     def give_up(self) -> None:
-        """The caller was cancelled: a connection that was made meanwhile is dropped."""
+        """Drop a connection that was established just as its caller was cancelled."""
         if self.result.done() and not self.result.cancelled() and self.result.exception() is None:
             client = self.result.result()
             client.out.send_reset()
@@ -497,7 +518,7 @@ class _ConnectAttempt:
 
 
 def _accepted(listener: SimServer, transport: SimTransport) -> None:
-    """In the listener's context: hand the connection to a fresh protocol, or drop it if nobody listens any more."""
+    """Hand a connection to a new protocol, or abort it if the listener has closed. Runs in the listener's context."""
     if transport.gone:
         return
     if not listener.is_open:

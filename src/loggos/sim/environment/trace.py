@@ -1,8 +1,8 @@
-"""What happened in a run: a running hash, counters, and readable lines when asked for.
+"""The trace of a run (a running hash, counters and optional readable lines), and the random streams that feed into it.
 
-Everything that could differ between two runs of a seed goes into the hash: each callback run (virtual time, serial number,
-life), each random draw, each delivery's bytes. Hashing is buffered numbers, so it costs little. `checkpoints` holds the hash
-at each virtual second: two runs of a seed that differ are compared there to find the first second of divergence.
+Everything that could differ between two runs of a seed is hashed: each callback (virtual time, serial number, incarnation), each
+random draw, and the bytes of each delivery. Numbers are buffered before hashing, which keeps it cheap. `checkpoints` holds the
+hash at each virtual second, to find the first second in which two runs diverge.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ _FLUSH_NUMBERS: Final = 1 << 13
 
 
 class Trace:
-    """The record of one run. `record`: also keep readable lines (slow; for `--trace`)."""
+    """The trace of one run. With `record`, it also keeps readable lines, which is slow (for `--trace`)."""
 
     def __init__(self, record: bool = False) -> None:
         self.recording = record
         self.lines: list[str] = []
-        self.faults: dict[str, int] = {}  # faults that really fired, by kind
+        self.faults: dict[str, int] = {}  # the faults that actually fired, by kind
         self.probes: dict[str, int] = {}  # rare paths that were reached, by name
         self.checkpoints: list[tuple[int, str]] = []
         self.steps = 0
@@ -31,55 +31,60 @@ class Trace:
         self._second = 0
 
     def step(self, now: float, serial: int, incarnation: int) -> None:
-        """A callback is about to run."""
+        """Hash a callback that is about to run."""
         self.steps += 1
         self.numbers.extend((now, serial, incarnation))
         if len(self.numbers) > _FLUSH_NUMBERS:
             self.flush()
 
     def draw(self, value: float) -> float:
+        """Hash a random value and return it."""
         self.numbers.append(value)
         return value
 
     def delivery(self, incarnation: int, data: bytes) -> None:
+        """Hash the size and checksum of delivered bytes."""
         self.numbers.extend((incarnation, len(data), crc32(data)))
 
     def event(self, now: float, host: str, label: str, detail: str = "") -> None:
-        """Something worth a line: hashed by its text, kept when recording."""
+        """Hash an event by its text, and keep it as a line when recording."""
         text = f"{host} {label} {detail}"
         self.numbers.extend((now, crc32(text.encode())))
         if self.recording:
             self.lines.append(f"{now:12.6f}  {text}")
 
     def line(self, now: float, host: str, label: str, detail: str) -> None:
-        """A readable line that is not hashed: only for what was hashed otherwise. Call it only when `recording`."""
+        """Keep a line without hashing it, for something that is hashed elsewhere. Call it only when `recording` is set."""
         self.lines.append(f"{now:12.6f}  {host} {label} {detail}")
 
     def fault(self, now: float, host: str, kind: str, detail: str = "") -> None:
+        """Count a fault that fired, and trace it as an event."""
         self.faults[kind] = self.faults.get(kind, 0) + 1
         self.event(now, host, "fault " + kind, detail)
 
     def probe(self, name: str) -> None:
+        """Count a rare path that was reached."""
         self.probes[name] = self.probes.get(name, 0) + 1
 
     def second(self, now: float) -> None:
-        """Called as virtual time advances: a checkpoint per whole second."""
+        """Take a checkpoint if the virtual time has entered a new second."""
         if int(now) > self._second:
             self._second = int(now)
             self.flush()
             self.checkpoints.append((self._second, self._hash.hexdigest()))
 
     def flush(self) -> None:
+        """Hash the buffered numbers."""
         self._hash.update(self.numbers.tobytes())
         del self.numbers[:]
 
     def digest(self) -> str:
-        """The hash of all so far, as hex."""
+        """Return the hash of the trace so far, in hexadecimal."""
         self.flush()
         return self._hash.hexdigest()
 
     def first_difference(self, other: Trace) -> int | None:
-        """The first virtual second at which two runs differ, or None."""
+        """Return the first virtual second in which two runs differ, or None."""
         for (second, mine), (_, theirs) in zip(self.checkpoints, other.checkpoints, strict=False):
             if mine != theirs:
                 return second
@@ -87,7 +92,7 @@ class Trace:
 
 
 class RandomStream(random.Random):
-    """A named stream of randomness: depends on the seed and the name only, and every draw goes into the trace."""
+    """A named random stream. It depends only on the seed and the name, and every draw is hashed into the trace."""
 
     def __init__(self, trace: Trace, seed: int, name: str) -> None:
         self._trace: Trace | None = None
@@ -110,5 +115,5 @@ class RandomStream(random.Random):
         return value
 
     def chance(self, probability: float) -> bool:
-        """True with that probability; draws nothing when it is 0."""
+        """Return True with the given probability. A probability of 0 consumes no randomness."""
         return probability > 0 and self.random() < probability

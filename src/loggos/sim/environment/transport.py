@@ -1,14 +1,13 @@
-"""One simulated TCP connection: two transports, and between them a wire in each direction.
+"""A simulated TCP connection: two transports, with a wire between them in each direction.
 
-Rules (what TCP promises and what it does not):
-- Bytes arrive in order, cut into arbitrary pieces, or the connection breaks. Nothing is ever lost in the middle.
-- A cut link queues bytes and retries with back-off; after `break_after_s` without progress the sender's side breaks. The other
-  side learns of it only when it sends (half-open).
-- A sender is slowed by its receiver: beyond the window bytes wait at the sender, beyond the send buffer its protocol is paused.
-- Within one host the system knows both ends: if one of them is gone, the other is told, though only once no cut is between them.
-- A closed or forgotten end answers bytes with a reset, if its machine is up and the way back is open.
+- Bytes arrive in order, in arbitrary pieces, or the connection breaks. Nothing is lost in the middle.
+- Over a cut link, bytes are queued and retried with back-off. After `break_after_s` without progress, the sender's side breaks.
+  The other side finds out only when it sends (a half-open connection).
+- The receiver applies backpressure. Beyond the window, bytes wait at the sender; beyond the send buffer, its protocol is paused.
+- Within one host, the kernel knows both endpoints. If one is gone, the other is notified as soon as no cut is between them.
+- A closed or forgotten endpoint answers data with a reset, if its host is up and the way back is open.
 
-Protocol callbacks run in the context of the host that owns the end, so they die or pause with it.
+Protocol callbacks run in the context of the incarnation that owns the endpoint, so they die or pause with it.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ if TYPE_CHECKING:
     from loggos.sim.environment.network import Link, SimNetwork
 
 Address = tuple[str, int]
-EOF: Final = b""  # in a wire: the sender has closed its side
-RESET: Final = None  # in a wire: the connection is gone
-_READ_BYTES: Final = 256 << 10  # most that one data_received is given, as in asyncio
+EOF: Final = b""  # on a wire: the sender has closed its side
+RESET: Final = None  # on a wire: the connection is gone
+_READ_BYTES: Final = 256 << 10  # the most bytes per data_received call, as in asyncio
 
 
 class Wire:
-    """One direction. `unsent`: handed over by the application, not yet under way; `flight`: under way, with arrival times."""
+    """One direction of a connection. `unsent` is queued at the sender, and `flight` is in flight, with arrival times."""
 
     def __init__(self, network: SimNetwork, source: SimTransport, target: SimTransport, link: Link) -> None:
         self.network, self.source, self.target, self.link = network, source, target, link
@@ -47,11 +46,11 @@ class Wire:
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes that the receiver's machine does not have yet."""
+        """The bytes that have not reached the receiver's host yet."""
         return self.unsent_bytes + self.flight_bytes
 
     def send(self, item: bytes | None) -> None:
-        """Data, EOF, or RESET, in order."""
+        """Queue data, EOF or RESET, in order."""
         if self.broken:
             return
         self.unsent.append(item)
@@ -60,7 +59,7 @@ class Wire:
         self.pump()
 
     def send_reset(self) -> None:
-        """The sender is gone: what it had not sent is lost, and the other side is told at once, if the link lets it."""
+        """Drop the unsent bytes and send a reset, if the link lets it through."""
         self.unsent.clear()
         self.unsent_bytes = 0
         self._stalled = False
@@ -70,7 +69,7 @@ class Wire:
             self._depart(RESET)
 
     def _give_up(self) -> None:
-        """The sender is gone, and a reset cannot pass."""
+        """Break the wire of a sender that is gone and whose reset cannot get through."""
         self.cut_off()
         if self.link.is_local:
             self._reset_when_restored()
@@ -82,13 +81,13 @@ class Wire:
             self.target.receive(RESET)
 
     def cut_off(self) -> None:
-        """Nothing more will come this way, and nobody is told."""
+        """Break the wire silently, so that nothing more is sent over it."""
         self.broken = True
         self.unsent.clear()
         self.unsent_bytes = 0
 
     def pump(self) -> None:
-        """Send as much as the receiver's window takes."""
+        """Send as much as the receiver's window allows."""
         model = self.network.model
         while self.unsent and not self._stalled and self.flight_bytes + self.target.inbox_bytes < model.window_bytes:
             if self.network.is_cut(self.link):
@@ -115,7 +114,7 @@ class Wire:
             self._arrival = loop.call_at(self.flight[0][0], self._arrive, context=self.network.context)
 
     def _arrive(self) -> None:
-        """The head of the flight reaches the receiver's machine, or is lost on a link that was cut meanwhile."""
+        """Deliver the segments that are due, or lose them if the link was cut or the receiver's host went down meanwhile."""
         self._arrival = None
         if self.network.is_cut(self.link) or not self.target.machine_is_up():
             self._lose_flight()
@@ -139,7 +138,7 @@ class Wire:
         self.pump()
 
     def _lose_flight(self) -> None:
-        """All under way is lost; TCP will send it again, except a reset."""
+        """Lose everything in flight. TCP retransmits all of it, except a reset."""
         lost = [item for _, item in self.flight if item is not RESET]
         was_reset = len(lost) < len(self.flight)
         self.flight.clear()
@@ -152,7 +151,7 @@ class Wire:
             self._stall()
 
     def _stall(self) -> None:
-        """No way through now: try again later, and break after too long."""
+        """Schedule a retransmission with exponential back-off."""
         loop, model = self.network.loop, self.network.model
         if self._stalled_since < 0:
             self._stalled_since = loop.time()
@@ -172,7 +171,7 @@ class Wire:
         self.pump()
 
     def _refused(self) -> None:
-        """The receiver's machine knows no such connection: it answers with a reset. If that cannot come back, TCP sends again."""
+        """Answer data for an unknown connection with a reset. If the way back is cut, the sender retransmits instead."""
         back = self.network.link_between(self.link.target, self.link.source)
         if self.network.is_cut(back):
             self._lose_flight()
@@ -186,7 +185,7 @@ class Wire:
 
 
 class SimTransport(asyncio.Transport):
-    """One end. `life` owns it; `gone`: its machine has forgotten the connection (closed, aborted, crashed)."""
+    """One endpoint of a connection. `gone` means that its host has dropped the connection after a close, abort or crash."""
 
     def __init__(
         self, network: SimNetwork, incarnation: ProcessIncarnation, context: Context, local: Address, remote: Address
@@ -201,10 +200,10 @@ class SimTransport(asyncio.Transport):
         self.inbox_bytes = 0
         self._protocol: asyncio.BaseProtocol | None = None
         self._closing = False
-        self._lost = False  # connection_lost is called or on its way
+        self._lost = False  # connection_lost has been called or scheduled
         self._reading = True
         self._delivering = False  # a delivery is scheduled
-        self._end_seen: str = ""  # "eof" or "reset" behind the inbox
+        self._end_seen: str = ""  # "eof" or "reset" if one has arrived
         self._wrote_eof = False
         self._paused_writing = False
         self._low, self._high = 16 << 10, 64 << 10
@@ -288,15 +287,16 @@ class SimTransport(asyncio.Transport):
     # --- used by the wires ---
 
     def machine_is_up(self) -> bool:
+        """Return whether the endpoint's host is powered on."""
         return self.network.is_up(self.incarnation.host)
 
     @property
     def takes_data(self) -> bool:
-        """Would this machine take more bytes of this connection?"""
+        """Whether the endpoint still accepts data."""
         return not self.gone and not self._closing
 
     def receive(self, item: bytes | None) -> None:
-        """Something arrived at this machine."""
+        """Accept data, EOF or RESET from the wire."""
         if self.gone:
             return
         if item is RESET:
@@ -309,7 +309,7 @@ class SimTransport(asyncio.Transport):
         self._schedule_delivery()
 
     def drained(self) -> None:
-        """Some of our bytes have arrived."""
+        """Resume writing or finish closing, after some sent bytes have arrived."""
         if self._lost or self.incarnation.dead:
             return
         size = self.get_write_buffer_size()
@@ -320,7 +320,7 @@ class SimTransport(asyncio.Transport):
             self.network.loop.call_soon(self._call, "resume_writing", context=self.context)
 
     def fail(self, error: Exception | None) -> None:
-        """The connection is over, now; the protocol is told."""
+        """End the connection now, and notify the protocol."""
         if self._lost:
             return
         self._lost = self._closing = self.gone = True
@@ -329,7 +329,7 @@ class SimTransport(asyncio.Transport):
         self.network.loop.call_soon(self._call, "connection_lost", error, context=self.context)
 
     def vanish(self) -> None:
-        """This end is gone and nobody is told, not even its own protocol (its host crashed)."""
+        """End the connection without notifying either protocol, as after a crash."""
         self._lost = self._closing = self.gone = True
         self._drop_inbox()
         self.network.forget(self)
@@ -337,7 +337,7 @@ class SimTransport(asyncio.Transport):
     # --- delivery, in the context of the owner ---
 
     def start(self, protocol: asyncio.BaseProtocol) -> None:
-        """Attach the protocol; runs in the owner's context."""
+        """Attach the protocol. Call it in the owner's context."""
         self._protocol = protocol
         protocol.connection_made(self)
         self._schedule_delivery()
@@ -394,7 +394,7 @@ class SimTransport(asyncio.Transport):
             self._call("buffer_updated", size)
 
     def _call(self, method: str, *args: Any) -> Any:
-        """Call the protocol; supervision: an error in it ends the connection and is reported."""
+        """Call a method of the protocol. If it raises, record the error and abort the connection."""
         try:
             return getattr(self._protocol, method)(*args)
         except Exception as error:

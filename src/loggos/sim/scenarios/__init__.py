@@ -1,10 +1,12 @@
-"""Whole clusters in the simulated world: workload, nemesis, checks, and the explorer behind `loggos sim`.
+"""Deterministic simulation of whole clusters: the workload, the nemesis, the invariants, and the explorer behind `loggos sim`.
 
-- `client`     a ZooKeeper client on raw asyncio that records all it sees
-- `recorder`   the log as the nodes applied it, compared between nodes
-- `cluster`    nodes on simulated hosts, built by the composition root
-- `workload`   what clients do
-- `scenario`   one seed: chaos, then healing, then every check
-- `explore`    many seeds, each twice; replay and shrinking
-- `main`       the command line
+- `scenario`: one seed, in three phases: faults, healing and checks.
+- `cluster`: real nodes on simulated hosts.
+- `client`, `workload`: ZooKeeper clients that record their history.
+- `faults`: the nemesis, with faults that are aimed at the consensus protocol.
+- `recorder`: the log as the nodes applied it, compared between nodes.
+- `acceptor_invariants`, `read_barrier_invariants`, `slow_disk_check`: checks that run during the simulation.
+- `probes`: counts of the rare paths that were reached.
+- `explorer`, `process_runner`, `shrinking`: many seeds in parallel, and the shrinking of failures.
+- `main`, `report`, `progress`: the command line.
 """

@@ -1,19 +1,19 @@
-"""What an acceptor has told, it must hold: a check that does not wait for the loss to be felt.
+"""Invariants of Paxos acceptors and leaders. They are checked as they apply, so a bug is found even if no client sees its effect.
 
-Every Promise and Accepted that a node may send is written down, by life. A promise is on its disk by then, and it votes at no
-lower ballot any more. When the same life (node and incarnation)
-comes back from its disk, it must know a promise and entries no lower than what it told: else it voted and forgot
-(rules 2, 6, 7). What it knew as chosen when it voted it may hold at a lower ballot: a later leader can only propose the
-same value there. Nor may it know an entry that it was never given. A node that lost its state comes back under another
-incarnation, of which nothing is asked.
+The checker records every Promise and Accepted that a node may send, by node and incarnation.
 
-For what a leader takes for chosen in its term, a quorum must have voted at its ballot: its own disk has it, and others have
-told that theirs do; for what a follower takes for chosen by its own vote and its leader's, these two must have. A voter that
-lost its state counts in the life that the cell knows.
-What a new leader proposes in an open slot, a quorum that promised its ballot must show to be safe: of what they accepted
-there, it is the value of the highest ballot (Lamport's `SafeAt`, on which all agreement rests).
-And no batch is applied of which its leader's run of slots, from its opening no-op on, has a hole before it, nor does a
-leader propose a slot and leave one before it open (rule 1).
+- A promise is durable before it is sent, and the node never votes at a lower ballot afterwards.
+- When an incarnation restarts from its disk, its promise and its entries are no lower than those that it sent. Otherwise it has
+  forgotten a vote (safety rules 2, 6 and 7). An entry that it knew to be chosen may have a lower ballot, because a later leader
+  can only propose the same value there. It has no entry that was never written. A node that lost its state has a new incarnation,
+  which starts without obligations.
+- If a leader considers a slot chosen, a quorum has voted at its ballot: its own disk has the entry, and the others have reported
+  that theirs do. If a follower concludes it from its own vote and the leader's, these two have voted. A voter that lost its state
+  counts with the incarnation that the cluster knows.
+- What a new leader proposes in an open slot is the value with the highest ballot among some quorum that promised its ballot. This
+  is Lamport's `SafeAt`, on which agreement rests.
+- Primary order (safety rule 1): no batch is applied if there is a hole before it in its leader's slots, counted from the opening
+  no-op. A leader never proposes a slot while it leaves an earlier one open.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from loggos.consensus.types import Accepted, Entry, EntryKind, HardState, Outgoi
 from loggos.sim.checkers.history import Violation
 from loggos.sim.scenarios.vote_counting import VoterIncarnation, vote_reporting_engine
 
-REPORTS_MAX = 5  # violations by life: enough to see what is wrong
-ANY_BALLOT = Ballot(1)  # at whatever ballot
+REPORTS_MAX = 5  # lost slots reported per restart: enough to see what is wrong
+ANY_BALLOT = Ballot(1)  # the lowest ballot, so that an entry at any ballot satisfies it
 Value = tuple[Ballot, EntryKind, int]  # an entry without its slot and ballot
 
 
@@ -43,25 +43,25 @@ class _AcceptorState:
     def __init__(self) -> None:
         self.promised = Ballot(0)
         self.saved = Ballot(0)  # the highest promise that is durable
-        self.chosen = Slot(0)  # the prefix that it said to know as chosen, with a vote
-        self.stored: dict[Slot, Ballot] = {}  # durable, as far as the driver says
+        self.chosen = Slot(0)  # the chosen prefix that it has reported with a vote
+        self.stored: dict[Slot, Ballot] = {}  # the durable entries, as the driver has reported them
         self.accepted: dict[Slot, Ballot] = {}
-        self.proposed = (Ballot(0), Slot(0))  # its newest ballot as a leader, and the last slot of it
-        self.submitted: dict[tuple[Slot, Ballot], int] = {}  # all that was ever handed to the disk: checksums of the payloads
+        self.proposed = (Ballot(0), Slot(0))  # its newest ballot as a leader, and the last slot proposed at it
+        self.submitted: dict[tuple[Slot, Ballot], int] = {}  # the payload checksums of all entries ever submitted to the disk
 
 
 class AcceptorChecker:
-    """One per run."""
+    """Checks the invariants for one run, and appends to `violations`."""
 
     def __init__(self, violations: list[Violation]) -> None:
         self._states: dict[tuple[NodeId, Incarnation], _AcceptorState] = {}
         self._violations = violations
         self._has_reported_choice = False
-        self._values: dict[tuple[Slot, Ballot], Value] = {}  # all that was ever accepted; one leader has a ballot, so one value
-        self._runs: dict[Slot, Ballot] = {}  # by slot: whose unbroken run it ends; 0: a broken one
+        self._values: dict[tuple[Slot, Ballot], Value] = {}  # every accepted value; a ballot has one leader, so it is unique
+        self._runs: dict[Slot, Ballot] = {}  # by slot: the ballot whose unbroken run of slots ends there, or 0 after a hole
 
     def started(self, node: NodeId, restored: RestoredState) -> None:
-        """A node comes up with what its disk gave: is all there that this life has told?"""
+        """Check that a starting node has restored everything that its incarnation has promised and accepted."""
         state = self._states.setdefault((node, restored.incarnation), _AcceptorState())
         held = {entry.slot: entry.ballot for entry in restored.entries}
         promised = max([restored.hard_state.promised, *held.values()])
@@ -83,7 +83,7 @@ class AcceptorChecker:
         state.accepted = {slot: ballot for slot, ballot in state.accepted.items() if slot > restored.snapshot_slot}
 
     def sent(self, node: NodeId, incarnation: Incarnation, messages: Iterable[Outgoing]) -> None:
-        """These may leave the node now."""
+        """Check and record messages that the node is about to send."""
         state = self._states[node, incarnation]
         for _, message in messages:
             if isinstance(message, Accepted):
@@ -99,8 +99,10 @@ class AcceptorChecker:
                 state.promised = max(state.promised, message.ballot)
 
     def proposed(self, node: NodeId, incarnation: Incarnation, ballot: Ballot, slots: Iterable[Slot], chosen: Slot) -> None:
-        """A leader closes slot after slot from its chosen prefix on, and leaves none open. (Not all that it proposes leaves it at
-        once: a follower that lags gets it later.)"""
+        """Check that a leader proposes consecutive slots from its chosen prefix on.
+
+        This looks at proposals and not at messages, because a lagging follower receives some entries later.
+        """
         state = self._states[node, incarnation]
         earlier, last = state.proposed
         upto = max(last if earlier == ballot else Slot(0), chosen)
@@ -112,7 +114,7 @@ class AcceptorChecker:
         state.proposed = (ballot, upto)
 
     def submitted(self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry]) -> None:
-        """These are on their way to the disk."""
+        """Record entries that are being written to the disk."""
         submitted = self._states[node, incarnation].submitted
         for entry in entries:
             value = self._values[entry.slot, entry.ballot] = _value(entry)
@@ -121,7 +123,7 @@ class AcceptorChecker:
     def stored(
         self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry], hard_state: HardState | None = None
     ) -> None:
-        """These are durable."""
+        """Record entries and a promise that have become durable."""
         state = self._states[node, incarnation]
         for entry in entries:
             state.stored[entry.slot] = entry.ballot
@@ -130,14 +132,14 @@ class AcceptorChecker:
             state.saved = max(state.saved, hard_state.promised)
 
     def chosen(self, by: NodeId, ballot: Ballot, slot: Slot, voters: Iterable[VoterIncarnation], quorum: int) -> None:
-        """By the votes of these voters, as far as it knows of any, a node takes the entry of a slot for chosen."""
+        """Check that a quorum of `voters` has voted for a slot that node `by` considers chosen."""
         holders = [voter[0] for voter in voters if self._has_voted(voter, by, slot, ballot)]
         if len(holders) < quorum and not self._has_reported_choice:
             self._has_reported_choice = True
             self._report(f"node {by} took slot {slot} for chosen at {ballot}, for which only {holders} have voted")
 
     def _has_voted(self, voter: VoterIncarnation, by: NodeId, slot: Slot, ballot: Ballot) -> bool:
-        """A node's own vote is that its disk has the entry; others must have told theirs."""
+        """Return whether a voter has voted. For the counting node that means a durable entry, and for others a sent Accepted."""
         state = self._states.get(voter)
         if state is None:
             return False
@@ -145,7 +147,7 @@ class AcceptorChecker:
         return state.chosen >= slot or votes.get(slot, Ballot(0)) >= ballot
 
     def proposed_in_open_slot(self, by: NodeId, entry: Entry, voters: Iterable[VoterIncarnation], quorum: int) -> None:
-        """A new leader proposes this in a slot that may have been open; by the promises of these voters it may."""
+        """Check that the promises of some quorum of `voters` allow a new leader to propose `entry` in an open slot."""
         states = [(voter[0], self._states[voter]) for voter in voters if voter in self._states]
         bound = [state for node, state in states if node == by or state.promised >= entry.ballot]
         value = _value(entry)
@@ -158,7 +160,7 @@ class AcceptorChecker:
         self._violations.append(Violation("agreement", what))
 
     def delivered(self, node: NodeId, chosen: Entry, applied: Entry) -> None:
-        """What was chosen in a slot, and as what the state machine gets it."""
+        """Check primary order, given the entry that was chosen in a slot and the entry that the state machine receives for it."""
         slot, run = chosen.slot, self._runs.get(Slot(chosen.slot - 1), Ballot(0))
         if chosen.kind is EntryKind.NOOP:
             run = chosen.origin
@@ -183,8 +185,10 @@ def checked_engine(
     bounds: EngineLimits = EngineLimits(),
     on_settled: Callable[[NodeId], None] = lambda node: None,
 ) -> type[Any]:
-    """An engine type that tells the witness what it may send, and what it began with; `settled` is told of each leader whose
-    first entry is chosen, before any of its clients is."""
+    """Return an engine subclass that reports to `checker`.
+
+    `on_settled` is called when a leader's first entry is chosen, before any client gets a reply from that leader.
+    """
 
     def counted(engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
         checker.chosen(engine.node, ballot, slot, voters, engine.quorum)

@@ -1,9 +1,7 @@
-"""A ZooKeeper client for simulated workloads: raw frames on asyncio streams, pipelining, and a record of everything
-seen.
+"""A pipelining ZooKeeper client for simulated workloads, which records the history of everything that it sends and receives.
 
-Its xids number the operations of a session, across reconnects, so the log's own frames say which operation each entry
-is. A lost connection makes every unanswered operation's outcome unknown; nothing is retried. It knows the wire and
-the checkers' values only.
+Its xids number the operations of a session across reconnects, so each log entry can be matched to its operation by the xid in its
+frame. When the connection is lost, every unanswered operation becomes indeterminate. Nothing is retried.
 """
 
 from __future__ import annotations
@@ -28,24 +26,25 @@ CONNECT: Final = struct.Struct(">iiqiqi16s?")
 
 
 class SessionEnded(Exception):
-    """The server says that the session has expired or never was."""
+    """The server reports that the session has expired or does not exist."""
 
 
 class Disconnected(Exception):
-    """No connection, or it broke before the answer."""
+    """There is no connection, or it broke before the reply arrived."""
 
 
 class ClientHistory:
-    """What all clients of a run saw."""
+    """The history that all clients of a run record."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
         self.events: list[WatchEvent] = []
-        self.kept: list[tuple[int, float, float]] = []  # sessions that pings kept alive, while nothing was wrong
+        self.kept: list[tuple[int, float, float]] = []  # (session, since, until): kept alive by pings, without faults
         self.session_timeouts: dict[int, float] = {}
         self.order = 0
 
     def next_order(self) -> int:
+        """Return the next number in the order of all received replies and events."""
         self.order += 1
         return self.order
 
@@ -57,7 +56,7 @@ class _Pending:
 
 
 def encode(request: Request, xid: int) -> bytes:
-    """The frame of a request."""
+    """Return the frame of a request."""
     return encode_request(xid, *_encode_body(request))
 
 
@@ -105,7 +104,7 @@ def _stat_view(body: bytes, at: int) -> StatView:
 
 
 def decode_reply(request: Request, zxid: int, code: int, body: bytes) -> Reply:
-    """What the reply's body says, as the checkers' value."""
+    """Decode the body of a reply into the checkers' `Reply`."""
     reader = Reader(body)
     if code != codec.OK or request.kind in ("delete", "sync", "close", "add_watch"):
         return Reply(code, zxid)
@@ -142,7 +141,7 @@ def _multi_codes(body: bytes, reader: Reader) -> tuple[int, ...]:
 
 
 class SimClient:
-    """One process with one session at a time. `now` is the clock that orders the whole run."""
+    """One client process, with one session at a time. `now` is the clock that orders the whole history."""
 
     def __init__(
         self,
@@ -169,10 +168,14 @@ class SimClient:
 
     @property
     def connected(self) -> bool:
+        """Whether the client has a connection."""
         return self._writer is not None
 
     async def connect(self, server: int) -> None:
-        """Take up or begin the session at a server. Disconnected, or SessionEnded (then the next call begins a new one)."""
+        """Create or resume the session at a server.
+
+        Raises Disconnected, or SessionEnded, after which the next call creates a new session.
+        """
         self.disconnect()
         host, port = self.servers[server % len(self.servers)]
         try:
@@ -206,11 +209,11 @@ class SimClient:
         self.last_reply_at = self._now()
 
     def reset_session(self) -> None:
-        """The session is over: the next connect begins a new one."""
+        """Forget the session, so that the next `connect` creates a new one."""
         self.session, self._password, self._xid, self._seen_zxid = 0, bytes(16), 0, 0
 
     def disconnect(self) -> None:
-        """Drop the connection; what is unanswered becomes unknown."""
+        """Drop the connection. Unanswered operations become indeterminate."""
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.transport.abort()
@@ -228,7 +231,7 @@ class SimClient:
                 each.future.exception()
 
     def send(self, request: Request) -> asyncio.Future[Operation]:
-        """Pipeline one request; the future gives the recorded operation, or Disconnected."""
+        """Send a request without waiting. The future resolves to the recorded operation, or fails with Disconnected."""
         if self._writer is None:
             raise Disconnected("not connected")
         self._xid += 1
@@ -241,7 +244,7 @@ class SimClient:
         return future
 
     async def do(self, request: Request, timeout_s: float) -> Operation:
-        """Send and await one request. Disconnected also when nothing comes in time (the connection is dropped)."""
+        """Send a request and wait for its reply. On a timeout, drops the connection and raises Disconnected."""
         future = self.send(request)
         try:
             return await asyncio.wait_for(future, timeout_s)
@@ -250,10 +253,11 @@ class SimClient:
             raise Disconnected("no answer in time") from None
 
     def kept_alive(self, session: int, since: float, until: float) -> None:
-        """The session's pings were answered from `since` on; `until` then it cannot have expired."""
+        """Record that a session must not expire between `since` and `until`, because its pings were answered."""
         self._history.kept.append((session, since, until))
 
     def ping(self) -> None:
+        """Send a ping if there is a connection."""
         if self._writer is not None:
             self._writer.write(encode_request(codec.XID_PING, codec.OP_PING))
 

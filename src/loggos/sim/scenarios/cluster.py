@@ -1,11 +1,11 @@
-"""A cell of simulated hosts: whole nodes from the composition root, started, stopped and judged by the scenario.
+"""A cluster of real nodes on simulated hosts, which the scenario starts, stops and checks.
 
-A node that stops itself because of its disk, or because the majority differs from it, does what it should; any other
-error that ends a node is a violation. So is damage that a node finds on a disk that nobody tampered with: what it wrote
-was not durable when it believed so, or it takes for damage what is none.
+A node that stops because of a disk fault, or because its state differs from the majority's, behaves correctly. Any other error
+that stops a node is a violation. So is damage that a node finds on a disk that the nemesis never damaged: either a write was not
+durable when the node assumed so, or the node mistakes valid data for damage.
 
-The cell's sizes are small, so that a run of a minute turns everything over; some of them, the knobs, differ from seed to
-seed, so that what one size hides another shows.
+Segments, snapshots and log tails are small, so that a run of a minute cycles through all of them. Some sizes (the knobs) vary by
+seed, so that a bug that one size hides shows with another.
 """
 
 from __future__ import annotations
@@ -34,18 +34,19 @@ from loggos.sim.scenarios.read_barrier_invariants import ReadBarrierChecker, bar
 from loggos.sim.scenarios.recorder import LogRecorder, recording_registry
 
 SMALL: Final = StorageSizes(segment_bytes=8 << 10, snapshot_journal_bytes=16 << 10)
-SNAPSHOT_BYTES: Final = (16 << 10, 64 << 10)  # a knob, of the journal: with few snapshots damage to it is not behind one already
+SNAPSHOT_BYTES: Final = (16 << 10, 64 << 10)  # a knob: with rare snapshots, journal damage is not covered by one
 LOG_TAIL_BYTES: Final = (8 << 10, 8 << 10, 2 << 10)  # a knob: how far a follower may lag before it needs a snapshot
-IN_FLIGHT_SLOTS: Final = (IN_FLIGHT_SLOTS_MAX, 4 * IN_FLIGHT_SLOTS_MAX)  # a knob: with many, a hole seldom stops the leader
-DIGEST_EVERY_MS: Final = 1 << 11  # the whole states are compared several times in a run
-SLICE_ITEMS: Final = 10  # of a snapshot: writes come between the slices of even a small state
+# a knob: with a wide window, a hole rarely stops the leader
+IN_FLIGHT_SLOTS: Final = (IN_FLIGHT_SLOTS_MAX, 4 * IN_FLIGHT_SLOTS_MAX)
+DIGEST_EVERY_MS: Final = 1 << 11  # the full states are compared several times per run
+SLICE_ITEMS: Final = 10  # per snapshot slice, so that writes interleave with the snapshot of even a small state
 ZOOKEEPER_PORT, PEER_PORT, CONSOLE_PORT = 2181, 2185, 8080
 TICK_MS: Final = 400  # ZooKeeper's tick: session timeouts from 0.8 to 8 s, so that sessions expire within a run
-CONTAINER_CHECK_MS: Final = 400  # and containers are deleted, while clients come back to them
+CONTAINER_CHECK_MS: Final = 400  # short, so that containers are deleted while clients still reuse them
 
 
 def with_frequent_digests(base: type[Replica]) -> type[Replica]:
-    """A replica type whose full digests are more frequent."""
+    """Return a replica subclass that compares full digests more often."""
 
     class FrequentDigests(base):  # type: ignore[valid-type,misc]
         def make_agreement(self) -> ConsistencyChecker:
@@ -57,7 +58,7 @@ def with_frequent_digests(base: type[Replica]) -> type[Replica]:
 
 
 class SimCluster:
-    """Nodes n1, n2, … of one cell. Implements the nemesis's Recovery."""
+    """The nodes n1, n2, … of one cluster. It implements the nemesis's `HostRecovery`."""
 
     def __init__(self, env: SimEnvironment, nodes: int, components: Components, recorder: LogRecorder) -> None:
         self.env, self.recorder = env, recorder
@@ -87,14 +88,16 @@ class SimCluster:
         self.on_event: Callable[[SimHost, str], None] = lambda host, event: None
         self._ballots: dict[str, int] = {}
         self._starts: dict[str, int] = {}
-        self._suspects: dict[str, int] = {}  # hosts with silent damage, and in which life they got it
-        self._tampered: dict[str, None] = {}  # hosts whose stored data was damaged at some time
+        self._suspects: dict[str, int] = {}  # hosts with silent damage, and their number of starts at that time
+        self._tampered: dict[str, None] = {}  # hosts whose stored data was ever damaged
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
+        """The ZooKeeper address of each node."""
         return [(host.address, ZOOKEEPER_PORT) for host in self.hosts]
 
     def config(self, host: SimHost) -> NodeConfig:
+        """Return the configuration of the node on a host."""
         number = self.hosts.index(host) + 1
         return NodeConfig(
             id=number,
@@ -108,6 +111,7 @@ class SimCluster:
         )
 
     def start(self, host: SimHost) -> None:
+        """Start the node on a host."""
         self._starts[host.name] = self._starts.get(host.name, 0) + 1
         host.start(lambda host_env: self._main(host, host_env), "node")
 
@@ -121,7 +125,7 @@ class SimCluster:
         self.nodes[host.name] = node
         try:
             await node.start()
-        except OutOfSpaceError as error:  # a running node waits for space; one that starts says so and leaves
+        except OutOfSpaceError as error:  # a running node waits for space, but a starting node reports it and exits
             raise StorageError(f"no start on a full disk: {error}") from error
 
     def _logger(self, host: SimHost) -> Callable[..., None]:
@@ -142,12 +146,12 @@ class SimCluster:
         return log
 
     def _is_promise(self, host: SimHost, leader: int, ballot: int, role: str) -> bool:
-        """Has the host just promised another's ballot?"""
+        """Return whether the host has just promised another node's ballot."""
         before, self._ballots[host.name] = self._ballots.get(host.name, 0), ballot
         return not leader and role == "follower" and ballot > before
 
     def _settled(self, node: int) -> None:
-        """The node's opening no-op is chosen; it has not told anyone yet."""
+        """Report that a leader's opening no-op is chosen, before it has announced that."""
         self.on_event(self.hosts[node - 1], "settled")
 
     def _fatal(self, host: SimHost) -> Callable[[BaseException], None]:
@@ -156,10 +160,10 @@ class SimCluster:
 
         return fatal
 
-    # --- judging -------------------------------------------------------------------------------------------------------------
+    # --- checks -----------------------------------------------------------------------------------------------------------------
 
     def classify_stops(self) -> None:
-        """Sort the ends of nodes into those that a faulty disk explains and those that nothing does."""
+        """Classify the node failures: those that a disk fault explains go to `stops`, and all others to `violations`."""
         for failure in self.env.failures:
             text = f"{failure.host} at {failure.at_s:.3f} s: {type(failure.error).__name__}: {failure.error}"
             if isinstance(failure.error, StorageError | DamageError):
@@ -168,19 +172,22 @@ class SimCluster:
                 self.violations.append(Violation("node-stopped", f"{failure.task}: {text}"))
 
     def mark_tampered(self, name: str) -> None:
-        """Somebody damages what the host has stored: it may find that out at any time."""
+        """Record that the nemesis damages the host's data, so that the node may report damage at any later time."""
         self._tampered[name] = None
 
     def mark_suspect(self, name: str) -> None:
-        """Its stored data may be silently damaged: only a restart, which reads it all, shows whether it is whole."""
+        """Record that the host's data may be silently damaged.
+
+        Only a restart, which reads all of it, shows whether it is intact.
+        """
         self._suspects[name] = self._starts.get(name, 0)
 
     def is_recovered(self, host: SimHost) -> bool:
-        """Has a damaged or wiped host got back all it should have? (The nemesis asks before it damages another.)"""
+        """Return whether a damaged or wiped host has recovered. The nemesis checks this before it damages another host."""
         return self._suspects.get(host.name) != self._starts.get(host.name) and self.is_caught_up(host)
 
     def is_caught_up(self, host: SimHost) -> bool:
-        """Is it a voter in good standing that holds all that is chosen?"""
+        """Return whether the host is a running voter that has a leader and has applied everything that any node has applied."""
         node = self.nodes.get(host.name)
         replica = node.member.replica if node is not None and host.is_running else None
         if replica is None or replica.stopped or replica.status.role is Role.LEARNER:
@@ -188,18 +195,19 @@ class SimCluster:
         return bool(replica.leader) and replica.registry.index >= self.recorder.last
 
     def running(self) -> list[Node]:
+        """Return the running nodes."""
         return [self.nodes[host.name] for host in self.hosts if host.is_running and host.name in self.nodes]
 
     def leader(self) -> SimHost | None:
-        """Whoever believes to lead; the first of them."""
+        """Return the first host whose node considers itself the leader, or None."""
         return next((self.hosts[node.config.id - 1] for node in self.running() if node.is_leader), None)
 
     def leads(self, host: SimHost) -> bool:
-        """Does it believe to?"""
+        """Return whether the host's node considers itself the leader."""
         return host.is_running and host.name in self.nodes and self.nodes[host.name].is_leader
 
     def has_gap(self, excluding: str) -> bool:
-        """Does any host but this one hold a slot that follows one which none of them has?"""
+        """Return whether the hosts other than `excluding` hold a slot that comes after a slot which none of them has."""
         replicas = [self.nodes[host.name].member.replica for host in self.hosts if host.is_running and host.name != excluding]
         engines = [replica.engine for replica in replicas if replica is not None]
         logs = [engine.log for engine in engines if isinstance(engine, Paxos)]
@@ -207,12 +215,12 @@ class SimCluster:
         return any(all(log.get(slot) is None for log in logs) for slot in range(chosen + 1, last))
 
     def ballot_of(self, host: SimHost) -> int:
-        """Under which it leads or follows; 0 while it is down."""
+        """Return the ballot under which the host leads or follows, or 0 if it is down."""
         replica = self.nodes[host.name].member.replica if host.is_running else None
         return int(replica.status.ballot) if replica is not None else 0
 
     def converged(self) -> bool:
-        """Do all nodes run, agree on one leader, and stand at the same place of the log?"""
+        """Return whether all nodes run, agree on the leader, and have applied the same prefix of the log."""
         nodes = self.running()
         if len(nodes) < len(self.hosts):
             return False
@@ -223,7 +231,7 @@ class SimCluster:
         return places[0][0] != 0 and all(place == places[0] for place in places) and all(self.is_caught_up(h) for h in self.hosts)
 
     def compare_states(self) -> None:
-        """After convergence: every node's whole state is the same."""
+        """Report a violation unless all nodes have the same state. Call it after convergence."""
         digests = {}
         for node in self.running():
             replica = node.member.replica

@@ -1,8 +1,8 @@
-"""The explorer: many seeds over all cores, a handful to a process.
+"""The explorer, which runs many seeds on all cores, several per process.
 
-The first seed of each process is run once more in another one, after the seeds there. Both runs must have the same trace hash;
-where they do not, both are recorded and the first differing line is found. The other seeds run once: what makes a run depend on
-more than its seed seldom shows in one of them only, and faults are found by many seeds. Rules 30 to 33 of the safety rules.
+To check determinism, the first seed of each process runs again in another process, after that process's own seeds. Both runs must
+have the same trace hash. If they do not, both are recorded and the first differing line is reported. The other seeds run once:
+nondeterminism rarely affects only one seed, and more seeds find more bugs. See safety rules 30 to 33.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from loggos.sim.scenarios.process_runner import (
 )
 from loggos.sim.scenarios.scenario import RunReport
 
-SEEDS_PER_PROCESS: Final = 8  # its start costs as much as a fifth of a seed
+SEEDS_PER_PROCESS: Final = 8  # starting a process costs about a fifth of a seed
 RunOutcome = RunReport | ProcessCrash
-RunKey = tuple[int, bool]  # of a task, and whether this is its second run
+RunKey = tuple[int, bool]  # the task's number, and whether this is its second run
 
 
 @dataclass(slots=True)
 class SeedResult:
-    """One seed, explored. `again`: its second run, if it had one."""
+    """The result of one seed. `again` is its second run, if it had one."""
 
     task: SeedTask
     first: RunOutcome
@@ -41,11 +41,12 @@ class SeedResult:
 
     @property
     def report(self) -> RunReport | None:
+        """The report of the first run, or None if its process crashed."""
         return self.first if isinstance(self.first, RunReport) else None
 
     @property
     def diverges(self) -> bool:
-        """Did its two runs differ? (A crash has no hash: what counts is that both crashed alike.)"""
+        """Whether the two runs differ. Crashes have no hash, so they are compared by their message."""
         if self.again is None:
             return False
         one, two = self.first, self.again
@@ -55,7 +56,7 @@ class SeedResult:
 
     @property
     def violations(self) -> list[Violation]:
-        """All that is wrong with it."""
+        """All violations of the seed, including nondeterminism and a crash of its process."""
         found = []
         if self.diverges:
             found.append(Violation("determinism", "; ".join(self.divergence) or "its two runs differ"))
@@ -67,18 +68,20 @@ class SeedResult:
 
     @property
     def passed(self) -> bool:
+        """Whether the seed has no violation."""
         return not self.violations
 
 
 class Explorer:
-    """Explores tasks. `findings` yields each as soon as it is known, in no fixed order."""
+    """Runs tasks in `jobs` parallel processes. With `once`, no seed runs a second time."""
 
     def __init__(self, processes: ProcessRunner, jobs: int, once: bool = False) -> None:
         assert jobs >= 1, jobs
         self.processes, self.jobs, self.once = processes, jobs, once
-        self._source = source_fingerprint()  # as it was when the exploration began
+        self._source = source_fingerprint()  # detects changes of the source code during the exploration
 
     def findings(self, tasks: Sequence[SeedTask]) -> Iterator[SeedResult]:
+        """Yield the result of each task as soon as it is known, in no fixed order."""
         self._source = source_fingerprint()
         known: dict[RunKey, RunOutcome] = {}
         units = self._units(tasks)
@@ -99,8 +102,10 @@ class Explorer:
         return finding
 
     def _units(self, tasks: Sequence[SeedTask]) -> list[tuple[list[RunKey | None], list[SeedTask]]]:
-        """What each process runs, and what its results are. Where all fit into one, a second one has the second run, with another
-        seed before it."""
+        """Distribute the tasks over processes, and return the run keys and the tasks of each process.
+
+        If all tasks fit into one process, a second process does the second run, after an unrelated seed.
+        """
         size = max(1, min(SEEDS_PER_PROCESS, -(-len(tasks) // self.jobs)))
         firsts = range(0, len(tasks), size)
         units: list[tuple[list[RunKey | None], list[SeedTask]]] = []
@@ -119,11 +124,11 @@ class Explorer:
         return units
 
     def _over_processes(self, units: Sequence[tuple[Any, list[SeedTask]]]) -> Iterator[tuple[Any, list[RunOutcome]]]:
-        """As many processes at a time as there are jobs."""
+        """Run the units with at most `jobs` processes at a time."""
         yield from map_in_threads(self.jobs, units, lambda unit: (unit[0], self._run(unit[1])), self.processes)
 
     def _run(self, tasks: Sequence[SeedTask]) -> list[RunOutcome]:
-        """In one process; behind a run that ends it, in another."""
+        """Run tasks in one process. If a task crashes it, the remaining tasks run in a new one."""
         results: list[RunOutcome] = []
         while len(results) < len(tasks):
             ran = self.processes.run([(run_task, (task,)) for task in tasks[len(results) :]])
@@ -134,7 +139,9 @@ class Explorer:
     # --- divergence ----------------------------------------------------------------------------------------------------------
 
     def explain_divergence(self, finding: SeedResult) -> list[str]:
-        """Where two runs of one seed part: the first second by the checkpoints, the first line by running both once more."""
+        """Describe where two runs of a seed diverge: the second from their checkpoints, and the line from
+        recording both again.
+        """
         first, again = finding.first, finding.again
         if source_fingerprint() != self._source:
             return ["its two runs differ, but so did the program: its source was changed meanwhile; run it again"]
@@ -150,6 +157,7 @@ class Explorer:
 
 
 def first_second_of_difference(one: RunReport, two: RunReport) -> str:
+    """Describe the first simulated second in which the checkpoints of two runs differ."""
     for mine, theirs in zip_longest(one.checkpoints, two.checkpoints):
         if mine != theirs:
             second = (mine or theirs)[0]
@@ -158,6 +166,7 @@ def first_second_of_difference(one: RunReport, two: RunReport) -> str:
 
 
 def first_line_of_difference(one: Sequence[str], two: Sequence[str]) -> str:
+    """Describe the first line in which two traces differ."""
     for number, (mine, theirs) in enumerate(zip_longest(one, two)):
         if mine != theirs:
             return (
@@ -171,7 +180,7 @@ def _end_of(run: RunOutcome | None) -> str:
 
 
 def map_in_threads(jobs: int, items: Sequence[Any], work: Callable[[Any], Any], processes: ProcessRunner) -> Iterator[Any]:
-    """Results in the order they come; never more than `jobs` at a time. When the caller leaves early, the processes end."""
+    """Yield `work(item)` in order of completion, `jobs` at a time. If the caller stops early, the processes are killed."""
     threads = ThreadPoolExecutor(jobs, "explorer")
     try:
         for future in as_completed([threads.submit(work, item) for item in items]):

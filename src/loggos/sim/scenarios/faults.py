@@ -1,28 +1,28 @@
-"""The nemesis of clusters: what is recoverable here, beyond what the simulator's own nemesis knows.
+"""The nemesis for clusters. It adds faults aimed at the consensus protocol, and keeps all faults recoverable.
 
-Silent damage (a lost or misdirected write) is told from a torn tail only if later batches follow it in the journal. A
-crash right on it is a double fault, which reference/guarantees.md excludes; so a host with fresh silent damage is not crashed
-before it has written on. Likewise rot spares the last batch of a journal.
+Silent damage (a lost or misdirected write) differs from a torn tail only if later batches follow it in the journal. A crash
+directly after it is a double fault, which the guarantees exclude. So a host with fresh silent damage is not crashed until it has
+written more. For the same reason, bit rot spares the last batch of a journal.
 
-The moment that matters is often a short one, which random times seldom meet. So:
-- an ambush waits for an event of a node (it changes its leader, it promises, a snapshot is there, a new life begins) and
-  strikes that node right then;
-- a seesaw keeps two halves apart for good and lets one voter between them see them in turn, so that each half may hold it
-  for its own; ambushes await it there;
-- to depose is to hit whoever leads at that moment, often while the others' disks are slow; to muzzle it, to cut it off when
-  it has just answered a client and no other node knows yet that it may; to make it stutter, to lose a part of what it says,
-  and then the leader, once the others hold what follows a slot that none of them has;
-- to usurp is to depose a leader that has entries of its own, to muzzle the next one when its first entry is on its way or
-  chosen, and to let the first one come back, with its entries in the same slots;
-- to trail is to hear the leader late while the others' clients come, who have seen more;
-- to tear is to cut the power in the middle of a journal write of several sectors;
-- to lag is to be away for so short a time that the clients stay, and so long that a snapshot is needed;
-- where disks are slow and nothing else is wrong, it is judged, too: the leader stays if all are equally slow, it makes way if its
-  disk alone is, and writes go on either way;
-- an echo brings a client's command to the log once more: as it was, with one missing before it, or as of a former
-  connection of the session (no node does that; rule 11 holds even so);
-- a leap is a jump of the wall clock of whoever leads, which stamps the log;
-- after a sync error a node is crashed as well, whether it stopped by itself or not.
+Many bugs need a fault within a short window, which random times rarely hit. These actions aim at such windows:
+
+- `ambush` waits for an event of a node (a leader change, a promise, a snapshot, a start) and faults that node at that moment.
+- `seesaw` partitions two halves, and connects one voter to each of them in turn, so that both may count its vote. Ambushes wait
+  for its promises.
+- `depose` faults the current leader, often while the other disks are slow. As `muzzle`, it partitions the leader just after a
+  reply to a client, before any other node knows that the write is chosen. As `stutter`, it drops some of the leader's messages,
+  and cuts its power once the others hold a slot after a gap. As `doze`, it pauses and partitions the leader.
+- `usurp` deposes a leader that has unreplicated entries, partitions the next leader when its first entry is in flight or chosen,
+  and lets the first one return with its entries in the same slots.
+- `trail` delays the leader's messages to one follower, and drives clients that have seen more to that follower.
+- `tear` cuts the power during a journal write of several sectors.
+- `lag` partitions a node so briefly that its clients stay, but for long enough that it needs a snapshot.
+- `slow_syncs` slows disks down, without other faults. The leader must stay if all disks are slow and must step down if only its
+  own is, and writes must continue.
+- `echo` proposes a client's command again: as a duplicate, after a gap, or from the session's previous connection. No real node
+  does this, but safety rule 11 must hold anyway.
+- `leap` makes the wall clock of the leader, which timestamps the log, jump.
+- `sync_error` also crashes the node afterwards, whether or not it stopped by itself.
 """
 
 from __future__ import annotations
@@ -42,19 +42,19 @@ from loggos.sim.scenarios.cluster import PEER_PORT, SimCluster
 from loggos.sim.scenarios.slow_disk_check import SlowDiskCheck
 
 CRASHING: Final = ("crash", "power_cut", "power_cut_all", "wipe", "rot", "sync_error", "write_error", "tear")
-BATCHES_AFTER: Final = 3  # journal batches after silent damage that make it mid-log damage
-DEPOSING: Final = {"stutter": 8, "muzzle": 6, "doze": 4, "crash": 4, "isolate": 2, "hang_disk": 1, "power_cut": 1}  # shares
+BATCHES_AFTER: Final = 3  # journal batches after which silent damage no longer looks like a torn tail
+DEPOSING: Final = {"stutter": 8, "muzzle": 6, "doze": 4, "crash": 4, "isolate": 2, "hang_disk": 1, "power_cut": 1}  # weights
 EVENTS: Final = ("leader", "leader", "promise", "promise", "promise", "snapshot", "snapshot installed", "serves")
-AMBUSHES_MAX: Final = 3  # waiting at once
-ALONE_S: Final = 0.4  # awake; then it notices
+AMBUSHES_MAX: Final = 3  # pending at the same time
+ALONE_S: Final = 0.4  # how long a resumed leader stays partitioned
 GAP_POLL_S: Final = 0.002
 GAP_POLLS_MAX: Final = 100
-REPLACED_S: Final = 1.0  # until another leads
-USURPER_WAITS_S: Final = 3.0  # for the next leader
+REPLACED_S: Final = 1.0  # the time that electing another leader takes
+USURPER_WAITS_S: Final = 3.0  # how long a usurp waits for the next leader
 TEAR_TRIES_MAX: Final = 30
 TORN_SECTORS_MIN: Final = 2
-ECHO_GAP: Final = 1_000  # operations missing: far more than one connection of a client brings
-SET_ASIDE: Final = "damaged-"  # nobody reads what lies there
+ECHO_GAP: Final = 1_000  # the size of an echo's gap: far more operations than one connection sends
+SET_ASIDE: Final = "damaged-"  # the prefix of directories with damaged data that was set aside, which no node reads
 
 
 def _ambush(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
@@ -133,12 +133,12 @@ def _echo(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _leap(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """From a minute to a year."""
+    """Draw a clock jump between a minute and a year."""
     return {"milliseconds": int(10 ** rng.uniform(4.8, 10.5)) * rng.choice([1, 1, -1])}
 
 
 def _slow_syncs(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Long enough for several writes, and for another leader."""
+    """Draw a period of slow syncs that is long enough for several writes and an election."""
     sync_s = round(0.3 + 1.7 * rng.random() ** 2, 3)
     return {"sync_s": sync_s, "for_s": round(3 + 8 * sync_s, 3), "alone": rng.chance(0.5)}
 
@@ -156,7 +156,7 @@ WEIGHTS: Final = {**DEFAULT_WEIGHTS, "ambush": 6, "seesaw": 2, "depose": 12, "us
 
 
 class ClusterNemesis(Nemesis):
-    """Keeps double faults out of the schedule."""
+    """A nemesis that knows the cluster: it aims faults at protocol events, and skips steps that would be double faults."""
 
     def __init__(self, env: SimEnvironment, voters: Sequence[str], schedule: FaultSchedule, cluster: SimCluster) -> None:
         super().__init__(env, voters, schedule, cluster)
@@ -164,10 +164,11 @@ class ClusterNemesis(Nemesis):
         self._ambushes: list[Args] = []
         cluster.on_event = self._on_node_event
         cluster.recorder.on_answer = self._on_first_reply
-        self._muzzle: Args | None = None  # for whoever leads when it has answered a client before all others
-        self._usurpation: Args | None = None  # waits for the next leader
-        self._is_slow_disk_phase = False  # disks are slow, and how the cell takes it is judged
-        self._silent: dict[str, int | None] = {}  # host → its journal's batches when the silent damage ended; None: it goes on
+        self._muzzle: Args | None = None  # a pending muzzle, for the next leader that replies before others apply
+        self._usurpation: Args | None = None  # a pending usurp, which waits for the next leader
+        self._is_slow_disk_phase = False  # disks are slow, and a SlowDiskCheck is pending
+        # By host with silent damage: its number of journal batches when the fault ended, or None while the fault lasts.
+        self._silent: dict[str, int | None] = {}
 
     def perform(self, step: FaultStep) -> None:
         names = [step.args["host"]] if "host" in step.args else list(step.args.get("hosts", ()))
@@ -186,7 +187,7 @@ class ClusterNemesis(Nemesis):
         if usurpation is not None and event == usurpation["crowned"] and host.name != usurpation["host"]:
             if event == "settled":
                 self._silence_new_leader(host, usurpation)
-            else:  # its first entry is on its way
+            else:  # its first entry is in flight
                 self.env.loop.call_later(
                     usurpation["delay_s"], self._silence_new_leader, host, usurpation, context=self.env.context
                 )
@@ -203,7 +204,7 @@ class ClusterNemesis(Nemesis):
         self.env.loop.call_later(waiting["delay_s"], self._strike, strike, context=self.env.context)
 
     def _do_depose(self, args: Args) -> None:
-        """Whoever leads now is hit; isolated, it keeps its clients, and leads on until it notices."""
+        """Fault the current leader. If it is isolated, it keeps its clients and acts as the leader until it notices."""
         leader = self._cluster.leader()
         if leader is None:
             return
@@ -221,13 +222,16 @@ class ClusterNemesis(Nemesis):
             self._set_fault({"host": name, "for_s": seconds}, "slow", 0.5)
 
     def _do_doze(self, args: Args) -> None:
-        """It is paused, and cut off for longer than that: when it goes on it does not know that it leads no longer."""
+        """Pause the leader and partition it for longer, so that it resumes without knowing that it was replaced."""
         self._silence(args["host"], args["for_s"] + ALONE_S)
         self._do_pause(args)
 
     def _do_stutter(self, args: Args) -> None:
-        """Its connections break unheard by the others, it connects again, then it is gone: of what it sent, parts are missing.
-        Nodes that have just been reset suspect nothing when somebody connects again: they do not call for an election."""
+        """Break the leader's connections on its side only, let it reconnect, and cut its power, so that its messages have gaps.
+
+        With `young_s`, all peer connections are reset first. A node that has just seen a reset does not start an election when a
+        peer reconnects.
+        """
         if not args["young_s"]:
             self._stutter(args)
             return
@@ -242,7 +246,7 @@ class ClusterNemesis(Nemesis):
             self._stutter({**args, "host": leader.name})
 
     def _stutter(self, args: Args) -> None:
-        """What the leader says to others breaks off; what they say to it does not."""
+        """Break the connections over which the leader sends to its peers, but not those over which it receives."""
         for end in self.env.network.endpoints_of(args["host"]):
             if end.remote[1] == PEER_PORT:
                 end.out.cut_off()
@@ -250,7 +254,7 @@ class ClusterNemesis(Nemesis):
         self._watch_gap(args, GAP_POLLS_MAX)
 
     def _watch_gap(self, args: Args, polls: int) -> None:
-        """The leader is gone as soon as the others hold what follows a slot that none of them has, and soon in any case."""
+        """Cut the leader's power as soon as the others hold a slot after a gap, or after a bounded number of polls."""
         if not polls or self._cluster.has_gap(excluding=args["host"]):
             self._strike(FaultStep(0.0, "power_cut", args))
         else:
@@ -260,8 +264,10 @@ class ClusterNemesis(Nemesis):
         self._muzzle = args
 
     def _on_first_reply(self, node: int) -> None:
-        """A node applied a command before all others, and answers its client; the news for the others is on its way. While their
-        disks are slow, the next leader is long in finding out what was chosen."""
+        """Run a pending muzzle: a leader has applied a command first and replies, while its commit message is still in flight.
+
+        If the other disks are slow, the next leader takes long to find out what was chosen.
+        """
         args, name = self._muzzle, self.voters[node - 1]
         if args is None or self._is_healed or not self._cluster.leads(self.env.hosts[name]):
             return
@@ -272,12 +278,12 @@ class ClusterNemesis(Nemesis):
             self._slow_disks(others[-1:] if args["one_slow"] else others, args["slow_s"])
 
     def _silence(self, name: str, seconds: float) -> None:
-        """Nothing passes between this voter and the others, what is on its way included, and nobody is told."""
+        """Silently drop all traffic between this voter and the others, including what is in flight."""
         others = [other for other in self.voters if other != name]
         self._cut_for([link for other in others for link in ((name, other), (other, name))], seconds)
 
     def _do_usurp(self, args: Args) -> None:
-        """For a moment nobody hears the leader, nor knows that it is lost: what its clients write now is its own."""
+        """Silently partition the leader for a moment, so that its clients' writes become entries that only it has."""
         leader = self._cluster.leader()
         if leader is not None and self._usurpation is None:
             self._silence(leader.name, args["alone_s"])
@@ -293,13 +299,13 @@ class ClusterNemesis(Nemesis):
         self._later(USURPER_WAITS_S, lambda usurpation=self._usurpation: self._end_usurpation(usurpation))  # type: ignore[misc]
 
     def _silence_new_leader(self, host: SimHost, usurpation: Args) -> None:
-        """There is another leader, and its first entry is chosen, or on its way."""
+        """Partition the next leader, whose first entry is chosen or in flight, and let the previous leader return."""
         if usurpation is self._usurpation and not self._is_healed:
             self._silence(host.name, usurpation["for_s"])
             self._end_usurpation(usurpation)
 
     def _do_trail(self, args: Args) -> None:
-        """What the leader says reaches one follower late, and the others' clients come to it."""
+        """Delay the leader's messages to one follower, and drive the other nodes' clients to that follower."""
         leader = self._cluster.leader()
         if leader is None or leader.name == args["host"]:
             return
@@ -324,7 +330,7 @@ class ClusterNemesis(Nemesis):
                 self.env.network.allow(one, two)
 
     def _do_echo(self, args: Args) -> None:
-        """At a node that does not serve the session, so that no client there waits for another answer."""
+        """Propose a forged command at a node that does not serve its session, so that no client gets an unexpected reply."""
         recent = self._cluster.recorder.recent
         if not recent:
             return
@@ -337,26 +343,26 @@ class ClusterNemesis(Nemesis):
             self.env.hosts[self.voters[node.config.id - 1]].start(lambda host_env: _propose(node, forged), "echo")
 
     def _do_tear(self, args: Args) -> None:
-        """The disk is slow for a while, so that much is written at once; then the power goes."""
+        """Slow the disk down so that a large journal write builds up, and then cut the power."""
         for name, value in (("slow", 1.0), ("slow_s", 0.03), ("tears", True)):
             self._set_fault({"host": args["host"], "for_s": args["slow_s"]}, name, value)
         self._later(args["slow_s"] / 2, lambda: self._tear(args, TEAR_TRIES_MAX))
 
     def _tear(self, args: Args, tries: int) -> None:
-        """Now, if such a write is in progress; it is tried again for as long as the disk is slow, and then done anyway."""
+        """Cut the power if a write of several sectors is in progress. Otherwise retry, and cut it anyway after the last try."""
         if self._host(args).device.journal_sectors >= TORN_SECTORS_MIN or not tries:
             self._strike(FaultStep(0.0, "power_cut", {"host": args["host"], "for_s": args["for_s"], "survival": "torn"}))
         else:
             self._later(args["slow_s"] / 2 / (TEAR_TRIES_MAX + 1), lambda: self._tear(args, tries - 1))
 
     def _do_leap(self, args: Args) -> None:
-        """The leader's wall clock jumps."""
+        """Make the leader's wall clock jump."""
         leader = self._cluster.leader()
         if leader is not None:
             leader.clock_jump(args["milliseconds"])
 
     def _do_slow_syncs(self, args: Args) -> None:
-        """Every synced write takes so much longer, on all disks or on the leader's alone. For scenarios without other faults."""
+        """Delay every sync, on all disks or only on the leader's. Use it only in scenarios without other faults."""
         leader = self._cluster.leader()
         if leader is None or self._is_slow_disk_phase:
             return
@@ -388,7 +394,7 @@ class ClusterNemesis(Nemesis):
         self._turn_seesaw(args, 0)
 
     def _turn_seesaw(self, args: Args, turn: int) -> None:
-        """The voter between sees the other side now, and this one no longer."""
+        """Switch the middle voter over to the other side of the partition."""
         if turn == len(args["turns_s"]):
             return
         between, seconds = args["between"], args["turns_s"][turn]
@@ -403,7 +409,7 @@ class ClusterNemesis(Nemesis):
             self.perform(step)
 
     def _has_fresh_damage(self, name: str) -> bool:
-        """A crash now could pass silent damage for a torn tail."""
+        """Return whether a crash of the host could make its silent damage look like a torn tail."""
         if name not in self._silent:
             return False
         ended_at = self._silent[name]
@@ -435,7 +441,7 @@ class ClusterNemesis(Nemesis):
         self._silent[name] = self._batches(name)
 
     def rot(self, host: SimHost, sectors: int) -> str:
-        """Rot anywhere but in the two newest journal segments, where the last batch lies; half of the time in the one before."""
+        """Corrupt a file other than the two newest journal segments, which hold the last batch. Half the time, hit the third."""
         files = all_files(host.device.root)
         spared = [path for path, _ in files if path.startswith("journal/")][-2:]
         spared += [path for path, node in files if not node.data]
@@ -449,7 +455,7 @@ class ClusterNemesis(Nemesis):
 
 
 def _forge(command: bytes, how: str, session: Session | None) -> bytes:
-    """The command as a late duplicate, one behind a gap, or one of the session's former connection."""
+    """Return the command as a late duplicate, with a gap before it, or as coming from the session's previous connection."""
     kind, name, generation, sequence, count = REQUESTS_HEADER.unpack_from(command)
     if how == "gap":
         sequence += ECHO_GAP

@@ -1,8 +1,8 @@
-"""Rare paths, watched from outside: subclasses that count when a telling method of a production class takes its rare side.
+"""Coverage probes: subclasses of production classes that count how often a rare path is taken.
 
-Production code holds no probes: each decision that safety rests on is a small method of its own, so a subclass can see it. The
-subclasses change nothing, and stand on whatever parts they are given, planted bugs too. A probe that no seed reaches is a path
-that no seed tests (rule 32); `loggos sim` names those.
+Production code contains no probes. Each decision that safety depends on is a small method, which a subclass can observe. The
+subclasses change no behaviour, and wrap any components, including planted bugs. A probe that no seed reaches marks an untested
+path (safety rule 32), and `loggos sim` lists those.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ STATE_MACHINE_PROBES: Final = (
 )
 REPLICA_PROBES: Final = ("forward refused", "full digests agreed", "scrub gave way")
 SERVICE_PROBES: Final = ("commands with unknown fate",)
-# What nodes log by themselves. "writes stop" is missing: it must never be reached.
+# Events that nodes log anyway. "writes stop" is left out, because it must never happen.
 LOGGED: Final = (
     "torn tail cut",
     "damaged data set aside",
@@ -59,7 +59,7 @@ KNOWN: Final = (*ENGINE_PROBES, *STATE_MACHINE_PROBES, *REPLICA_PROBES, *SERVICE
 
 
 def with_probes(components: Components, probe: Probe) -> Components:
-    """The same parts, watched."""
+    """Return the components with probes added."""
     engine = components.member.engine
     member = replace(components.member, replica=probing_replica(components.member.replica, probe))
     if isinstance(engine, type):
@@ -69,6 +69,8 @@ def with_probes(components: Components, probe: Probe) -> Components:
 
 
 def probing_engine(base: Any, probe: Probe) -> Any:
+    """Return a subclass of a consensus engine with probes."""
+
     class ProbingEngine(base):  # type: ignore[misc]
         def gap_entry(self, lead: Any) -> Any:
             probe("gap filled")
@@ -102,6 +104,8 @@ def probing_engine(base: Any, probe: Probe) -> Any:
 
 
 def probing_machine(base: type[CoordinationStateMachine], probe: Probe) -> type[CoordinationStateMachine]:
+    """Return a subclass of the coordination state machine with probes."""
+
     class ProbingMachine(base):  # type: ignore[valid-type,misc]
         def may_expire(self, session: Any, last_seen: int) -> bool:
             return not _count_if(probe, "expire refused by a touch", not super().may_expire(session, last_seen))
@@ -126,6 +130,8 @@ def probing_machine(base: type[CoordinationStateMachine], probe: Probe) -> type[
 
 
 def probing_service(base: type[CoordinationService], probe: Probe) -> type[CoordinationService]:
+    """Return a subclass of the coordination service with probes."""
+
     class ProbingService(base):  # type: ignore[valid-type,misc]
         def interrupted(self) -> None:
             probe("commands with unknown fate")
@@ -135,6 +141,8 @@ def probing_service(base: type[CoordinationService], probe: Probe) -> type[Coord
 
 
 def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
+    """Return a subclass of the replica with probes."""
+
     class ProbingReplica(base):  # type: ignore[valid-type,misc]
         def _on_refused(self, *arguments: Any) -> None:
             probe("forward refused")
@@ -147,6 +155,8 @@ def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
 
 
 def probing_agreement(base: type[ConsistencyChecker], probe: Probe) -> type[ConsistencyChecker]:
+    """Return a subclass of the digest comparison with probes."""
+
     class ProbingAgreement(base):  # type: ignore[valid-type,misc]
         def judge(self, compared: Any, *arguments: Any) -> Verdict:
             verdict: Verdict = super().judge(compared, *arguments)

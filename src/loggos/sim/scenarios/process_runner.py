@@ -1,8 +1,8 @@
-"""Runs of seeds in processes of their own: what to run, and how a process is told to.
+"""Runs seeds in separate processes.
 
-Every process is a new interpreter with PYTHONHASHSEED=0, so sets of strings have one order, and nothing that ran before (but
-what it was itself told to run) can have left anything behind. A process that dies or hangs is a result, too. Calls and results
-travel pickled over its standard input and output.
+Every process is a fresh interpreter with PYTHONHASHSEED=0. So sets of strings have a fixed order, and only the process's own
+earlier calls can have left state behind. A process that dies or hangs yields a `ProcessCrash` result. Calls and results are
+pickled over its standard input and output.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ SOURCE: Final = Path(loggos.__file__).parents[1]
 
 @dataclass(frozen=True, slots=True)
 class SeedTask:
-    """One run. `plant`: "package.module:name" of other Parts, or of a function that gives them; "" for the real ones."""
+    """One run to do.
+
+    `plant` is the "package.module:name" of `Components` with a planted bug, or of a function that returns them.
+    """
 
     seed: int
     scenario: Scenario | None = None
@@ -42,14 +45,16 @@ class SeedTask:
 
     @property
     def effective_scenario(self) -> Scenario:
+        """The scenario that was given, or else the seed's default scenario."""
         return self.scenario or scenario_for(self.seed)
 
     def with_schedule(self, schedule: FaultSchedule) -> SeedTask:
+        """Return a copy of the task that uses this fault schedule."""
         return replace(self, schedule=schedule)
 
 
 class RecordedRun(NamedTuple):
-    """A run with its readable lines, and when each operation of the log was first applied: (index, time)."""
+    """A run with its trace lines, and the (index, time) at which each operation of the log was first applied."""
 
     report: RunReport
     applied_at: list[tuple[int, float]]
@@ -57,7 +62,7 @@ class RecordedRun(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ProcessCrash:
-    """A call that gave no result: its process ended, or did not end."""
+    """The result of a call whose process died or timed out. `text` is its standard error."""
 
     message: str
     text: str = ""
@@ -67,7 +72,7 @@ class ProcessCrash:
 
 
 def load_components(plant: str) -> Components:
-    """The parts that a task names. ConfigError when there are none of that name."""
+    """Return the components that `plant` names, or the real ones for "". Raises ConfigError if the name is invalid."""
     if not plant:
         return Components()
     module_name, _, name = plant.partition(":")
@@ -86,34 +91,37 @@ def _run_of(task: SeedTask) -> ScenarioRun:
 
 
 def run_task(task: SeedTask) -> RunReport:
-    """Run it here."""
+    """Run a task in this process."""
     return _run_of(task).execute()
 
 
 def run_task_recorded(task: SeedTask) -> RecordedRun:
-    """Run it here, with every line."""
+    """Run a task in this process, and record every trace line."""
     run = _run_of(replace(task, record=True))
     report = run.execute()
     return RecordedRun(report, [(entry.index, entry.applied_at or 0.0) for entry in run.recorder.log])
 
 
 def schedule_of(task: SeedTask) -> FaultSchedule:
-    """What the nemesis would do in it."""
+    """Return the task's fault schedule without running it."""
     return _run_of(task).schedule
 
 
 def serve() -> None:
-    """The life of a process: calls from standard input, results to standard output, each as soon as it is there."""
+    """Run a child process: read the calls from standard input, and write each result to standard output when it is ready."""
     calls: list[Call] = pickle.load(sys.stdin.buffer)
     with os.fdopen(os.dup(1), "wb") as results:
-        os.dup2(2, 1)  # whatever prints must not come between the results
+        os.dup2(2, 1)  # keep printed text out of the stream of results
         for function, arguments in calls:
             pickle.dump(function(*arguments), results)
             results.flush()
 
 
 def source_fingerprint() -> int:
-    """Changes when a file of the program does: each process reads it anew, so it must not change between two runs."""
+    """Return a checksum that changes when a source file does.
+
+    Each process imports the source again, so edits can change a run.
+    """
     stats = [(str(path), path.stat()) for path in sorted(SOURCE.glob("loggos/**/*.py"))]
     return zlib.crc32(repr([(path, stat.st_size, stat.st_mtime_ns) for path, stat in stats]).encode())
 
@@ -122,7 +130,7 @@ def source_fingerprint() -> int:
 
 
 class ProcessRunner:
-    """Starts such processes; `stop` ends those that run. Safe to use from several threads."""
+    """Starts child processes that run calls. It may be used from several threads."""
 
     def __init__(self, timeout_s: float = SIM_PROCESS_TIMEOUT_S) -> None:
         self.timeout_s = timeout_s
@@ -130,7 +138,7 @@ class ProcessRunner:
         self._stopping = False
 
     def run(self, calls: Sequence[Call]) -> list[Any]:
-        """One new process makes all the calls, in order. A result per call; Crash from the first that gave none."""
+        """Run all calls in order in one new process. From the first call without a result on, the results are `ProcessCrash`."""
         process = subprocess.Popen(
             [sys.executable, "-m", "loggos.sim.scenarios.process_runner"],
             stdin=subprocess.PIPE,
@@ -155,17 +163,18 @@ class ProcessRunner:
         return results
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """One call in a process of its own; its result or a Crash."""
+        """Run one call in its own process, and return its result or a `ProcessCrash`."""
         return self.run([(function, arguments)])[0]
 
     def stop(self) -> None:
+        """Kill the running processes, and any that are started later."""
         self._stopping = True
         for process in list(self._running.values()):
             process.kill()
 
 
 def _environment() -> dict[str, str]:
-    """As ours, with the hash seed fixed; the code is found where ours was, plants also from the working directory."""
+    """Return the children's environment: a fixed hash seed, and an import path with this source and the working directory."""
     paths = [str(SOURCE), str(Path.cwd()), *os.environ.get("PYTHONPATH", "").split(os.pathsep)]
     return {**os.environ, "PYTHONHASHSEED": "0", "PYTHONPATH": os.pathsep.join(path for path in dict.fromkeys(paths) if path)}
 
@@ -176,7 +185,7 @@ def _unpickle_all(data: bytes) -> Iterable[Any]:
         try:
             yield pickle.load(stream)
         except (EOFError, pickle.UnpicklingError):
-            return  # it died in the middle of one
+            return  # the process died while writing a result
 
 
 def _crash_of(code: int, errors: bytes) -> ProcessCrash:
@@ -185,5 +194,5 @@ def _crash_of(code: int, errors: bytes) -> ProcessCrash:
 
 
 if __name__ == "__main__":
-    # Under its importable name, so that what it unpickles and pickles are the same classes as its parent's.
+    # Import this module by its real name, so that pickles refer to the same classes as in the parent.
     import_module("loggos.sim.scenarios.process_runner").serve()

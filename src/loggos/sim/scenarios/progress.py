@@ -1,4 +1,4 @@
-"""How far the explorer is: a bar on a terminal, a line per seed elsewhere. Both on stderr."""
+"""The explorer's progress on stderr: a bar on a terminal, and otherwise one line per seed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rich.progress import Progress as Bar
 
 
 class SeedProgress:
-    """Use with `with`."""
+    """A context manager that shows how many seeds have finished."""
 
     def __init__(self, seeds: int) -> None:
         self._bar: Bar | None = None
@@ -31,14 +31,14 @@ class SeedProgress:
             self._bar.stop()
 
     def advance(self, line: str, failed: int) -> None:
-        """One seed more is known."""
+        """Report one more finished seed."""
         if self._bar is not None:
             self._bar.update(self._task, advance=1, failed=failed)
         else:
             print(line, file=sys.stderr, flush=True)
 
     def interrupt(self, print_lines: Callable[[], None]) -> None:
-        """Print something that stays, above the bar."""
+        """Call `print_lines` with the bar hidden, so that its output stays above the bar."""
         if self._bar is None:
             print_lines()
             return

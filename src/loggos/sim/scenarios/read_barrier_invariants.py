@@ -1,11 +1,10 @@
-"""What a read barrier grants must cover all that anybody knew when it was asked for (rule 8): a check that does not wait for a
-client to read what is stale.
+"""Invariants of read barriers (safety rule 8). They are checked as they apply, without waiting for a client to see a stale read.
 
-Nobody can say so alone: since the question a quorum must have spoken, the leader and those that answered it; and a leader can
-only once its first own entry is chosen.
-A node tells its clients what is chosen as soon as that is delivered to it. So a barrier that is asked for after any node
-got a slot may not be granted at an earlier one; and who waits for it is answered when this node, too, has applied what any
-node had when he asked.
+- A barrier is granted only after a quorum, including the leader, has confirmed the leadership since the request.
+- A leader grants no barrier before its first own entry is chosen.
+- A node may reply to clients as soon as a slot is delivered to it. So a barrier that is requested after any node received a slot
+  is not granted at an earlier slot.
+- The caller is answered only once its node has applied everything that any node had applied at the time of the request.
 """
 
 from __future__ import annotations
@@ -20,31 +19,32 @@ from loggos.sim.checkers.history import Violation
 
 
 class ReadBarrierChecker:
-    """One per run."""
+    """Checks the invariants for one run, and appends to `violations`."""
 
     def __init__(self, violations: list[Violation]) -> None:
         self._violations = violations
-        self._delivered = Slot(0)  # the last slot that any node got
-        self._answers = 0  # to leaders, of all nodes
-        self._answered: dict[NodeId, int] = {}  # which of them was a node's last
-        # what was delivered by then, and how many answers there were; contexts do not repeat
+        self._delivered = Slot(0)  # the highest slot delivered to any node
+        self._answers = 0  # the number of heartbeat replies that all nodes have sent
+        self._answered: dict[NodeId, int] = {}  # by node: the number of its last heartbeat reply
+        # By node and context, which is never reused: the delivered slot and the number of replies at the time of the request.
         self._requests: dict[tuple[NodeId, int], tuple[Slot, int]] = {}
 
     def delivered(self, slot: Slot) -> None:
-        """A node gets it, and may answer its clients."""
+        """Record that a slot was delivered to a node, which may then reply to clients."""
         self._delivered = max(self._delivered, slot)
 
     def sent(self, node: NodeId, messages: Iterable[Outgoing]) -> None:
-        """These leave the node."""
+        """Record messages that a node sends."""
         if any(isinstance(message, HeartbeatReply) for _, message in messages):
             self._answers += 1
             self._answered[node] = self._answers
 
     def requested(self, node: NodeId, context: int) -> None:
+        """Record that a node requests a barrier."""
         self._requests[node, context] = self._delivered, self._answers
 
     def granted(self, node: NodeId, reads: Iterable[tuple[int, Slot]], quorum: int) -> None:
-        """Or refused: a slot below 0."""
+        """Check the barriers that were granted to a node. A slot below 0 means that the barrier failed."""
         for context, slot in reads:
             known, answers = self._requests.pop((node, context))
             confirmations = 1 + sum(1 for last in self._answered.values() if last > answers)
@@ -54,13 +54,18 @@ class ReadBarrierChecker:
                 self._report(f"node {node} was granted a read at slot {slot} by {confirmations} node, a quorum is {quorum}")
 
     def granted_by(self, leader: NodeId, first: Slot, slots: Iterable[int]) -> None:
-        """`first`: of this leader's own entries; 0: there is none yet. Before that is chosen, it may not know what was."""
+        """Check that a leader's grants cover its first own entry, whose slot is `first` (0 if it has none yet).
+
+        Until that entry is chosen, the leader may not know all slots that were chosen before.
+        """
         for slot in slots:
             if 0 <= slot < first or (slot >= 0 and not first):
                 self._report(f"node {leader} granted a read at slot {slot} before its first own entry was chosen")
 
     def completed(self, node: NodeId, index: Index | None, known: Index) -> None:
-        """A caller is answered at `index`; None: refused. `known`: the last index that any node had applied when it asked."""
+        """Check a barrier that completed at `index` (None if it failed) against `known`, the highest applied index at its
+        request.
+        """
         if index is not None and index < known:
             self._report(f"node {node} answered a barrier at index {index}, though {known} was known before it was asked")
 
@@ -69,7 +74,7 @@ class ReadBarrierChecker:
 
 
 def barrier_checked_replica(base: type[Replica], checker: ReadBarrierChecker, last: Callable[[], Index]) -> type[Replica]:
-    """A replica type that tells the witness how its barriers were answered. `last`: the last index that any node has applied."""
+    """Return a replica subclass that reports completed barriers. `last` returns the highest index that any node has applied."""
 
     class BarrierCheckedReplica(base):  # type: ignore[valid-type,misc]
         def read_barrier(self, done: Callable[[Index | None], None]) -> None:
@@ -85,7 +90,7 @@ def barrier_checked_replica(base: type[Replica], checker: ReadBarrierChecker, la
 
 
 def barrier_checked_engine(base: type[Any], checker: ReadBarrierChecker) -> type[Any]:
-    """An engine type that tells the witness of its barriers."""
+    """Return an engine subclass that reports its barriers to `checker`."""
 
     class BarrierCheckedEngine(base):  # type: ignore[misc]
         def read_barrier(self, context: int) -> None:

@@ -1,9 +1,8 @@
-"""The log as the nodes applied it: the first node to apply a command writes it down, every other one is compared with
+"""Records the log as the nodes apply it. The first node to apply a command defines the entry, and the others are compared with
 it.
 
-A command is decoded here on its own (not by the machine's code) into the checkers' values. A client's xid numbers its
-operation, so entries are matched exactly. Nodes that differ in anything at the same index are a violation by
-themselves.
+Commands are decoded here, independently of the state machine, into the checkers' values. A client's xid numbers its operation, so
+entries are matched exactly. Any difference between nodes at the same index is a violation.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ from loggos.node.registry import FastPath, StateMachineRegistry
 from loggos.sim.checkers.history import ATTACH, OK, REAP, Applied, Request, Violation
 
 DIFFERENCES_MAX = 20
-RECENT_MAX = 48  # commands of clients that an echo may bring again
+RECENT_MAX = 48  # the number of recent client commands that the `echo` fault chooses from
 
 
 def decode_request(opcode: int, reader: Reader) -> Request:
-    """A write request's body as the checkers' value; kind "other" for what the workload does not send."""
+    """Decode a write's body into the checkers' `Request`. Opcodes that the workload does not send get the kind "other"."""
     if opcode in (codec.OP_CREATE, codec.OP_CREATE2, codec.OP_CREATE_CONTAINER):
         path, data = reader.buffer().decode(), reader.buffer()
         reader.acl()
@@ -56,8 +55,7 @@ def _decode_parts(reader: Reader) -> list[Request]:
 
 
 class LogRecorder:
-    """One per run. `applied` is called for every command on every node; `on_answer` for the node that applies a command before
-    all others, and owes its client the answer."""
+    """The log of one run. `on_answer` is called if the first node to apply a command also replies to its client."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
@@ -65,11 +63,12 @@ class LogRecorder:
         self.log: list[Applied] = []
         self.differences: list[Violation] = []
         self._first: dict[int, tuple[bytes, tuple[int, ...]]] = {}  # by first index
-        self._newest = (0, Index(0))  # the node that was the first to apply something, and at which index
+        self._newest = (0, Index(0))  # the newest index, with the node that applied it first
         self.last = 0
         self.recent: deque[bytes] = deque(maxlen=RECENT_MAX)  # clients' commands
 
     def applied(self, node: int, first: Index, command: bytes, outcome: Any, machine: int = commands.MACHINE_ID) -> None:
+        """Record a command that a node has applied, or compare it with the recorded one."""
         if not outcome.codes:
             return
         seen = self._first.get(first)
@@ -83,7 +82,7 @@ class LogRecorder:
             self.differences.append(Violation("gap", f"node {node} applied {first} before anybody applied {self.last + 1}"))
         self.last = first + len(codes) - 1
         self._newest = (node, first)
-        if machine != commands.MACHINE_ID:  # another service's: its own checks know what it means
+        if machine != commands.MACHINE_ID:  # another service's command, which that service's checkers interpret
             self.log.extend(Applied(first + n, 0, Request("other"), code, 0, self._now()) for n, code in enumerate(codes))
             return
         self.log.extend(self._entries(first, command, outcome))
@@ -91,7 +90,7 @@ class LogRecorder:
             self.on_answer(node)
 
     def reply_due(self, node: int, index: Index) -> None:
-        """A node owes a client the answer of what it applied at `index`, in a machine's short way."""
+        """Record that a node replies to the command that it applied at `index` on the fast path."""
         if self._newest == (node, index):
             self.on_answer(node)
 
@@ -108,7 +107,7 @@ class LogRecorder:
 
     def _request_entries(self, first: Index, command: bytes, outcome: Outcome) -> list[Applied]:
         _, session, _, first_sequence, count = commands.REQUESTS_HEADER.unpack_from(command)
-        skipped = outcome.first_sequence - first_sequence  # repeats
+        skipped = outcome.first_sequence - first_sequence  # duplicates
         assert count - skipped == len(outcome.codes), (count, skipped, outcome)
         entries, at = [], commands.REQUESTS_HEADER.size
         for number in range(count):
@@ -126,7 +125,7 @@ class LogRecorder:
         return entries
 
     def _expire_entries(self, first: Index, command: bytes, outcome: Outcome) -> list[Applied]:
-        """One entry per session that ended; one that had acted since took no index."""
+        """Return one entry per expired session. A session that had been active meanwhile took no index."""
         _, count = commands.EXPIRE_HEADER.unpack_from(command)
         at, size = commands.EXPIRE_HEADER.size, commands.EXPIRE_ITEM.size
         items = [commands.EXPIRE_ITEM.unpack_from(command, at + number * size) for number in range(count)]
@@ -138,7 +137,7 @@ class LogRecorder:
         ]
 
     def _reap_entries(self, first: Index, command: bytes, outcome: Outcome) -> list[Applied]:
-        """One entry per container that was deleted; which ones, the events say."""
+        """Return one entry per deleted container, as the outcome's events list them."""
         pzxids = dict(commands.decode_reap(command))
         deleted = [event.path for event in outcome.events]
         return [
@@ -148,13 +147,13 @@ class LogRecorder:
 
 
 def fast_path_outcome(batch: bytes, at: int) -> Outcome:
-    """What a command that was applied in the machine's short way did."""
+    """Return the outcome of a command that was applied on the fast path."""
     _, session, generation, first_sequence, _ = commands.REQUESTS_HEADER.unpack_from(batch, at)
     return Outcome([OK], session, generation, first_sequence)
 
 
 def recording_registry(base: type[StateMachineRegistry], node: int, recorder: LogRecorder) -> type[StateMachineRegistry]:
-    """A registry type that tells the recorder what `node` applies."""
+    """Return a registry subclass that reports to the recorder what `node` applies."""
 
     class RecordingRegistry(base):  # type: ignore[valid-type,misc]
         def outcome_of(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:

@@ -1,7 +1,7 @@
-"""What `loggos sim` says, as text: pure functions and one sum over all seeds. Nothing here prints.
+"""The output of `loggos sim`, as lines of text. Nothing here prints.
 
-Every failure is told with the one command that replays it. Rare paths (probes) that no seed reached are named, since a path
-that is never taken is a path that is never tested (rule 32).
+Every failure comes with the command that replays it. Probes that no seed reached are listed, because their paths are untested
+(safety rule 32).
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from loggos.sim.scenarios.probes import KNOWN
 from loggos.sim.scenarios.process_runner import RecordedRun, SeedTask
 from loggos.sim.scenarios.shrinking import ShrinkResult
 
-DETAILS: Final = ("disk", "received")  # labels of lines that come by the thousand
+DETAILS: Final = ("disk", "received")  # the labels of trace lines that occur by the thousand
 MESSAGE_MAX: Final = 600
 
 
 @dataclass(slots=True)
 class Totals:
-    """Sums over seeds."""
+    """The totals over all seeds."""
 
     seeds: int = 0
     twice: int = 0
@@ -41,6 +41,7 @@ class Totals:
     stops: int = 0
 
     def add(self, finding: SeedResult) -> None:
+        """Add the result of one seed."""
         self.seeds += 1
         self.twice += finding.again is not None
         if not finding.passed:
@@ -62,10 +63,11 @@ class Totals:
 
     @property
     def never_reached(self) -> list[str]:
+        """The probes that no seed has reached."""
         return [name for name in KNOWN if name not in self.probes]
 
     def as_json(self, wall_s: float) -> dict[str, Any]:
-        """For programs."""
+        """Return the totals as JSON-compatible values."""
         return {
             "seeds": self.seeds,
             "passed": self.seeds - len(self.failed),
@@ -93,7 +95,7 @@ def _add(sums: dict[str, int], more: Mapping[str, int]) -> None:
 
 
 def command_for(task: SeedTask, schedule_file: str = "") -> str:
-    """The one command that replays a run and explains it."""
+    """Return the command that replays a run with a trace."""
     words = ["loggos sim", f"--seeds {task.seed}..{task.seed}", f"--scenario {task.effective_scenario.name}"]
     if task.plant:
         words.append(f"--plant {task.plant}")
@@ -103,6 +105,7 @@ def command_for(task: SeedTask, schedule_file: str = "") -> str:
 
 
 def progress_line(finding: SeedResult) -> str:
+    """Return the one-line summary of a seed."""
     seed, name, report = finding.task.seed, finding.task.effective_scenario.name, finding.report
     verdict = "ok    " if finding.passed else "FAILED"
     if report is None:
@@ -115,7 +118,7 @@ def progress_line(finding: SeedResult) -> str:
 
 
 def failure_lines(finding: SeedResult) -> list[str]:
-    """What is wrong with a seed, and how to see it again."""
+    """Return the violations of a failed seed, and the command that replays it."""
     violations = finding.violations
     rules = ", ".join(dict.fromkeys(violation.rule for violation in violations))
     lines = [f"seed {finding.task.seed} ({finding.task.effective_scenario.name}) FAILED: {rules}"]
@@ -129,6 +132,7 @@ def failure_lines(finding: SeedResult) -> list[str]:
 
 
 def shrunk_lines(finding: SeedResult, shrunk: ShrinkResult, file: str) -> list[str]:
+    """Return a shrunk schedule, and the command that replays it from `file`."""
     count = len(shrunk.schedule.steps)
     return [
         f"seed {finding.task.seed}: {shrunk.rule} with {count} of {shrunk.steps_before} steps (in {shrunk.runs} runs)",
@@ -141,6 +145,7 @@ def shrunk_lines(finding: SeedResult, shrunk: ShrinkResult, file: str) -> list[s
 
 
 def summary_lines(totals: Totals, wall_s: float) -> list[str]:
+    """Return the summary of all seeds."""
     passed = totals.seeds - len(totals.failed)
     lines = [
         "",
@@ -173,7 +178,7 @@ def _counts(counts: Mapping[str, int]) -> str:
 
 
 def violation_time(recorded: RecordedRun) -> float | None:
-    """When the first violation happened: a time that its message names, else when the log applied an index that it names."""
+    """Estimate the time of the first violation, from a time or a log index in its message. Return None if it has neither."""
     applied_at = dict(recorded.applied_at)
     end_s = START_S + recorded.report.simulated_s
     for violation in recorded.report.violations:
@@ -188,14 +193,16 @@ def violation_time(recorded: RecordedRun) -> float | None:
 
 
 def is_detail(line: str) -> bool:
-    """Deliveries and disk operations: everything else is worth reading everywhere."""
+    """Return whether a trace line is a network delivery or a disk operation, which is only of interest near a violation."""
     words = line[12:].split(None, 2)
     return len(words) > 1 and words[1] in DETAILS
 
 
 def chosen_lines(lines: Sequence[str], around: float | None, lines_max: int) -> Iterator[str]:
-    """At most about `lines_max` lines: what happened to nodes and links (half of them, the nearest to `around`), and every
-    detail just before it. What is left out is counted."""
+    """Select about `lines_max` trace lines, and replace each omitted range by its length.
+
+    Up to half are the node and link events nearest to the time `around`. The rest are all lines just before and after it.
+    """
     if len(lines) <= lines_max:
         yield from lines
         return
@@ -217,7 +224,7 @@ def chosen_lines(lines: Sequence[str], around: float | None, lines_max: int) -> 
 
 
 def trace_lines(recorded: RecordedRun, lines_max: int) -> Iterable[str]:
-    """One run, step by step, with its verdict at the end."""
+    """Yield the trace of one run: its schedule, its events and its verdict."""
     report = recorded.report
     around = violation_time(recorded)
     yield f"seed {report.seed} ({report.scenario}), simulated seconds from {START_S:.0f}; hash {report.digest}"

@@ -1,9 +1,11 @@
-"""One seed: a cluster under load and chaos, then healed, then judged.
+"""One simulation run: a cluster runs under load and faults, is healed, and is checked.
 
-Phase 1, chaos: safety must hold whatever happens. Phase 2, heal: all faults end, and the cell must elect, catch up
-and acknowledge within HEAL_S (progress). Then the checks: the nodes' logs and states are equal, the witness explains
-every reply, watches kept their rules, and the run did real work (rule 32). Everything follows from (seed, scenario,
-parts, schedule).
+1. Faults: safety must hold whatever happens.
+2. Healing: all faults end. The cluster must elect a leader, catch up and acknowledge writes within HEAL_S (liveness).
+3. Checks: the nodes' logs and states are equal, the log explains every reply, the watch guarantees held, and the run did enough
+   work under enough faults (safety rule 32).
+
+The seed, the scenario, the components and the schedule determine the run completely.
 """
 
 from __future__ import annotations
@@ -26,21 +28,23 @@ from loggos.sim.scenarios.faults import ARGUMENTS, WEIGHTS, ClusterNemesis
 from loggos.sim.scenarios.recorder import LogRecorder
 from loggos.sim.scenarios.workload import NearExpiryWorker, WorkloadClient, WorkloadMix
 
-HEAL_S: Final = 40.0  # from the end of all faults to a cell that is whole again
-LATE_S: Final = (0.0, 0.0, 0.0, 2.5)  # of the last node at the first start: others say that they wait for it
+HEAL_S: Final = 40.0  # the time allowed from the end of all faults to full recovery
+LATE_S: Final = (0.0, 0.0, 0.0, 2.5)  # delays of the last node's first start, for which the others must wait
 LEADER_LOST_S: Final = 0.5
-READERS: Final = (1, 3)  # clients that only read
-WRITER: Final = 2  # the client that has no quiet time
-QUIET_S: Final = 1.6  # of hardly anything but pings, before and after the leader is lost: longer than shorter session timeouts
-SETTLE_S: Final = 1.0  # quiet time in which watches still in flight arrive
+READERS: Final = (1, 3)  # the numbers of the clients that only read
+WRITER: Final = 2  # the number of the client that keeps writing in the quiet phase
+QUIET_S: Final = 1.6  # the quiet phase before and after the leader's crash; longer than the shorter session timeouts
+SETTLE_S: Final = 1.0  # the time for watch events in flight to arrive
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """A family of runs. `weights`: of fault kinds, see sim/environment/nemesis.py; `regions`: one per node, with 40 to 120 ms
-    between them; `lasting_s`: no fault lasts longer.
+    """A family of runs.
 
-    Runs are short: most faults are found by how soon one follows another, not by how long the cell ran in between."""
+    `weights` are the relative frequencies of the faults (see nemesis.py and faults.py). With `regions`, each node is in its own
+    region, 40 to 120 ms from the others. No fault lasts longer than `lasting_s`. Runs are short, because most bugs depend on how
+    closely faults follow each other, and not on the time between them.
+    """
 
     name: str
     nodes: int = 3
@@ -51,7 +55,7 @@ class Scenario:
     mix: WorkloadMix = field(default_factory=WorkloadMix)
     weights: dict[str, float] = field(default_factory=lambda: _with_echoes(**WEIGHTS))
     regions: bool = False
-    is_watched_at_rest: bool = True  # clients that only ping must keep their sessions, also when the leader is lost
+    is_watched_at_rest: bool = True  # check that clients which only ping keep their sessions, even if the leader crashes
     operations_min: int = 300
     faults_min: int = 3
 
@@ -61,7 +65,7 @@ def _only(**weights: float) -> dict[str, float]:
 
 
 def _with_echoes(**weights: float) -> dict[str, float]:
-    """Echoes and leaps harm nobody else, so they come on top of whatever else happens."""
+    """Add the faults `echo` and `leap`, which do not interfere with other faults, on top of the given weights."""
     share = sum(weights.values())
     return {**weights, "echo": 0.12 * share, "leap": 0.06 * share}
 
@@ -101,13 +105,13 @@ DEFAULT_ROTATION: Final = (
 
 
 def scenario_for(seed: int) -> Scenario:
-    """The default scenarios, seed by seed."""
+    """Return the default scenario of a seed."""
     return SCENARIOS[DEFAULT_ROTATION[seed % len(DEFAULT_ROTATION)]]
 
 
 @dataclass(slots=True)
 class RunReport:
-    """What one seed did. `violations` empty: it passed."""
+    """The result of one run. It passed if `violations` is empty."""
 
     seed: int
     scenario: str
@@ -127,7 +131,7 @@ class RunReport:
 
 
 class ScenarioRun:
-    """One run, from its parts."""
+    """One run of a scenario with one seed."""
 
     def __init__(
         self, seed: int, scenario: Scenario, components: Components, schedule: FaultSchedule | None, record: bool
@@ -137,7 +141,7 @@ class ScenarioRun:
         self.recorder = LogRecorder(self.env.loop.time)
         self.cluster = SimCluster(self.env, scenario.nodes, components, self.recorder)
         self.history = Recorded()
-        self.client_names = [f"c{i}" for i in range(1, scenario.clients + 2)]  # the last one is a Brinkman
+        self.client_names = [f"c{i}" for i in range(1, scenario.clients + 2)]  # the last one is a NearExpiryWorker
         for name in self.client_names:
             self.env.host(name)
         voters = [host.name for host in self.cluster.hosts]
@@ -154,9 +158,10 @@ class ScenarioRun:
         self.nemesis = ClusterNemesis(self.env, voters, self.schedule, self.cluster)
         self.violations: list[Violation] = []
         self._is_quiet = self._stopping = False
-        self._faults = 0  # that fired in the chaos
+        self._faults = 0  # the number of faults that fired before healing
 
     def execute(self) -> RunReport:
+        """Run all phases and checks, and return the report."""
         with self.env:
             self.env.run(self._run_phases(), limit_s=self.scenario.chaos_s + 600)
         self._run_checks()
@@ -185,7 +190,7 @@ class ScenarioRun:
         self.cluster.compare_states()
 
     async def _first_start(self) -> None:
-        """Now and then one of them is late, and the others wait for it."""
+        """Start the nodes. Sometimes the last one is late, and the others must wait for it."""
         *hosts, last = self.cluster.hosts
         for host in hosts:
             self.cluster.start(host)
@@ -193,11 +198,11 @@ class ScenarioRun:
         self.cluster.start(last)
 
     def _is_quiet_for(self, number: int) -> bool:
-        """One client writes on: the cell's clock goes with the log, and would stand still without."""
+        """Return whether a client should only ping. One keeps writing, because cluster time advances only with the log."""
         return self._is_quiet and number != WRITER
 
     async def _quiet(self) -> None:
-        """Nothing is wrong and most clients only ping; then the leader is lost. No session may die of either."""
+        """Let most clients only ping, and then crash the leader. No session may expire in this phase."""
         self._is_quiet = True
         await asyncio.sleep(QUIET_S)
         leader = self.cluster.leader()
@@ -227,7 +232,7 @@ class ScenarioRun:
             client = SimClient(number, self.cluster.addresses, 2_000, self.history, self.env.loop.time, host_env.spawner)
             worker = NearExpiryWorker if number > self.scenario.clients else WorkloadClient
             mix, reads_only = self.scenario.mix, number in READERS
-            if reads_only:  # little at a time and often: what is stale is so for a moment
+            if reads_only:  # frequent small reads, because a stale state lasts only a moment
                 mix = replace(mix, depth=1, think_s=mix.think_s / 2)
             await worker(client, rng, mix, lambda: self._stopping, lambda: self._is_quiet_for(number), reads_only).run()
 
@@ -236,7 +241,7 @@ class ScenarioRun:
     def _acknowledged(self) -> int:
         return sum(1 for operation in self.history.operations if operation.outcome is Outcome.KNOWN)
 
-    # --- judging -------------------------------------------------------------------------------------------------------------
+    # --- checks -----------------------------------------------------------------------------------------------------------------
 
     def _run_checks(self) -> None:
         self.cluster.classify_stops()
@@ -254,12 +259,12 @@ class ScenarioRun:
         self.violations = found
 
     def _true_timeouts(self) -> dict[int, float]:
-        """The least true time in which a session may expire: a leader's clock may run fast (the cell's clock is its, rule 14)."""
+        """Return each session's timeout in real time. A leader's clock, and so cluster time, may run fast (safety rule 14)."""
         rate = max((step.args["rate"] for step in self.schedule.steps if step.action == "clock_drift"), default=1.0)
         return {session: timeout / max(1.0, rate) for session, timeout in self.history.session_timeouts.items()}
 
     def _did_real_work(self) -> list[Violation]:
-        """Rule 32."""
+        """Report a run with too few operations or faults to be meaningful (safety rule 32)."""
         operations, faults = len(self.history.operations), self._faults
         if operations < self.scenario.operations_min or faults < self.scenario.faults_min:
             return [Violation("real-work", f"only {operations} operations under {faults} faults")]
@@ -294,11 +299,11 @@ def run_seed(
     schedule: FaultSchedule | None = None,
     record: bool = False,
 ) -> RunReport:
-    """Run one seed to its verdict."""
+    """Run one seed and return its report."""
     return ScenarioRun(seed, scenario or scenario_for(seed), components or Components(), schedule, record).execute()
 
 
 def shortened(scenario: Scenario, chaos_s: float) -> Scenario:
-    """The same with less time, for smoke tests."""
+    """Return the scenario with a shorter fault phase, for smoke tests."""
     operations_min = int(scenario.operations_min * chaos_s / scenario.chaos_s)
     return replace(scenario, chaos_s=chaos_s, operations_min=operations_min, faults_min=0)

@@ -1,7 +1,7 @@
-"""Makes a failing schedule small: the chaos is cut short, then steps are dropped, as long as the same rule is violated.
+"""Shrinks a failing fault schedule: first its end is cut off, and then steps are dropped, as long as the same rule is violated.
 
-Each try is a run in a process of its own, so a schedule that makes it crash or hang shrinks as well. What "the same failure"
-means is one rule's name, not its message: a smaller run breaks it at another time.
+Each attempt runs in its own process, so schedules that cause a crash or a hang can be shrunk too. Failures are compared by rule
+and not by message, because a smaller run violates the rule at another time.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ from loggos.sim.scenarios.explorer import SeedResult
 from loggos.sim.scenarios.process_runner import ProcessRunner, SeedTask, run_task, schedule_of
 
 FRACTIONS: Final = (0.2, 0.35, 0.5, 0.75)
-UNSHRINKABLE_RULES: Final = ("real-work", "determinism")  # a short run does little work; a divergence is not the schedule's
+# a short run always does little work, and nondeterminism does not depend on the schedule
+UNSHRINKABLE_RULES: Final = ("real-work", "determinism")
 
 
 @dataclass(frozen=True, slots=True)
 class ShrinkResult:
-    """What is left. `steps_before`: how many there were; `runs`: how many tries it took."""
+    """A shrunk schedule. `steps_before` is its original number of steps, and `runs` is the number of attempts."""
 
     rule: str
     schedule: FaultSchedule
@@ -29,12 +30,13 @@ class ShrinkResult:
 
 
 class Shrinker:
-    """Shrinks one finding at a time. None: it has no rule to go by, or does not fail again."""
+    """Shrinks the schedules of failed seeds, with about `runs_max` attempts each."""
 
     def __init__(self, processes: ProcessRunner, runs_max: int = SIM_SHRINK_RUNS_MAX) -> None:
         self.processes, self.runs_max = processes, runs_max
 
     def shrink(self, finding: SeedResult) -> ShrinkResult | None:
+        """Return the smallest failing schedule found, or None if the seed has no schedule or no violation that can be shrunk."""
         rules = [violation.rule for violation in finding.violations if violation.rule not in UNSHRINKABLE_RULES]
         schedule = finding.report.schedule if finding.report else self.processes.call(schedule_of, finding.task)
         if not rules or not isinstance(schedule, FaultSchedule):
@@ -58,6 +60,6 @@ class _ShrinkAttempts:
 
 
 def _cut(schedule: FaultSchedule, part: float) -> FaultSchedule:
-    """Only its beginning."""
+    """Return the first fraction `part` of a schedule."""
     chaos_s = round(schedule.chaos_s * part, 3)
     return FaultSchedule(chaos_s, tuple(step for step in schedule.steps if step.at_s < chaos_s))

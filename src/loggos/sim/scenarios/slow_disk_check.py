@@ -1,4 +1,6 @@
-"""What slow disks may do to a cell in which nothing else is wrong: make its writes slow, and move the lead to a faster disk."""
+"""Checks a cluster whose only fault is slow disks. Writes may slow down, and leadership must move to a faster disk if there is
+one.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class SlowDiskCheck:
-    """The cell when its disks became slow. `alone`: only its leader's did."""
+    """The cluster's state when its disks became slow. `alone` means that only the leader's disk did."""
 
     leader: SimHost
     ballot: int
@@ -22,7 +24,7 @@ class SlowDiskCheck:
     alone: bool
 
     def violations(self, cluster: SimCluster) -> list[Violation]:
-        """After a time that is enough for several writes."""
+        """Return what the cluster did wrong. Call it after enough time for several writes."""
         found, now = [], cluster.leader()
         if cluster.recorder.last == self.index:
             found.append("nothing was written while disks were slow")

@@ -1,5 +1,7 @@
-"""Who takes a slot for chosen must be right about whose disks have it: that is told at the moment of counting, so that a check
-need not wait until a wrong count is felt as two values."""
+"""Reports the moment at which an engine counts votes and considers a slot chosen.
+
+A checker can then verify the count at once, without waiting for a wrong count to result in two different values.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +13,12 @@ from loggos.consensus.engine import Paxos
 from loggos.consensus.leader import Leadership
 
 VoterIncarnation = tuple[NodeId, Incarnation]
-# The engine that counted, the slot and the ballot, and whose votes it may have counted: a quorum of these must have the slot.
+# Called with the engine, the slot, the ballot, and the voters that it may have counted. A quorum of these must have the slot.
 OnChosen = Callable[[Paxos, Slot, Ballot, list[VoterIncarnation]], None]
 
 
 def vote_reporting_engine(base: type[Any], on_chosen: OnChosen) -> type[Any]:
-    """An engine type that says what it takes for chosen because of votes."""
+    """Return an engine subclass that calls `on_chosen` for each slot that it considers chosen because of votes."""
 
     class VoteReportingEngine(base):  # type: ignore[misc]
         def advance(self, lead: Leadership) -> None:

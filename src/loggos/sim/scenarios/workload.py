@@ -1,9 +1,8 @@
-"""What simulated clients do: a random mix over few paths, so that they collide; each client is a host of its own.
+"""The workload of simulated clients: a random mix of requests on few paths, so that they conflict. Each client has its own host.
 
-Some clients only read. A client keeps one session as long as it can: it pipelines a few requests, moves between
-servers, falls silent for a while, ends its session now and then, and begins a new one when the old one has expired.
-Another client is always about to lose its session: it acts when the leader is about to let it expire, or just has.
-Nothing is retried: what was not answered stays unknown. Everything is drawn from the client's own stream.
+A client keeps its session for as long as it can. It pipelines a few requests, moves between servers, sometimes goes silent or
+closes its session, and starts a new session after an expiry. Some clients only read, and one always acts just as its session is
+about to expire. Nothing is retried, so an unanswered operation stays indeterminate. Each client has its own random stream.
 """
 
 from __future__ import annotations
@@ -19,29 +18,29 @@ from loggos.sim.scenarios.client import Disconnected, SessionEnded, SimClient
 
 ROOT: Final = "/w"
 KEYS: Final = tuple(f"/w/k{i}" for i in range(6))
-FRESH_KEYS: Final = 4  # read behind one sync
+FRESH_KEYS: Final = 4  # the number of keys read after one sync
 QUEUE: Final = "/w/q"
 GROUP: Final = "/w/g"
-CONTAINERS: Final = tuple(f"/w/r{i}" for i in range(4))  # containers
+CONTAINERS: Final = tuple(f"/w/r{i}" for i in range(4))
 NEAR_EXPIRY_TIMEOUT_MS: Final = 800
-NEAR_EXPIRY_OFFSET_S: Final = (-0.02, 0.21)  # around the end of its timeout: leases end in steps, after a touch that was relayed
+NEAR_EXPIRY_OFFSET_S: Final = (-0.02, 0.21)  # relative to the session timeout; leases end in steps, after a relayed heartbeat
 
 
 @dataclass(frozen=True, slots=True)
 class WorkloadMix:
-    """How the workload behaves. Seconds."""
+    """The parameters of the workload. Times are in seconds unless their name has another unit."""
 
     think_s: float = 0.08
-    depth: int = 4  # requests pipelined at most
-    silence: float = 0.004  # chance, per round, to fall silent beyond the session's timeout
-    move: float = 0.02  # chance to reconnect elsewhere by itself
-    close: float = 0.01  # chance to end the session
+    depth: int = 4  # the most requests to pipeline
+    silence: float = 0.004  # the probability per round of going silent for about the session timeout or longer
+    move: float = 0.02  # the probability per round of reconnecting to a random server
+    close: float = 0.01  # the probability per round of closing the session
     session_timeouts_ms: tuple[int, ...] = (800, 1_600, 3_200)
-    answer_s: float = 1.5  # that a client waits
+    answer_s: float = 1.5  # the client's request timeout
 
 
 class WorkloadClient:
-    """One client process."""
+    """One client process. The methods under "requests" each generate the requests of one kind of action."""
 
     def __init__(
         self,
@@ -60,6 +59,7 @@ class WorkloadClient:
         self._mine: list[str] = []
 
     async def run(self) -> None:
+        """Run sessions until the scenario stops."""
         while not self._stopping():
             try:
                 await self._session()
@@ -71,11 +71,11 @@ class WorkloadClient:
         self.client.disconnect()
 
     def _reconnect_delay_s(self) -> float:
-        """Before it connects again."""
+        """Return the delay before reconnecting."""
         return self._rng.uniform(0.01, 0.3)
 
     async def _session(self) -> None:
-        """One connection's life."""
+        """Connect, and send requests until the connection ends."""
         if not self.client.session:
             self.client.timeout_ms = self._rng.choice(self._mix.session_timeouts_ms)
         await self.client.connect(self._rng.randrange(len(self.client.servers)))
@@ -94,7 +94,7 @@ class WorkloadClient:
             await asyncio.sleep(self._rng.expovariate(1 / self._mix.think_s))
 
     async def _keep_alive(self) -> None:
-        """Nothing but pings, half of the time on a connection of its own. What they keep alive must not expire."""
+        """Send only pings, half of the time after reconnecting first. The session must not expire while they are answered."""
         if not self._moved and self._rng.chance(0.5):
             self._moved = True
             raise Disconnected("moves on")
@@ -104,7 +104,7 @@ class WorkloadClient:
         try:
             await self._ping_on(timeout_s / 5)
         finally:
-            if self.client.last_pong_at > began_at:  # a second after it, what had been proposed against the session is decided
+            if self.client.last_pong_at > began_at:  # within a second, any expiry that was already proposed is decided
                 self.client.kept_alive(session, began_at + 1.0, self.client.last_pong_at + timeout_s / 2)
 
     async def _ping_on(self, beat_s: float) -> None:
@@ -142,7 +142,7 @@ class WorkloadClient:
     # --- requests ------------------------------------------------------------------------------------------------------------
 
     def _requests(self) -> list[Request]:
-        """One round's requests, pipelined; linearizable reads are a sync and gets behind it."""
+        """Return the requests to pipeline in one round."""
         rng = self._rng
         requests: list[Request] = []
         kinds, shares = list(self._shares), list(self._shares.values())
@@ -158,52 +158,64 @@ class WorkloadClient:
         return self._rng.choice(KEYS)
 
     def set(self) -> list[Request]:
+        """Set a key unconditionally."""
         return [Request("set", self._key(), self._value())]
 
     def compare_and_set(self) -> list[Request]:
+        """Set a key if it has the version that this client saw last."""
         path = self._key()
         return [Request("set", path, self._value(), version=self._versions.get(path, 0))]
 
     def get(self) -> list[Request]:
+        """Read a key, sometimes with a watch."""
         return [Request("get", self._key(), watch=self._rng.chance(0.3))]
 
     def exists(self) -> list[Request]:
+        """Check whether a key exists, sometimes with a watch."""
         return [Request("exists", self._key(), watch=self._rng.chance(0.3))]
 
     def fresh_get(self) -> list[Request]:
-        """Of several keys: what a server misses is often the newest write alone."""
+        """Read linearizably, with a sync and gets. Several keys are read, because a stale server often lacks only the newest
+        write.
+        """
         paths = self._rng.sample(KEYS, FRESH_KEYS)
         return [Request("sync", paths[0]), *(Request("get", path) for path in paths)]
 
     def create(self) -> list[Request]:
+        """Create a key."""
         return [Request("create", self._key(), self._value())]
 
     def delete(self) -> list[Request]:
+        """Delete a key."""
         return [Request("delete", self._key())]
 
     def enqueue(self) -> list[Request]:
+        """Create a sequential znode."""
         return [Request("create", QUEUE + "/n-", self._value(), sequential=True)]
 
     def join(self) -> list[Request]:
+        """Create an ephemeral sequential znode."""
         return [Request("create", f"{GROUP}/{self.client.process}-", self._value(), ephemeral=True, sequential=True)]
 
     def use_container(self) -> list[Request]:
-        """A child of a container, which is made where it is missing: for a moment, or until it is removed."""
+        """Create a container if it is missing, and a child in it, which is usually deleted again at once."""
         container = self._rng.choice(CONTAINERS)
         path = f"{container}/{self.client.process}"
         use_container = [Request("create", container, container=True), Request("create", path, self._value(), ephemeral=True)]
         return use_container if self._rng.chance(0.2) else [*use_container, Request("delete", path)]
 
     def remove(self) -> list[Request]:
+        """Delete a znode that this client has created."""
         if not self._mine:
             return self.enqueue()
         return [Request("delete", self._mine.pop(self._rng.randrange(len(self._mine))))]
 
     def children(self) -> list[Request]:
+        """List children, sometimes with a watch."""
         return [Request("children", self._rng.choice([QUEUE, GROUP, ROOT]), watch=self._rng.chance(0.3))]
 
     def multi(self) -> list[Request]:
-        """Parts of every kind in any order, so that the one that fails has others before it."""
+        """Send a multi with mixed operations in random order, so that a failing operation often has others to roll back."""
         one, two = self._key(), self._key()
         guard = Request("check", one, version=self._versions.get(one, 0))
         other = self._rng.choice([self.create, self.delete, self.enqueue, self.join, self.set])()
@@ -212,12 +224,13 @@ class WorkloadClient:
         return [Request("multi", parts=tuple(parts))]
 
     def add_watch(self) -> list[Request]:
+        """Add a persistent or recursive watch."""
         path = self._rng.choice([ROOT, GROUP, self._key()])
         return [Request("add_watch", path, recursive=self._rng.chance(0.5))]
 
 
 class NearExpiryWorker(WorkloadClient):
-    """A client that acts at the end of its session's timeout, at a connection that stands or at a new one."""
+    """A client that acts just as its session times out, on its existing connection or on a new one."""
 
     async def _session(self) -> None:
         client, rng = self.client, self._rng
@@ -255,5 +268,5 @@ _SHARES: Final = {
     WorkloadClient.multi: 7,
     WorkloadClient.add_watch: 0.5,
 }
-# A client that only reads is not held up by writes that a deposed leader cannot bring through: it would see what is stale.
+# A read-only client is not blocked by writes that a deposed leader cannot commit, so it can observe stale reads.
 _READS: Final = {WorkloadClient.fresh_get: 5, WorkloadClient.get: 3, WorkloadClient.exists: 1, WorkloadClient.children: 1}
