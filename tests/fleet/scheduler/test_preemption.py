@@ -91,7 +91,7 @@ def test_a_gang_goes_whole_and_counts_as_many() -> None:
     """Two single tasks rather than a gang of three; where only the gang can go, all of it does."""
     scheduler = Scheduler(SchedulingPolicy("first_fit"))
     new = [NodeJoined(node("a", 4)), NodeJoined(node("b", 4))]
-    gang = job("gang", 2, 0, 3, gang_size=3)
+    gang = job("gang", 2, 0, 3, gang=3)
     scheduler.step([*new, JobSubmitted(gang), JobSubmitted(job("single", 1, 0, 2))], 0.0)
     plan = scheduler.step([JobSubmitted(job("first", 2, 0, priority=5))], 1.0)
     assert [decision.task.job for decision in plan.evicted] == ["single", "single"]
@@ -102,9 +102,9 @@ def test_a_gang_goes_whole_and_counts_as_many() -> None:
 def test_a_gang_that_cannot_start_whole_evicts_nobody() -> None:
     scheduler = Scheduler()
     scheduler.step([NodeJoined(node("n", 4)), JobSubmitted(job("low", 2, 0, 2))], 0.0)
-    assert not scheduler.step([JobSubmitted(job("gang", 2, 0, 3, gang_size=3, priority=5))], 1.0).decisions
+    assert not scheduler.step([JobSubmitted(job("gang", 2, 0, 3, gang=3, priority=5))], 1.0).decisions
     assert len(scheduler.fleet.jobs["low"].running) == 2 and not scheduler.fleet.jobs["low"].down
-    assert len(scheduler.step([JobSubmitted(job("pair", 2, 0, 2, gang_size=2, priority=5))], 2.0).evicted) == 2
+    assert len(scheduler.step([JobSubmitted(job("pair", 2, 0, 2, gang=2, priority=5))], 2.0).evicted) == 2
 
 
 def test_budgets() -> None:
