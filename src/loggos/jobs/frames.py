@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from crc32c import crc32c
 
+from loggos.jobs import old_pickles
 from loggos.jobs.records import JobError
 from loggos.jobs.shipping import pickle_by_value
 
@@ -75,4 +76,4 @@ def dumps(secret: bytes, value: object) -> bytes:
 
 def loads(secret: bytes, payload: bytes) -> Any:
     """Verify and unpickle a payload."""
-    return pickle.loads(verify(secret, payload))
+    return old_pickles.loads(verify(secret, payload))
