@@ -49,8 +49,8 @@ def with_frequent_digests(base: type[Replica]) -> type[Replica]:
     """Return a replica subclass that compares full digests more often."""
 
     class FrequentDigests(base):  # type: ignore[valid-type,misc]
-        def make_agreement(self) -> ConsistencyChecker:
-            agreement: ConsistencyChecker = super().make_agreement()
+        def make_consistency_checker(self) -> ConsistencyChecker:
+            agreement: ConsistencyChecker = super().make_consistency_checker()
             agreement.every_ms = DIGEST_EVERY_MS
             return agreement
 

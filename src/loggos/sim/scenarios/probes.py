@@ -89,16 +89,16 @@ def probing_engine(base: Any, probe: Probe) -> Any:
         def must_catch_up(self, message: Any) -> bool:
             return _count_if(probe, "candidate gave up behind a compaction", super().must_catch_up(message))
 
-        def quorum_is_heard(self, lead: Any) -> bool:
-            return not _count_if(probe, "leader without a quorum", not super().quorum_is_heard(lead))
+        def has_active_quorum(self, lead: Any) -> bool:
+            return not _count_if(probe, "leader without a quorum", not super().has_active_quorum(lead))
 
         def change_member(self, *arguments: Any) -> Any:
             probe("rejoin chosen")
             return super().change_member(*arguments)
 
-        def reads_failed(self, lead: Any) -> None:
+        def fail_reads(self, lead: Any) -> None:
             _count_if(probe, "reads failed with their leader", bool(self.rounds or self.waiting))
-            super().reads_failed(lead)
+            super().fail_reads(lead)
 
     return ProbingEngine
 
@@ -115,8 +115,8 @@ def probing_machine(base: type[CoordinationStateMachine], probe: Probe) -> type[
             probe("container deleted" if may else "container spared by a child")
             return may
 
-        def repeats(self, session: Any, first_sequence: int) -> int:
-            count: int = super().repeats(session, first_sequence)
+        def count_duplicates(self, session: Any, first_sequence: int) -> int:
+            count: int = super().count_duplicates(session, first_sequence)
             _count_if(probe, "repeat dropped", count > 0)
             return count
 
@@ -148,8 +148,8 @@ def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
             probe("forward refused")
             super()._on_refused(*arguments)
 
-        def make_agreement(self) -> ConsistencyChecker:
-            return probing_agreement(type(super().make_agreement()), probe)(self)
+        def make_consistency_checker(self) -> ConsistencyChecker:
+            return probing_agreement(type(super().make_consistency_checker()), probe)(self)
 
     return ProbingReplica
 
@@ -158,14 +158,14 @@ def probing_agreement(base: type[ConsistencyChecker], probe: Probe) -> type[Cons
     """Return a subclass of the digest comparison with probes."""
 
     class ProbingAgreement(base):  # type: ignore[valid-type,misc]
-        def judge(self, compared: Any, *arguments: Any) -> Verdict:
-            verdict: Verdict = super().judge(compared, *arguments)
+        def compare(self, compared: Any, *arguments: Any) -> Verdict:
+            verdict: Verdict = super().compare(compared, *arguments)
             _count_if(probe, "full digests agreed", compared is self.full and verdict is Verdict.AGREED)
             return verdict
 
-        def gave_way(self) -> None:
+        def record_preempted(self) -> None:
             probe("scrub gave way")
-            super().gave_way()
+            super().record_preempted()
 
     return ProbingAgreement
 

@@ -156,12 +156,12 @@ def recording_registry(base: type[StateMachineRegistry], node: int, recorder: Lo
     """Return a registry subclass that reports to the recorder what `node` applies."""
 
     class RecordingRegistry(base):  # type: ignore[valid-type,misc]
-        def outcome_of(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
+        def notify_outcome(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
             recorder.applied(node, first, command, outcome, machine_id)
-            super().outcome_of(machine_id, command, outcome, first)
+            super().notify_outcome(machine_id, command, outcome, first)
 
-        def plain_way(self, machine_id: int) -> FastPath | None:
-            way: FastPath | None = super().plain_way(machine_id)
+        def fast_path(self, machine_id: int) -> FastPath | None:
+            way: FastPath | None = super().fast_path(machine_id)
             if way is None:
                 return None
 
@@ -173,8 +173,8 @@ def recording_registry(base: type[StateMachineRegistry], node: int, recorder: Lo
 
             return recorded
 
-        def plain_outcome_of(self, machine_id: int, index: Index, plain: object) -> None:
+        def notify_fast_outcome(self, machine_id: int, index: Index, plain: object) -> None:
             recorder.reply_due(node, index)
-            super().plain_outcome_of(machine_id, index, plain)
+            super().notify_fast_outcome(machine_id, index, plain)
 
     return RecordingRegistry
