@@ -15,7 +15,7 @@ import loggos
 from loggos.bench.clusters import free_base_port
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.host.processes import child_environment
-from loggos.jobs.ledger.entries import Began
+from loggos.jobs.ledger.entries import AttemptStarted
 from tests.interop.cluster import eventually, pythonpath, refused
 from tests.jobs.kit import THREE, outcome, same, text, words
 from tests.jobs.test_poison import picky
@@ -167,4 +167,4 @@ def test_a_dask_worker_and_then_the_scheduler_are_killed(name, shuffle, dask, he
             (here / "second").touch()
         dask.start()
         assert running.result() == outcome(job, "inline")
-    assert {entry.task[0] for entry in entries if isinstance(entry, Began)} == {str(len(job.stages))}
+    assert {entry.task[0] for entry in entries if isinstance(entry, AttemptStarted)} == {str(len(job.stages))}

@@ -11,7 +11,7 @@ import pytest
 
 import loggos
 from loggos.jobs.inputs.text import lines
-from loggos.jobs.ledger.entries import Committed
+from loggos.jobs.ledger.entries import TaskCommitted
 from loggos.jobs.records import InputRange
 from tests.jobs.kit import outcome, same, text
 
@@ -76,7 +76,7 @@ def test_rows_of_csv_spill_by_their_size():
     Path("wide").write_text("id,text\n" + "".join(f"{number % 2},{'x' * 10_000}\n" for number in range(800)))
     entries = []
     by_id.run("wide", "out", engine="inline", spill_bytes=2 << 20, on_entry=lambda entry, _: entries.append(entry))
-    assert len(next(entry for entry in entries if isinstance(entry, Committed)).done.runs) >= 3
+    assert len(next(entry for entry in entries if isinstance(entry, TaskCommitted)).done.runs) >= 3
     assert text("out") == "0\t400\n1\t400\n"
 
 

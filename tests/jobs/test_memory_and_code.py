@@ -14,7 +14,7 @@ import pytest
 import loggos
 from loggos.cli.job.management import show_job
 from loggos.jobs.attempt import Attempt
-from loggos.jobs.ledger.entries import Committed
+from loggos.jobs.ledger.entries import TaskCommitted
 from loggos.jobs.memory_estimates import size_of
 from loggos.jobs.records import REDUCE, JobSettings, JobSpec, StepPlan, TaskAttempt
 from loggos.jobs.shipping import pickle_by_value
@@ -38,7 +38,7 @@ def test_one_record_with_a_large_output_spills_and_its_hot_key_is_named(skip, ca
     Path("one").write_text("x\n")
     entries = []
     fan_out.run("one", "out", engine="inline", spill_bytes=1 << 20, skip=skip, on_entry=lambda entry, _: entries.append(entry))
-    assert len(next(entry for entry in entries if isinstance(entry, Committed)).done.runs) > 15
+    assert len(next(entry for entry in entries if isinstance(entry, TaskCommitted)).done.runs) > 15
     lines = text("out").splitlines()
     assert len(lines) == 226
     assert lines[0] == "hot\t" + str([number % 256 for number in range(0, 300, 4)]).replace(" ", "")
@@ -128,7 +128,7 @@ def test_each_line_has_its_own_mapper_whose_stderr_is_kept(capsys):
     options = f"""-inputformat {LIB}.NLineInputFormat -mapper "sh -c 'echo odd >&2; cat'" """
     stream("one\r\ntwo\n", options, id="raw", on_entry=lambda entry, _: entries.append(entry))
     assert text("out") == "0\tone\n5\ttwo\n"
-    logs = [log for entry in entries if isinstance(entry, Committed) for log in entry.done.logs]
+    logs = [log for entry in entries if isinstance(entry, TaskCommitted) for log in entry.done.logs]
     assert logs == [("1-m-00000", "odd\n"), ("1-m-00001", "odd\n")]
     show_job("raw", "", as_json=False)
     assert "log of task 1-m-00001:\nodd" in capsys.readouterr().out

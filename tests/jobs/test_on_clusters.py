@@ -12,7 +12,7 @@ import loggos
 from loggos.base.users import process_user
 from loggos.host.processes import child_environment
 from loggos.jobs.directories import resolve_url
-from loggos.jobs.ledger.entries import Began, Planned
+from loggos.jobs.ledger.entries import AttemptStarted, StepPlanned
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
 from tests.jobs.kit import THREE, command, counted, outcome, same, text, words
@@ -52,14 +52,14 @@ def test_the_same_on_every_file_system(scheme, cell, top, here, request):
 
 def test_a_pinned_job_reads_what_was_there_at_its_start(cell, top):
     fs, _ = upload(url := f"loggos://{cell.hosts}{top}")
-    change = lambda entry, state: isinstance(entry, Planned) and fs.rm(f"{top}/in/*")
+    change = lambda entry, state: isinstance(entry, StepPlanned) and fs.rm(f"{top}/in/*")
     outcome(words, "out", f"{url}/in/?", snapshot=True, on_entry=change)
     assert sorted(text("out").splitlines()) == counted() and fs.ls(f"{top}/in/.snapshot") == []
 
 
 def test_a_kill_takes_the_folder_away_from_the_running_attempt(cell, top):
     fs, _ = upload(url := f"loggos://{cell.hosts}{top}")
-    kill = lambda entry, state: isinstance(entry, Began) and command("job", "kill", state.spec.id)
+    kill = lambda entry, state: isinstance(entry, AttemptStarted) and command("job", "kill", state.spec.id)
     with pytest.raises(loggos.JobError, match="was killed"):
         outcome(words, f"{url}/out", f"{url}/in", on_entry=kill)
     assert fs.ls(top) == [f"{top}/in"]

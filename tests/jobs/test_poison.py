@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import loggos
-from loggos.jobs.ledger.entries import Planned
+from loggos.jobs.ledger.entries import StepPlanned
 from loggos.jobs.loader import load_job
 from tests.jobs.kit import command, outcome, text, words
 
@@ -63,7 +63,7 @@ def test_the_limit_of_skipped_records_is_the_whole_jobs():
 
 
 def test_an_input_that_changes_fails_the_job():
-    change = lambda entry, state: isinstance(entry, Planned) and Path("in/c").write_text("other")
+    change = lambda entry, state: isinstance(entry, StepPlanned) and Path("in/c").write_text("other")
     with pytest.raises(loggos.JobError, match="has changed since"):
         outcome(words, "out", on_entry=change)
 

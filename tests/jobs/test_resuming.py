@@ -15,7 +15,7 @@ from loggos.jobs.attempt import Attempt
 from loggos.jobs.coordinator import JobCoordinator, JobStopped, clean_up, kill
 from loggos.jobs.directories import FsDirectory
 from loggos.jobs.engines import Engine
-from loggos.jobs.ledger.entries import Began, Claimed, Committed, JobState, Lost
+from loggos.jobs.ledger.entries import AttemptStarted, JobClaimed, JobState, MapOutputLost, TaskCommitted
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.output_committer import OutputCommitter
 from loggos.jobs.records import AttemptFailure, JobError, JobSettings, JobSpec
@@ -141,10 +141,10 @@ def faults(strike, scheme="", coordinator=JobCoordinator, state=JobState):
         trial.run()
         committed = set()
         for entry in trial.history():
-            if isinstance(entry, Began) and entry.task in committed:
+            if isinstance(entry, AttemptStarted) and entry.task in committed:
                 yield "a committed task is done again"
-            committed |= {entry.task} if isinstance(entry, Committed) else set()
-            committed -= {*entry.tasks} if isinstance(entry, Lost) else set()
+            committed |= {entry.task} if isinstance(entry, TaskCommitted) else set()
+            committed -= {*entry.tasks} if isinstance(entry, MapOutputLost) else set()
         if trial.is_killed and FsDirectory(trial.spec.output).exists():
             yield "a killed job has an output"
         if not trial.is_killed and (tree(trial.spec.output), trial.ledger(trial, "j").state.counters()) != expected:
@@ -178,7 +178,7 @@ def test_a_mapper_that_draws_lots_and_runs_again_gives_each_record_once():
             return lines
 
     def lose(entry, state):
-        if isinstance(entry, Committed) and entry.task == "1-r-00000" and not state.failures:
+        if isinstance(entry, TaskCommitted) and entry.task == "1-r-00000" and not state.failures:
             next(Path(state.spec.work).glob("*.runs")).unlink()
 
     Path("lines").write_text("\n".join(map(str, range(100))))
@@ -205,7 +205,7 @@ class CountsInItsMemory(JobState):
 
     def apply(self, entry):
         super().apply(entry)
-        if isinstance(entry, Claimed):
+        if isinstance(entry, JobClaimed):
             self.commits = {task: replace(done, counters={}) for task, done in self.commits.items()}
 
 

@@ -7,14 +7,14 @@ import msgspec
 from loggos.tour.lock_records import (
     ACKNOWLEDGED,
     Fault,
-    Finished,
-    Holding,
     Increment,
     LockHistory,
-    Prepared,
-    Refusal,
+    LockHold,
+    PreparedWrite,
+    RejectedWrite,
     Replica,
-    Stale,
+    StaleWrite,
+    WorkerFinished,
 )
 
 TOTAL = 40
@@ -33,10 +33,10 @@ def increments() -> list[Increment]:
     return records
 
 
-def holding(turn: int) -> Holding:
+def holding(turn: int) -> LockHold:
     """Asked for at 4 · turn, had a second later, four increments long."""
     begin = 4.0 * turn
-    return Holding(turn % WORKERS + 1, 100 + 10 * turn, begin, begin + 1, begin + 4, HOLDING)
+    return LockHold(turn % WORKERS + 1, 100 + 10 * turn, begin, begin + 1, begin + 4, HOLDING)
 
 
 def story() -> LockHistory:
@@ -55,11 +55,11 @@ def story() -> LockHistory:
         began=0.0,
         ended=41.0,
         increments=increments(),
-        refusals=[Refusal(4, 99, stale_token, 13, 20.1, answers)],
+        refusals=[RejectedWrite(4, 99, stale_token, 13, 20.1, answers)],
         holdings=[holding(turn) for turn in range(10)],
-        prepared=[Prepared(4, stale_token, 13, 12.4)],
-        stale=[Stale(4, stale_token, 13, 20.1, answers, False, 20, 140)],
-        finished=[Finished(worker, 41.0, 2 if worker == 4 else 1) for worker in range(1, WORKERS + 1)],
+        prepared=[PreparedWrite(4, stale_token, 13, 12.4)],
+        stale=[StaleWrite(4, stale_token, 13, 20.1, answers, False, 20, 140)],
+        finished=[WorkerFinished(worker, 41.0, 2 if worker == 4 else 1) for worker in range(1, WORKERS + 1)],
         faults=faults,
         replicas=[Replica(node, 60, 90, "0badcafe", TOTAL, TOTAL, 190, 58, "0123feed4567beef") for node in (1, 2, 3)],
     )

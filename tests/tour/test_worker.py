@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from kazoo.exceptions import BadVersionError, ConnectionLoss, NoNodeError, RolledBackError, RuntimeInconsistency
 
-from loggos.tour.lock_records import ACKNOWLEDGED, RESOLVED, Counter, Increment, Record, Refusal
+from loggos.tour.lock_records import ACKNOWLEDGED, RESOLVED, Counter, Increment, Record, RejectedWrite
 from loggos.tour.lock_worker import Worker, Write, refused_by
 
 GUARD = "/tour/lock/mine"
@@ -97,7 +97,7 @@ def test_a_write_that_was_not_applied_is_refused_and_not_counted() -> None:
     server.guarded = False
     assert not worker.increment()
     (record,) = worker.told
-    assert isinstance(record, Refusal)
+    assert isinstance(record, RejectedWrite)
     assert record.answers == ("ConnectionLoss", "NoNodeError at the check of the lock")
     assert server.accepted == 0
 

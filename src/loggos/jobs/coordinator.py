@@ -22,7 +22,16 @@ from loggos.jobs.attempt import Step, escape_surrogates
 from loggos.jobs.directories import FsDirectory
 from loggos.jobs.engines import Engine
 from loggos.jobs.inputs import splits
-from loggos.jobs.ledger.entries import Became, Began, Claimed, Committed, Failed, JobStatus, LedgerEntry, Lost
+from loggos.jobs.ledger.entries import (
+    AttemptFailed,
+    AttemptStarted,
+    JobClaimed,
+    JobStatus,
+    LedgerEntry,
+    MapOutputLost,
+    StatusChanged,
+    TaskCommitted,
+)
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.limits import FAILED_TASKS_MAX, POLL_INTERVAL_S
 from loggos.jobs.output_committer import OutputCommitter
@@ -97,7 +106,7 @@ def kill(ledger: Ledger) -> None:
         if ledger.state.status in (JobStatus.PUBLISHING, JobStatus.SUCCEEDED):
             raise JobError(f"the job {ledger.job} cannot be killed, for it has its result: {ledger.state.spec.output}")
 
-    ledger.append(Became(JobStatus.KILLED, _now_ms()), check)
+    ledger.append(StatusChanged(JobStatus.KILLED, _now_ms()), check)
 
 
 class JobCoordinator:
@@ -105,7 +114,7 @@ class JobCoordinator:
 
     def __init__(self, ledger: Ledger, spec: JobSpec, stages: Sequence[Stage], engine: Engine) -> None:
         self._ledger, self._state, self._spec, self._stages, self._engine = ledger, ledger.state, spec, stages, engine
-        self._claim = Claimed(spec, f"{socket.gethostname()}:{os.getpid()}", _now_ms(), secrets.token_hex(8))
+        self._claim = JobClaimed(spec, f"{socket.gethostname()}:{os.getpid()}", _now_ms(), secrets.token_hex(8))
         self._work, self._planner = FsDirectory(spec.work), TaskPlanner(ledger, spec)
 
     def run(self) -> None:
@@ -141,7 +150,7 @@ class JobCoordinator:
                 self._run_step(instance)
             self.publish(OutputCommitter(self._work, FsDirectory(self._spec.output), self._planner.outputs()))
         except (LoggosError, OSError) as error:
-            self.record(Became(JobStatus.FAILED, _now_ms(), escape_surrogates(str(error))))
+            self.record(StatusChanged(JobStatus.FAILED, _now_ms(), escape_surrogates(str(error))))
             job = self._spec.id
             raise JobError(f"the job {job} has failed: {error}\ngo on, with what is committed: loggos job retry {job}") from None
 
@@ -149,9 +158,9 @@ class JobCoordinator:
         """Commit the job's output. The PUBLISHING entry is the point after which the job cannot be killed."""
         if not self._state.is_decided:
             committer.prepare()
-        self.record(Became(JobStatus.PUBLISHING, _now_ms()))
+        self.record(StatusChanged(JobStatus.PUBLISHING, _now_ms()))
         committer.publish()
-        self.record(Became(JobStatus.SUCCEEDED, _now_ms()))
+        self.record(StatusChanged(JobStatus.SUCCEEDED, _now_ms()))
 
     def _run_step(self, instance: StepInstance) -> None:
         if instance.number not in self._state.plans:
@@ -174,7 +183,7 @@ class JobCoordinator:
         for left in reversed(range(self._spec.settings.attempts)):
             if (failure := self._run_phase(instance, MAP) or self._run_phase(instance, REDUCE)) is None:
                 return
-            self.record(Lost(self._planner.tasks_to_rerun(instance.number, failure.unread)))
+            self.record(MapOutputLost(self._planner.tasks_to_rerun(instance.number, failure.unread)))
             if not left:
                 raise JobError(f"task {failure.task}: {failure.why}")
 
@@ -199,7 +208,7 @@ class JobCoordinator:
         )
         while scheduler.left and len(exhausted) < FAILED_TASKS_MAX:
             for task, worker in scheduler.assign(engine.free(), engine.now_s()):
-                self.record(Began(task.name, engine.start(task, worker)))
+                self.record(AttemptStarted(task.name, engine.start(task, worker)))
             if not (ended := engine.wait(POLL_INTERVAL_S)):
                 self._ledger.catch_up()
                 self.check()
@@ -211,7 +220,7 @@ class JobCoordinator:
                     for duplicate in scheduler.done(key, engine.now_s()):
                         engine.stop(duplicate)
                     continue
-                self.record(Failed(result))
+                self.record(AttemptFailed(result))
                 will_retry = scheduler.failed(key, result, engine.now_s())
                 if (kind == WHOLE and result.is_death) or (result.unread and not (result.is_passing and will_retry)):
                     for other in scheduler.running():
@@ -226,4 +235,4 @@ class JobCoordinator:
         allowed = self._spec.settings.skip
         if done.skipped and self._state.counters().get(SKIPPED, 0) + done.counters[SKIPPED] > allowed:
             raise JobError(f"more than --skip {allowed} records fail; {describe_failure(done.skipped[-1], self._spec.id)}")
-        self.record(Committed(task, done))
+        self.record(TaskCommitted(task, done))

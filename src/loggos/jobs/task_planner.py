@@ -14,7 +14,7 @@ from loggos.jobs.attempt import Step
 from loggos.jobs.directories import FsDirectory, resolve_url
 from loggos.jobs.inputs import splits
 from loggos.jobs.inputs.formats import InputReader
-from loggos.jobs.ledger.entries import Planned
+from loggos.jobs.ledger.entries import StepPlanned
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.limits import REDUCER_BYTES, REDUCERS_MAX
 from loggos.jobs.records import (
@@ -57,7 +57,7 @@ class TaskPlanner:
         self._state, self._secret, self._spec, self._work = ledger.state, ledger.secret, spec, FsDirectory(spec.work)
         self._run_id = secrets.token_hex(8)
 
-    def plan(self, instance: StepInstance) -> Planned:
+    def plan(self, instance: StepInstance) -> StepPlanned:
         """Compute and store a step's plan, and return the ledger entry that refers to it."""
         settings, step = self._spec.settings, instance.step
         format = settings.format or step.format
@@ -71,7 +71,7 @@ class TaskPlanner:
         plan = StepPlan(all, reducers, step.bounds(InputReader(format, settings.encoding, self._secret), all, reducers))
         with self._work.open_for_write(name := f"{instance.number + 1}.{secrets.token_hex(6)}.plan") as file:
             file.write(frames.sign(self._secret, msgspec.msgpack.encode(plan)))
-        return Planned(instance.number, step.name, name, len(all), reducers)
+        return StepPlanned(instance.number, step.name, name, len(all), reducers)
 
     def _input_splits(self, format: str, lines_per_split: int) -> tuple[Split, ...]:
         """Return the first step's splits, and create the working directory. Side files are copied there, so all attempts see the

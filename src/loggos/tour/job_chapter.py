@@ -20,7 +20,7 @@ from loggos.app.ports import WEBHDFS
 from loggos.base.limits import TOUR_WAIT_S
 from loggos.bench.clusters import NODES
 from loggos.client.files.filesystem import LoggosFileSystem
-from loggos.jobs.ledger.entries import Began, Committed, Failed, JobState, LedgerEntry
+from loggos.jobs.ledger.entries import AttemptFailed, AttemptStarted, JobState, LedgerEntry, TaskCommitted
 from loggos.jobs.model import Job
 from loggos.jobs.records import Counters
 from loggos.tour.job_checks import JobHistory, Lines
@@ -139,7 +139,7 @@ class JobChapter:
 
     def _job(self, job: Job, name: str, inject_fault: Callable[[LedgerEntry, JobState], None]) -> tuple[Lines, Counters]:
         def on_entry(entry: LedgerEntry, state: JobState) -> None:
-            self.story.failed += isinstance(entry, Failed)
+            self.story.failed += isinstance(entry, AttemptFailed)
             inject_fault(entry, state)
 
         url = f"loggos://{self.stores.hosts()}"
@@ -149,12 +149,12 @@ class JobChapter:
         return {word: rest for word, _, rest in (line.partition(b"\t") for line in lines)}, result.counters
 
     def _kill_worker(self, entry: LedgerEntry, state: JobState) -> None:
-        if isinstance(entry, Began) and state.attempts == 1:
+        if isinstance(entry, AttemptStarted) and state.attempts == 1:
             os.kill(int(entry.worker.rpartition(":")[2]), signal.SIGKILL)
             self._event(f"the worker that has task {entry.task} is killed", "red")
 
     def _kill_node(self, entry: LedgerEntry, state: JobState) -> None:
-        if isinstance(entry, Committed) and not self._victim:
+        if isinstance(entry, TaskCommitted) and not self._victim:
             self._victim = self.stores.leader()
             self.stores.kill(self._victim)
             self._event(f"node {self._victim}, which leads the cell, is killed amid the second job", "red")

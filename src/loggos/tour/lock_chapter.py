@@ -30,15 +30,15 @@ from loggos.tour.lock_records import (
     TOUR_PATH,
     Counter,
     Fault,
-    Finished,
-    Holding,
     Increment,
     LockHistory,
-    Prepared,
+    LockHold,
+    PreparedWrite,
     Record,
-    Refusal,
+    RejectedWrite,
     Replica,
-    Stale,
+    StaleWrite,
+    WorkerFinished,
     encode_record,
 )
 from loggos.tour.processes import NodeProcesses, TourError, WorkerProcesses
@@ -76,11 +76,11 @@ class LockChapter:
         story = self.story
         self._kept: dict[type, list[Any]] = {
             Increment: story.increments,
-            Refusal: story.refusals,
-            Holding: story.holdings,
-            Prepared: story.prepared,
-            Stale: story.stale,
-            Finished: story.finished,
+            RejectedWrite: story.refusals,
+            LockHold: story.holdings,
+            PreparedWrite: story.prepared,
+            StaleWrite: story.stale,
+            WorkerFinished: story.finished,
         }
         self._records = (directory / "records.jsonl").open("wb")
 

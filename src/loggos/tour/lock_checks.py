@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from loggos.tour.lock_records import RESOLVED, Increment, LockHistory, Replica, Stale
+from loggos.tour.lock_records import RESOLVED, Increment, LockHistory, Replica, StaleWrite
 
 KILLS, LEADER_PAUSES, HOLDER_PAUSES = 2, 1, 1
 FAULTS_WANTED: Final = {"kill": KILLS, "pause leader": LEADER_PAUSES, "pause holder": HOLDER_PAUSES}
@@ -75,7 +75,7 @@ def no_stale_increment(story: LockHistory) -> Proof:
     return Proof(title, True, "; ".join(map(describe_stale, story.stale)), "")
 
 
-def describe_stale(stale: Stale) -> str:
+def describe_stale(stale: StaleWrite) -> str:
     """Describe how a stale write was rejected."""
     return (
         f"worker {stale.worker} woke with token {stale.token:#x} and its write of {stale.after:,} ready: refused "

@@ -46,7 +46,7 @@ class Increment(msgspec.Struct, frozen=True, tag=True):
     answers: tuple[str, ...] = ()  # the outcomes of the earlier attempts, if there were any
 
 
-class Refusal(msgspec.Struct, frozen=True, tag=True):
+class RejectedWrite(msgspec.Struct, frozen=True, tag="Refusal"):
     """A write that the server rejected definitively."""
 
     worker: int
@@ -57,7 +57,7 @@ class Refusal(msgspec.Struct, frozen=True, tag=True):
     answers: tuple[str, ...]
 
 
-class Holding(msgspec.Struct, frozen=True, tag=True):
+class LockHold(msgspec.Struct, frozen=True, tag="Holding"):
     """One hold of the lock by a worker, from the request to the release."""
 
     worker: int
@@ -68,7 +68,7 @@ class Holding(msgspec.Struct, frozen=True, tag=True):
     increments: int
 
 
-class Prepared(msgspec.Struct, frozen=True, tag=True):
+class PreparedWrite(msgspec.Struct, frozen=True, tag="Prepared"):
     """A lock holder has read the counter and prepared its write, and is waiting to be paused."""
 
     worker: int
@@ -77,7 +77,7 @@ class Prepared(msgspec.Struct, frozen=True, tag=True):
     at: float
 
 
-class Stale(msgspec.Struct, frozen=True, tag=True):
+class StaleWrite(msgspec.Struct, frozen=True, tag="Stale"):
     """The outcome of the prepared write after the pause. `counter_value` and `counter_token` show the counter at that time."""
 
     worker: int
@@ -90,7 +90,7 @@ class Stale(msgspec.Struct, frozen=True, tag=True):
     counter_token: int
 
 
-class Finished(msgspec.Struct, frozen=True, tag=True):
+class WorkerFinished(msgspec.Struct, frozen=True, tag="Finished"):
     """A worker has seen the counter reach the total. `sessions` is the number of sessions that it used."""
 
     worker: int
@@ -98,7 +98,7 @@ class Finished(msgspec.Struct, frozen=True, tag=True):
     sessions: int
 
 
-Record = Increment | Refusal | Holding | Prepared | Stale | Finished
+Record = Increment | RejectedWrite | LockHold | PreparedWrite | StaleWrite | WorkerFinished
 decode_record: Final = msgspec.json.Decoder(Record).decode
 encode_record: Final = msgspec.json.Encoder().encode
 
@@ -138,10 +138,10 @@ class LockHistory(msgspec.Struct, kw_only=True):
     began: float = 0.0
     ended: float = 0.0
     increments: list[Increment] = []
-    refusals: list[Refusal] = []
-    holdings: list[Holding] = []
-    prepared: list[Prepared] = []
-    stale: list[Stale] = []
-    finished: list[Finished] = []
+    refusals: list[RejectedWrite] = []
+    holdings: list[LockHold] = []
+    prepared: list[PreparedWrite] = []
+    stale: list[StaleWrite] = []
+    finished: list[WorkerFinished] = []
     faults: list[Fault] = []
     replicas: list[Replica] = []

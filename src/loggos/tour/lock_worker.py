@@ -41,13 +41,13 @@ from loggos.tour.lock_records import (
     LOCK_PATH,
     RESOLVED,
     Counter,
-    Finished,
-    Holding,
     Increment,
-    Prepared,
+    LockHold,
+    PreparedWrite,
     Record,
-    Refusal,
-    Stale,
+    RejectedWrite,
+    StaleWrite,
+    WorkerFinished,
     encode_record,
 )
 
@@ -150,7 +150,7 @@ class Worker:
         while value < self.total:
             self.orders.wait_for_more(value)
             value = self.hold_once()
-        self.report(Finished(self.number, time.monotonic(), self.sessions))
+        self.report(WorkerFinished(self.number, time.monotonic(), self.sessions))
 
     def hold_once(self) -> int:
         """Acquire the lock, increment a few times, and release it. Returns the last counter value that was seen."""
@@ -165,7 +165,7 @@ class Worker:
             token = stat.czxid
             value, done = self.increment_under(guard, stat.version, token)
         lock.release()
-        self.report(Holding(self.number, token, asked, acquired, time.monotonic(), done))
+        self.report(LockHold(self.number, token, asked, acquired, time.monotonic(), done))
         return value
 
     def increment_under(self, guard: str, guard_version: int, token: int) -> tuple[int, int]:
@@ -194,12 +194,14 @@ class Worker:
     def write_after_pause(self, write: Write) -> bool:
         """Report the prepared write, wait for `go`, then send it and report the outcome. Returns whether it was applied."""
         after = write.before.value + 1
-        self.report(Prepared(self.number, write.token, after, time.monotonic()))
+        self.report(PreparedWrite(self.number, write.token, after, time.monotonic()))
         self.orders.wait_for_go()
         answer = self.send(write)
         counter, _ = self.read()
         now = time.monotonic()
-        self.report(Stale(self.number, write.token, after, now, answer.answers, answer.applied, counter.value, counter.token))
+        self.report(
+            StaleWrite(self.number, write.token, after, now, answer.answers, answer.applied, counter.value, counter.token)
+        )
         return self.settle(write, answer)
 
     # --- one write ---
@@ -240,7 +242,7 @@ class Worker:
         """Report a write's outcome, and return whether it was applied."""
         after, now = write.before.value + 1, time.monotonic()
         if not answer.applied:
-            self.report(Refusal(self.number, write.sequence, write.token, after, now, answer.answers))
+            self.report(RejectedWrite(self.number, write.sequence, write.token, after, now, answer.answers))
             return False
         earlier = answer.answers[:-1]
         before = write.before.value

@@ -28,17 +28,17 @@ def _log(level: str, text: str, source: str = "mapreduce.Job") -> None:
 
 
 def _log_progress(entry: LedgerEntry, state: JobState) -> None:
-    from loggos.jobs.ledger.entries import Claimed, Committed, Failed, Planned
+    from loggos.jobs.ledger.entries import AttemptFailed, JobClaimed, StepPlanned, TaskCommitted
 
     number = state.spec.id.removeprefix("job_")
-    if isinstance(entry, Claimed):
+    if isinstance(entry, JobClaimed):
         _log("INFO", f"Submitted application application_{number}", "impl.YarnClientImpl")
         _log("INFO", f"Running job: job_{number}")
-    elif isinstance(entry, Failed):
+    elif isinstance(entry, AttemptFailed):
         _, kind, task = entry.failure.task.split("-")
         earlier = sum([each.task == entry.failure.task for each in state.failures]) - 1
         _log("INFO", f"Task Id : attempt_{number}_{kind}_{int(task):06}_{earlier}, Status : FAILED\nError: {entry.failure.why}")
-    elif isinstance(entry, Planned | Committed):
+    elif isinstance(entry, StepPlanned | TaskCommitted):
         plan, done = state.plans[0], state.progress(0)[0]
         mapped, reduced = min(done / plan.maps, 1) if plan.maps else 1, max(done - plan.maps, 0) / max(plan.reducers, 1)
         _log("INFO", f" map {int(100 * mapped)}% reduce {int(100 * reduced)}%")
@@ -51,7 +51,9 @@ def _run_streaming(words: list[str]) -> int:
     try:
         job, inputs, output, settings = parse_streaming_args(words)
         engine = os.environ.get("LOGGOS_ENGINE") or "local"
-        result = job.run(list(map(to_cluster_url, inputs)), to_cluster_url(output), told=_log_progress, engine=engine, **settings)
+        result = job.run(
+            list(map(to_cluster_url, inputs)), to_cluster_url(output), on_entry=_log_progress, engine=engine, **settings
+        )
     except (JobError, OSError) as error:
         _log("ERROR", f"Job not successful! {error}\nStreaming Command Failed!", "streaming.StreamJob")
         return 1

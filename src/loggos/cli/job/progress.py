@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from loggos.jobs.ledger.entries import Claimed, Committed, Failed, JobState, LedgerEntry, Planned
+from loggos.jobs.ledger.entries import AttemptFailed, JobClaimed, JobState, LedgerEntry, StepPlanned, TaskCommitted
 from loggos.jobs.model import Job
 from loggos.jobs.records import SKIPPED, Counters, JobError
 
@@ -40,14 +40,14 @@ class _ProgressDisplay:
 
     def on_entry(self, entry: LedgerEntry, state: JobState) -> None:
         """Update the display after an entry was added to the job's ledger."""
-        if isinstance(entry, Claimed):
+        if isinstance(entry, JobClaimed):
             self.job = state.spec.id
             self.write(
                 f"{self.job}: {state.spec.name}" + (f", with {len(state.commits)} tasks committed" if state.commits else "")
             )
-        elif isinstance(entry, Failed):
+        elif isinstance(entry, AttemptFailed):
             self.write(f"an attempt at task {entry.failure.task} failed: {entry.failure.why}".partition("\n")[0])
-        elif isinstance(entry, Planned | Committed):
+        elif isinstance(entry, StepPlanned | TaskCommitted):
             done, total = state.progress(step := max(state.plans))
             line, share = f"step {step + 1}, {state.plans[step].name}: {done:,} of {total:,} tasks", done / max(total, 1)
             if self._clear:
@@ -61,7 +61,7 @@ def run_with_progress(job: Job, inputs: list[str], output: str, options: dict[st
     """Run a job while showing its progress, print its result, and return the exit code."""
     display, began_s = _ProgressDisplay(), time.monotonic()
     try:
-        result = job.run(inputs, output, told=display.on_entry, **options)
+        result = job.run(inputs, output, on_entry=display.on_entry, **options)
     except KeyboardInterrupt:
         display.write("interrupted" + (f"; go on with: loggos job retry {display.job}" if display.job else ""))
         return 130

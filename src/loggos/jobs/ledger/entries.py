@@ -26,7 +26,7 @@ class _Entry(msgspec.Struct, frozen=True, tag=True):
     """The base of all ledger entries. An entry's tag and field names are stored, so they must never change."""
 
 
-class Claimed(_Entry, frozen=True, tag="Claimed"):
+class JobClaimed(_Entry, frozen=True, tag="Claimed"):
     """A coordinator has started or resumed the job. Any earlier coordinator stops when it reads this entry."""
 
     spec: JobSpec
@@ -35,7 +35,7 @@ class Claimed(_Entry, frozen=True, tag="Claimed"):
     nonce: str
 
 
-class Planned(_Entry, frozen=True, tag="Planned"):
+class StepPlanned(_Entry, frozen=True, tag="Planned"):
     """A step has been planned. `file` is the name of its StepPlan in the job's working directory."""
 
     step: int
@@ -45,33 +45,33 @@ class Planned(_Entry, frozen=True, tag="Planned"):
     reducers: int
 
 
-class Began(_Entry, frozen=True, tag="Began"):
+class AttemptStarted(_Entry, frozen=True, tag="Began"):
     """An attempt at a task has started."""
 
     task: str
     worker: str
 
 
-class Committed(_Entry, frozen=True, tag="Committed"):
+class TaskCommitted(_Entry, frozen=True, tag="Committed"):
     """An attempt has succeeded, and its output is durable."""
 
     task: str
     done: AttemptResult
 
 
-class Failed(_Entry, frozen=True, tag="Failed"):
+class AttemptFailed(_Entry, frozen=True, tag="Failed"):
     """An attempt has failed."""
 
     failure: AttemptFailure
 
 
-class Lost(_Entry, frozen=True, tag="Lost"):
+class MapOutputLost(_Entry, frozen=True, tag="Lost"):
     """The commits of these tasks are revoked, because a map task's output is unreadable."""
 
     tasks: tuple[str, ...]
 
 
-class Became(_Entry, frozen=True, tag="Became"):
+class StatusChanged(_Entry, frozen=True, tag="Became"):
     """The job's status has changed."""
 
     status: JobStatus
@@ -79,18 +79,18 @@ class Became(_Entry, frozen=True, tag="Became"):
     why: str = ""
 
 
-LedgerEntry = Claimed | Planned | Began | Committed | Failed | Lost | Became
+LedgerEntry = JobClaimed | StepPlanned | AttemptStarted | TaskCommitted | AttemptFailed | MapOutputLost | StatusChanged
 
 
 class JobState:
     """The state of a job. `claim` is the latest claim, and `is_decided` is true once publishing has started."""
 
-    claim: Claimed
+    claim: JobClaimed
 
     def __init__(self) -> None:
         self.status, self.why, self.is_decided = JobStatus.RUNNING, "", False
         self.began_ms = self.attempts = 0
-        self.plans: dict[int, Planned] = {}
+        self.plans: dict[int, StepPlanned] = {}
         self.commits: dict[str, AttemptResult] = {}
         self.failures: list[AttemptFailure] = []
 
@@ -102,20 +102,20 @@ class JobState:
     def apply(self, entry: LedgerEntry) -> None:
         """Update the state with the next entry."""
         match entry:
-            case Claimed():
+            case JobClaimed():
                 self.claim, self.began_ms, self.why = entry, self.began_ms or entry.at_ms, ""
                 self.status = JobStatus.RUNNING if self.status is JobStatus.FAILED else self.status
-            case Planned():
+            case StepPlanned():
                 self.plans[entry.step] = entry
-            case Began():
+            case AttemptStarted():
                 self.attempts += 1
-            case Committed():
+            case TaskCommitted():
                 self.commits.setdefault(entry.task, entry.done)
-            case Failed():
+            case AttemptFailed():
                 self.failures.append(entry.failure)
-            case Lost():
+            case MapOutputLost():
                 self.commits = {task: done for task, done in self.commits.items() if task not in entry.tasks}
-            case Became():
+            case StatusChanged():
                 self.status, self.why = entry.status, entry.why
                 self.is_decided |= entry.status is JobStatus.PUBLISHING
 

@@ -20,7 +20,7 @@ from typing import ClassVar, Final, Protocol
 import msgspec
 
 from loggos.jobs import frames
-from loggos.jobs.ledger.entries import Became, JobState, JobStatus, LedgerEntry
+from loggos.jobs.ledger.entries import JobState, JobStatus, LedgerEntry, StatusChanged
 from loggos.jobs.limits import ENTRY_BYTES_MAX
 from loggos.jobs.records import JobError
 
@@ -106,7 +106,7 @@ class Ledger:
                 entry = _DECODER.decode(data[frames.SIGNATURE_BYTES :])
             except msgspec.MsgspecError as error:
                 raise JobError(f"an entry of the job {self.job} cannot be read ({error}): use the release that ran it") from None
-            if self._is_trusted and not (isinstance(entry, Became) and entry.status is JobStatus.KILLED):
+            if self._is_trusted and not (isinstance(entry, StatusChanged) and entry.status is JobStatus.KILLED):
                 frames.verify(self.secret, data)
             self.state.apply(entry)
             self.length += 1
