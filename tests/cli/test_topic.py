@@ -47,7 +47,7 @@ def test_a_topic_is_made_seen_and_removed(cluster: Cluster) -> None:
     run(cluster, "topic", "create", "orders", "--partitions", "3")
     (row,) = [row for row in told(cluster, "topic", "ls")["topics"] if row["topic"] == "orders"]
     assert row == {"topic": "orders", "partitions": 3, "copies": 1, "without_leader": 0, "behind": 0}
-    with pytest.raises(LoggosError, match="topic orders was not made: topic orders exists"):
+    with pytest.raises(LoggosError, match="cannot create topic orders: topic orders already exists"):
         run(cluster, "topic", "create", "orders")
     with pytest.raises(LoggosError, match="write NAME=VALUE"):
         run(cluster, "topic", "create", "other", "--set", "retention.ms")
@@ -81,7 +81,7 @@ def test_a_group_is_seen_and_put_elsewhere(cluster: Cluster) -> None:
     for to, offset in (("earliest", 0), ("latest", 10), ("7", 7), ("99", 10)):
         assert told(cluster, "group", "reset", "billing", "--topic", "payments", "--to", to)["positions"][0]["offset"] == offset
     assert "billing" in run(cluster, "group", "ls")
-    with pytest.raises(LoggosError, match="write earliest, latest"):
+    with pytest.raises(LoggosError, match="use earliest, latest"):
         run(cluster, "group", "reset", "billing", "--topic", "payments", "--to", "yesterday")
 
 
@@ -100,7 +100,7 @@ def test_members_are_shown(cluster: Cluster, protocol: str) -> None:
 
 def test_a_partition_and_a_group_say_why(cluster: Cluster) -> None:
     run(cluster, "topic", "create", "reasons", "--partitions", "1")
-    assert told(cluster, "topic", "why", "reasons/0")["why"] == ["node 1 leads, in epoch 1; in sync are nodes [1]"]
+    assert told(cluster, "topic", "why", "reasons/0")["why"] == ["node 1 leads, in epoch 1; in-sync replicas: [1]"]
     consumer = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "curious", "log_level": 2})
     consumer.subscribe(["reasons"])
     while not consumer.assignment():

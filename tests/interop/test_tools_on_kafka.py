@@ -46,7 +46,7 @@ def test_commands_and_client(servers: str) -> None:
     assert shown["settings"] == {"max.message.bytes": "9000"}
     assert sorted(one["end"] for one in shown["partitions"]) == [0, 3]
     assert "orders" in run(servers, "topic ls").stdout
-    assert query(servers, "topic why orders/1")["why"] == ["broker 1 leads, in epoch 0; in sync are brokers [1]"]
+    assert query(servers, "topic why orders/1")["why"] == ["broker 1 leads, in epoch 0; in-sync replicas: [1]"]
 
     run(servers, "group reset billing --topic orders --to earliest")  # the first request about a group finds no coordinator
     assert sorted(one["lag"] for one in query(servers, "group show billing")["positions"]) == [0, 3]

@@ -86,7 +86,7 @@ def create(kafka: Kafka, name: str, partitions: int, copies: int, settings: Mapp
     configs = [{"name": key, "value": value} for key, value in settings.items()]
     wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(copies, 0) or -1}
     message = {"topics": [{**wanted, "configs": configs}], "timeout_ms": _TIMEOUT_MS}
-    _on_controller(kafka, "CreateTopics", message, "topics", f"topic {name} was not made")
+    _on_controller(kafka, "CreateTopics", message, "topics", f"cannot create topic {name}")
     _await_partitions(kafka, name, partitions)
 
 
@@ -106,20 +106,20 @@ def _await_partitions(kafka: Kafka, name: str, count: int) -> None:
 def drop(kafka: Kafka, name: str) -> None:
     """Delete a topic."""
     message = {"topics": [{"name": name}], "topic_names": [name], "timeout_ms": _TIMEOUT_MS}
-    _on_controller(kafka, "DeleteTopics", message, "responses", f"topic {name} was not removed")
+    _on_controller(kafka, "DeleteTopics", message, "responses", f"cannot delete topic {name}")
 
 
 def alter(kafka: Kafka, name: str, partitions: int, settings: Mapping[str, str], defaults: Iterable[str]) -> None:
     """Extend a topic to `partitions` (0 for no change), apply `settings`, and reset the settings named in `defaults`."""
     if partitions:
         message = {"topics": [{"name": name, "count": partitions, "assignments": None}], "timeout_ms": _TIMEOUT_MS}
-        _on_controller(kafka, "CreatePartitions", message, "results", f"topic {name} keeps its partitions")
+        _on_controller(kafka, "CreatePartitions", message, "results", f"cannot add partitions to topic {name}")
         _await_partitions(kafka, name, partitions)
     changes = [{"name": key, "config_operation": _SET, "value": value} for key, value in settings.items()]
     changes += [{"name": key, "config_operation": _DELETE, "value": None} for key in defaults]
     if changes:
         message = {"resources": [{"resource_type": _TOPIC, "resource_name": name, "configs": changes}]}
-        _on_controller(kafka, "IncrementalAlterConfigs", message, "responses", f"topic {name} keeps its settings")
+        _on_controller(kafka, "IncrementalAlterConfigs", message, "responses", f"cannot change the settings of topic {name}")
 
 
 def _on_controller(kafka: Kafka, api: str, message: Mapping[str, Any], answers: str, what: str) -> None:
@@ -159,7 +159,7 @@ def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
     if one is None:
         raise KafkaFailure(f"topic {name} has no partition {number}: name one from 0 to {len(found.partitions) - 1}")
     leader = f"broker {one.leader_id} leads, in epoch {one.leader_epoch}" if one.leader_id >= 0 else "there is no leader"
-    lines = [f"{leader}; in sync are brokers {list(one.isr_nodes)}"]
+    lines = [f"{leader}; in-sync replicas: {list(one.isr_nodes)}"]
     for node in one.replica_nodes:
         if node in one.offline_replicas:
             lines.append(f"the replica on broker {node} is offline")
@@ -180,7 +180,7 @@ def _groups(kafka: Kafka) -> Rows:
     found = []
     for node in kafka.brokers():
         response = kafka.broker(node).ask("ListGroups", {})
-        raise_for_error(response.error_code, f"broker {node} does not list its groups")
+        raise_for_error(response.error_code, f"cannot list the groups of broker {node}")
         found += [{"group": one.group_id, "state": one.group_state, "broker": node} for one in response.groups]
     return sorted(found, key=lambda group: str(group["group"]))
 
@@ -237,7 +237,7 @@ def _lag(end: int | None, offset: int) -> int | None:
 def _committed(coordinator: Any, name: str) -> dict[tuple[str, int], int]:
     response = coordinator.ask("OffsetFetch", {"group_id": name, "topics": None, "groups": [{"group_id": name, "topics": None}]})
     answer = response.groups[0] if response.groups else response
-    raise_for_error(answer.error_code, f"positions of group {name}")
+    raise_for_error(answer.error_code, f"cannot read the offsets of group {name}")
     return {
         (topic.name, one.partition_index): one.committed_offset
         for topic in answer.topics
@@ -291,7 +291,9 @@ def _commit(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -
     for answer in kafka.coordinator(name).ask("OffsetCommit", message).topics:
         for one in answer.partitions:
             in_use = "it has members: stop them first" if one.error_code == Code.UNKNOWN_MEMBER_ID else None
-            raise_for_error(one.error_code, f"group {name} stays where it is in {answer.name}/{one.partition_index}", in_use)
+            raise_for_error(
+                one.error_code, f"cannot set the offset of group {name} in {answer.name}/{one.partition_index}", in_use
+            )
 
 
 def _parse_time_ms(text: str) -> int:
@@ -300,5 +302,5 @@ def _parse_time_ms(text: str) -> int:
         return max(int(since_epoch_s * 1000), 0)  # ListOffsets gives negative timestamps other meanings
     except ValueError:
         raise ClientError(
-            f"{text!r} is no place in a topic: write earliest, latest, an offset, or a time as 2026-01-31T12:00"
+            f"{text!r} is not a valid position: use earliest, latest, an offset, or a time such as 2026-01-31T12:00"
         ) from None

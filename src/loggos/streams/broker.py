@@ -393,7 +393,9 @@ class Broker(BaseLogListener):
         for command in commands:
             outcome = await self.context.propose(command)
             if outcome is None:
-                raise KafkaError(Code.REQUEST_TIMED_OUT, "nobody knows yet whether it was done: look, and try again")
+                raise KafkaError(
+                    Code.REQUEST_TIMED_OUT, "the outcome of the change is unknown: check whether it took effect, and retry"
+                )
             if not outcome.is_done:
                 raise KafkaError(rejection_code, outcome.reason)
 

@@ -33,31 +33,33 @@ def explain_partition(machine: StreamsMachine, topic_name: str, number: int) -> 
     for node in row.replicas:
         if node not in row.in_sync:
             behind = stalls.get(node, "it has not caught up with the leader yet")
-            what = behind if node in topics.brokers else "its broker is away"
+            what = behind if node in topics.brokers else "its broker is offline"
             lines.append(f"the replica on node {node} is not in sync: {what}")
         elif node in stalls:
             lines.append(f"the replica on node {node} is still in sync, but {stalls[node]}")
     if row.is_reassigning:
-        lines.append(f"it is moving: nodes {list(row.adding)} come, {list(row.removing)} leave once those are in sync")
+        lines.append(
+            f"it is being reassigned: nodes {list(row.adding)} are added, and {list(row.removing)} leave once those are in sync"
+        )
     return lines
 
 
 def _explain_leader(machine: StreamsMachine, row: PartitionRow) -> str:
     topics = machine.topics
     if topics.has_leader(row):
-        return f"node {row.leader} leads, in epoch {row.leader_epoch}; in sync are nodes {list(row.in_sync)}"
+        return f"node {row.leader} leads, in epoch {row.leader_epoch}; in-sync replicas: {list(row.in_sync)}"
     missing = [replica.node for replica in row.isr if not topics.is_replica_live(replica)]
     replaced = [node for node in missing if node in topics.brokers]
     if missing and IN_MEMORY in topics.topics[row.topic].settings:
         live = {(broker.node, broker.epoch) for broker in topics.brokers}
         reported = [each.node for each in row.offered if (each.node, each.part) in live]
         silent = [node for node in missing if node not in reported]
-        return f"nobody leads: all in sync have started again; the longest log leads once nodes {silent} have told of theirs"
+        return f"no leader: all in-sync replicas restarted; the longest log leads once nodes {silent} have reported theirs"
     if replaced:
-        return f"nobody leads: only nodes {missing} had all that was acknowledged, and {replaced} came back without their data"
+        return f"no leader: only nodes {missing} had all acknowledged records, and {replaced} came back without their data"
     if missing:
-        return f"nobody leads: it waits for node {' or '.join(map(str, missing))}, who alone have all that was acknowledged"
-    return "nobody leads yet: an election is on its way"
+        return f"no leader: waiting for node {' or '.join(map(str, missing))}, since no other has all acknowledged records"
+    return "no leader yet: an election is in progress"
 
 
 def _format_time(wall_ms: int) -> str:

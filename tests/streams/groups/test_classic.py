@@ -27,7 +27,7 @@ def test_who_is_silent_is_left_out_and_the_others_hear_of_it() -> None:
     assert found == Code.REBALANCE_IN_PROGRESS and room.beat(b) == Code.UNKNOWN_MEMBER_ID
     room.join("a", a.member)
     assert room.heard["a"].generation == 3 and [member for member, *_ in room.heard["a"].members] == [a.member]
-    assert "was not heard for 10000 ms" in room.log.groups["g"].rebalances[-1].reason
+    assert "sent no heartbeat for 10000 ms" in room.log.groups["g"].rebalances[-1].reason
 
 
 def test_the_last_one_to_leave_leaves_an_empty_group() -> None:

@@ -106,7 +106,7 @@ def test_who_is_silent_or_keeps_what_it_should_give_away_is_out() -> None:
     room.now_ms += CONSUMER_SESSION_MS
     room.group.tick(room.now_ms)
     room.settle()
-    assert room.group.state == "Empty" and "not heard" in room.machine.groups.groups["g"].rebalances[-1].why
+    assert room.group.state == "Empty" and "no heartbeat" in room.machine.groups.groups["g"].rebalances[-1].why
 
 
 def test_a_static_member_is_back_with_what_it_had() -> None:

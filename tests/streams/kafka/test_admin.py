@@ -115,7 +115,7 @@ def test_what_cannot_be_made_is_refused_with_the_reason(admin: AdminClient) -> N
         (NewTopic("there", 1, 1), Code.TOPIC_ALREADY_EXISTS, "topic there exists"),
         (NewTopic("a b", 1, 1), Code.INVALID_TOPIC_EXCEPTION, "not ' '"),
         (NewTopic("wide", 1, 4), Code.INVALID_REPLICATION_FACTOR, "4 is not possible: the cluster has 3 brokers"),
-        (NewTopic("vast", 100_000, 1), Code.INVALID_PARTITIONS, "a topic has 1 to 10000 partitions, not 100000"),
+        (NewTopic("vast", 100_000, 1), Code.INVALID_PARTITIONS, "a topic must have 1 to 10000 partitions, not 100000"),
         (NewTopic("odd", 1, 1, config={"retention": "1"}), Code.INVALID_CONFIG, "there is no setting 'retention' for topics"),
         (NewTopic("odd", 1, 1, config={"retention.ms": "x"}), Code.INVALID_CONFIG, "a whole number of at least -1, not 'x'"),
     ):
@@ -153,7 +153,7 @@ def test_settings_are_read_changed_and_given_up(admin: AdminClient) -> None:
     error = refused(alter(admin, "set", "segment.bytes", "1", AlterConfigOpType.SET))
     assert (error.code(), error.str()) == (
         Code.INVALID_CONFIG,
-        "segment.bytes is a whole number from 1048576 to 2147483647, not '1'",
+        "segment.bytes must be a whole number from 1048576 to 2147483647, not '1'",
     )
 
 
@@ -206,9 +206,15 @@ def test_brokers_are_told_settings_while_they_run(bootstrap: str, admin: AdminCl
     "name, setting, value, code, why",
     [
         ("", "num.partitions", "5", Code.INVALID_REQUEST, "cannot be changed while a broker runs"),
-        ("", "retention.ms", "5", Code.INVALID_CONFIG, "there is no setting 'retention.ms' for brokers that run"),
-        ("1", "log.retention.ms", "soon", Code.INVALID_CONFIG, "log.retention.ms is a whole number of at least -1, not 'soon'"),
-        ("1", "min.insync.replicas", "1", Code.INVALID_CONFIG, "is the same for all brokers: name none"),
+        ("", "retention.ms", "5", Code.INVALID_CONFIG, "there is no setting 'retention.ms' for running brokers"),
+        (
+            "1",
+            "log.retention.ms",
+            "soon",
+            Code.INVALID_CONFIG,
+            "log.retention.ms must be a whole number of at least -1, not 'soon'",
+        ),
+        ("1", "min.insync.replicas", "1", Code.INVALID_CONFIG, "can only be set for all brokers: leave the broker id empty"),
     ],
 )
 def test_what_brokers_cannot_be_told(bootstrap: str, name: str, setting: str, value: str, code: Code, why: str) -> None:

@@ -52,7 +52,7 @@ def test_a_topic_acknowledged_from_memory_survives_all_but_the_loss_of_every_rep
     eventually("three brokers", lambda: len(admin.list_topics(timeout=DEADLINE_S).brokers) == 3)
     settings = {"loggos.durability": "replicated"}
     admin.create_topics([NewTopic(TOPIC, 1, 3, config=settings)])[TOPIC].result(DEADLINE_S)
-    with pytest.raises(KafkaException, match="chosen when a topic is made"):
+    with pytest.raises(KafkaException, match="cannot be changed after a topic is created"):
         wanted = ConfigEntry("loggos.durability", "synced", incremental_operation=AlterConfigOpType.SET)
         resource = ConfigResource(ConfigResource.Type.TOPIC, TOPIC, incremental_configs=[wanted])
         next(iter(admin.incremental_alter_configs([resource]).values())).result(DEADLINE_S)

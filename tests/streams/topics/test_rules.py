@@ -131,7 +131,7 @@ def test_a_move_that_is_called_off_leaves_the_replicas_as_they_were() -> None:
     assert cell.move().is_done
     one = cell.partition
     assert (one.replicas, one.in_sync, one.leader, one.is_reassigning) == ((2, 1), (1, 2), 1, False)
-    assert "does not move" in cell.move().reason
+    assert "no reassignment in progress" in cell.move().reason
 
 
 def test_another_move_takes_the_place_of_the_first() -> None:
@@ -173,7 +173,7 @@ def test_a_move_leaves_somebody_who_can_lead() -> None:
     cell.drain(1)
     cell.stop(1)
     assert (cell.partition.leader, cell.partition.in_sync) == (3, (1, 3)), "3 has not said yet that 1 is gone"
-    assert "none of the replicas that would be left can lead" in cell.move().reason
+    assert "none of the remaining replicas can lead" in cell.move().reason
 
 
 def test_a_move_is_not_called_off_when_only_new_replicas_are_in_sync() -> None:
@@ -183,7 +183,7 @@ def test_a_move_is_not_called_off_when_only_new_replicas_are_in_sync() -> None:
     assert cell.in_sync(1, 3).is_done
     cell.stop(1)
     assert cell.partition.in_sync == (3,)
-    assert "none of the replicas that would be left is in sync" in cell.move().reason
+    assert "none of the remaining replicas is in sync" in cell.move().reason
 
 
 def test_only_the_current_leader_reports_stalled_followers() -> None:
@@ -205,7 +205,7 @@ def test_a_leader_that_leaves_gives_the_partition_to_another_member() -> None:
     one, part = cell.partition, cell.topics.brokers[3].epoch
     cell.stop(3)
     alone = cell.run(ChangeIsr(TOPIC, 0, one.epoch, one.leader_epoch, ((3, part),)))
-    assert "only where another one can lead" in alone.reason and cell.partition == one
+    assert "only if another member can lead" in alone.reason and cell.partition == one
 
 
 def test_only_a_topic_that_allows_it_is_led_by_who_lacks_records() -> None:
@@ -294,12 +294,12 @@ def test_changes_name_what_they_change() -> None:
     cell.create(1, 2)
     assert cell.run(AddPartitions(TOPIC, 1, ((2, 1), (1, 2)))).marks == [3]
     assert cell.topics.partitions[TOPIC, 2].leader == 1
-    assert "3 partitions by now" in cell.run(AddPartitions(TOPIC, 1, ((1,),))).reason
+    assert "3 partitions already" in cell.run(AddPartitions(TOPIC, 1, ((1,),))).reason
     told = (Setting("retention.ms", "1"),)
     assert cell.run(ChangeSettings(TOPIC, (), told)).is_done
     assert cell.topics.topics[TOPIC].settings == told
-    assert "changed since" in cell.run(ChangeSettings(TOPIC, (), ())).reason
-    assert "changed since" in cell.run(ReassignPartition(TOPIC, 0, 0, (1,))).reason
+    assert "changed concurrently" in cell.run(ChangeSettings(TOPIC, (), ())).reason
+    assert "changed concurrently" in cell.run(ReassignPartition(TOPIC, 0, 0, (1,))).reason
 
 
 @pytest.mark.parametrize("assignment", [(), ((),), ((1, 1),), ((3,),)])
@@ -370,7 +370,7 @@ def test_records_are_deleted_under_their_leader_and_never_come_back() -> None:
     assert cell.run(DeleteBefore(TOPIC, 0, epoch, 10)).marks == [10]
     assert cell.run(DeleteBefore(TOPIC, 0, epoch, 5)).marks == [10]
     assert cell.partition.start == 10
-    assert "another leader" in cell.run(DeleteBefore(TOPIC, 0, epoch + 1, 20)).reason
+    assert "leader has changed" in cell.run(DeleteBefore(TOPIC, 0, epoch + 1, 20)).reason
 
 
 def test_all_brokers_may_be_told_that_records_may_be_lost_and_a_topic_may_say_otherwise() -> None:

@@ -51,19 +51,19 @@ def test_every_default_is_allowed_and_explained() -> None:
     "name, value, why",
     [
         ("retention.seconds", "1", "there is no setting 'retention.seconds' for topics"),
-        ("retention.ms", "-2", "retention.ms is a whole number of at least -1, not '-2'"),
-        ("retention.ms", "1.5", "retention.ms is a whole number of at least -1, not '1.5'"),
-        ("retention.ms", str(1 << 63), f"retention.ms is a whole number of at least -1, not '{1 << 63}'"),
-        ("segment.bytes", "1", "segment.bytes is a whole number from 1048576 to 2147483647, not '1'"),
-        ("min.insync.replicas", None, "min.insync.replicas is a whole number from 1 to 2147483647, not null"),
-        ("min.cleanable.dirty.ratio", "nan", "min.cleanable.dirty.ratio is a number from 0 to 1, not 'nan'"),
-        ("preallocate", "yes", "preallocate is true or false, not 'yes'"),
-        ("cleanup.policy", "shrink", "cleanup.policy is a list of delete or compact, with commas, not 'shrink'"),
-        ("message.timestamp.type", "", "message.timestamp.type is CreateTime or LogAppendTime, not ''"),
+        ("retention.ms", "-2", "retention.ms must be a whole number of at least -1, not '-2'"),
+        ("retention.ms", "1.5", "retention.ms must be a whole number of at least -1, not '1.5'"),
+        ("retention.ms", str(1 << 63), f"retention.ms must be a whole number of at least -1, not '{1 << 63}'"),
+        ("segment.bytes", "1", "segment.bytes must be a whole number from 1048576 to 2147483647, not '1'"),
+        ("min.insync.replicas", None, "min.insync.replicas must be a whole number from 1 to 2147483647, not null"),
+        ("min.cleanable.dirty.ratio", "nan", "min.cleanable.dirty.ratio must be a number from 0 to 1, not 'nan'"),
+        ("preallocate", "yes", "preallocate must be true or false, not 'yes'"),
+        ("cleanup.policy", "shrink", "cleanup.policy must be a comma-separated list of delete or compact, not 'shrink'"),
+        ("message.timestamp.type", "", "message.timestamp.type must be CreateTime or LogAppendTime, not ''"),
         (
             "leader.replication.throttled.replicas",
             "1",
-            "leader.replication.throttled.replicas is * or a list of partition:broker, with commas, not '1'",
+            "leader.replication.throttled.replicas must be * or a comma-separated list of partition:broker, not '1'",
         ),
     ],
 )
@@ -74,5 +74,5 @@ def test_a_wrong_one_is_refused_with_what_is_allowed(name: str, value: str | Non
 
 
 def test_a_setting_is_told_once() -> None:
-    with pytest.raises(InvalidSettingError, match=r"segment\.ms is told twice"):
+    with pytest.raises(InvalidSettingError, match=r"segment\.ms is given twice"):
         check_settings([("segment.ms", "1"), ("segment.ms", "2")])

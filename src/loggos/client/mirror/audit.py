@@ -36,7 +36,7 @@ class TopicAudit:
     differs: DifferenceHandler
 
     def resume_point(self, number: int, history: Sequence[Pair], is_added: bool) -> Pair:
-        """Return the checkpoint from which to copy. `is_added` means that the partition did not exist when the mirror last ran."""
+        """Return the checkpoint from which to copy. `is_added` means that the partition was added since the mirror last ran."""
         name = self.source.name
         start = self.source.starts[number]
         fresh = Pair(name, number, start, self.target.ends[number], self.source.id, self.target.id, is_first=True)
@@ -133,7 +133,7 @@ class TopicAudit:
         kept = self.source_cluster.first_record(*topic_partition, start, last.source)
         if kept is not None and self._was_copied_before(history, kept.offset(), target_start):
             self.differs(
-                f"{topic_partition[0]}/{topic_partition[1]} at the target starts at offset {target_start}, and lacks records of the source"
+                f"{last.topic}/{last.partition} at the target starts at offset {target_start}, and lacks records of the source"
             )
 
     def _was_copied_before(self, history: Sequence[Pair], offset: int, target_offset: int) -> bool:
@@ -185,5 +185,5 @@ class TopicAudit:
             live.discard(record.key())
         if live:
             example = min(repr(key)[:80] for key in live)
-            what = f"{topic_partition[0]}/{topic_partition[1]} at the target has keys that the source has deleted ({len(live):,}, such as {example})"
-            self.differs(f"{what}: their tombstones expired before they were copied")
+            what = f"has keys that the source has deleted ({len(live):,}, such as {example})"
+            self.differs(f"{last.topic}/{last.partition} at the target {what}: their tombstones expired before they were copied")

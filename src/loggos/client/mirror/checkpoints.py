@@ -57,7 +57,7 @@ class Checkpoints:
         return topic.settings.keys()
 
     def catch_up(self, patience_s: float) -> bool:
-        """Read to the high watermark. Return False if an open transaction is in the way, since it may hide committed checkpoints."""
+        """Read to the high watermark. Return False if an open transaction is in the way: it may hide committed checkpoints."""
         end = self._target.topic(PAIRS).ends[0]
         for record in chain.from_iterable(self._target.read(PAIRS, self._position, {0: end}, patience_s)):
             try:

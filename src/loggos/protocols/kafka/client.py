@@ -54,7 +54,9 @@ class BrokerConnection:
         try:
             self._socket = socket.create_connection(address, timeout_s)
         except OSError as error:
-            raise KafkaFailure(f"no Kafka at {address[0]}:{address[1]}: {error.strerror or error}: is it running?") from None
+            raise KafkaFailure(
+                f"cannot connect to Kafka at {address[0]}:{address[1]}: {error.strerror or error}: is it running?"
+            ) from None
         self._versions: dict[int, range] = {}
         for api in self._call("ApiVersions", 0, {}).api_keys:
             self._versions[api.api_key] = range(api.min_version, api.max_version + 1)
@@ -65,7 +67,7 @@ class BrokerConnection:
         theirs = self._versions.get(request.key, range(0))
         known = range(max(theirs.start, request.versions.start), min(theirs.stop, request.versions.stop))
         if not known:
-            raise KafkaFailure(f"the broker at {self._address[0]}:{self._address[1]} does not know {name}")
+            raise KafkaFailure(f"the broker at {self._address[0]}:{self._address[1]} does not support {name}")
         return self._call(name, min(known[-1], _NEWEST.get(name, known[-1])), message)
 
     def _call(self, name: str, version: int, message: Mapping[str, Any]) -> Any:
@@ -79,7 +81,7 @@ class BrokerConnection:
             self._socket.sendall(_SIZE.pack(len(out)) + out)
             size = _SIZE.unpack(self._read(_SIZE.size))[0]
             if not 4 <= size <= KAFKA_FRAME_BYTES_MAX:
-                raise KafkaFailure(f"whoever answers at {self._address[0]}:{self._address[1]} does not speak Kafka's protocol")
+                raise KafkaFailure(f"the server at {self._address[0]}:{self._address[1]} does not speak Kafka's protocol")
             body: Buffer = self._read(size)[4:]
         except OSError as error:
             where = f"{self._address[0]}:{self._address[1]}"
@@ -93,7 +95,7 @@ class BrokerConnection:
         while size:
             piece = self._socket.recv(min(size, 1 << 20))
             if not piece:
-                raise ConnectionResetError("it hung up")
+                raise ConnectionResetError("connection closed by the broker")
             pieces.append(piece)
             size -= len(piece)
         return b"".join(pieces)
@@ -142,7 +144,7 @@ class Kafka:
                 return self._connect(address)
             except KafkaFailure as error:
                 failure = error
-        raise failure or KafkaFailure("no address of a broker is given: write for example 127.0.0.1:9092")
+        raise failure or KafkaFailure("no broker address is given: use host:port, such as 127.0.0.1:9092")
 
     def _connect(self, address: tuple[str, int]) -> BrokerConnection:
         if address not in self._connections:
@@ -159,7 +161,7 @@ class Kafka:
     def broker(self, node: int) -> BrokerConnection:
         """Return a connection to this broker. Raises KafkaFailure if it is not live."""
         if node not in self.brokers():
-            raise KafkaFailure(f"broker {node} is not there")
+            raise KafkaFailure(f"broker {node} is not available")
         return self._connect(self.brokers()[node])
 
     def coordinator(self, group: str) -> BrokerConnection:
@@ -173,5 +175,5 @@ class Kafka:
 def _address(text: str) -> tuple[str, int]:
     host, _, port = text.strip().rpartition(":")
     if not host or not port.isdigit():
-        raise KafkaFailure(f"{text.strip()!r} is no address of a broker: write for example 127.0.0.1:9092")
+        raise KafkaFailure(f"{text.strip()!r} is not a broker address: use host:port, such as 127.0.0.1:9092")
     return host.strip("[]"), int(port)

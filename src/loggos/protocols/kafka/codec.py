@@ -53,7 +53,7 @@ class Cursor:
         start = self.at
         self.at = end = start + size
         if size < 0 or end > len(self.data):
-            raise FrameError(f"{size} bytes at {start} of a message with {len(self.data)}")
+            raise FrameError(f"cannot read {size} bytes at position {start} of a message of {len(self.data)} bytes")
         return self.data[start:end]
 
     def varint(self) -> int:
@@ -70,7 +70,7 @@ class Cursor:
                 return value
             shift += 7
             if shift > 28:
-                raise FrameError("a length of more than five bytes")
+                raise FrameError("a varint is longer than 5 bytes")
 
 
 Read = Callable[[Cursor], Any]
@@ -107,7 +107,7 @@ def reader(name: str, kind: str, version: int) -> Callable[[Buffer], Any]:
         except (struct.error, IndexError):
             raise FrameError(f"a {name} {kind} of version {version} ends too soon") from None
         except UnicodeDecodeError as error:
-            raise FrameError(f"a {name} {kind} holds text that is no UTF-8: {error.reason}") from None
+            raise FrameError(f"a {name} {kind} has a string that is not valid UTF-8: {error.reason}") from None
 
     return whole
 
@@ -220,7 +220,7 @@ def _array_reader(item: Read, is_flexible: bool, may_be_null: bool) -> Read:
             return None
         source.items_left -= count
         if not 0 <= count <= len(source.data) - source.at or source.items_left < 0:  # an item takes at least 1 byte
-            raise FrameError(f"an array of {count} items in {len(source.data) - source.at} bytes")
+            raise FrameError(f"an array of {count} items exceeds the item limit or the {len(source.data) - source.at} bytes left")
         return [item(source) for _ in range(count)]
 
     return read

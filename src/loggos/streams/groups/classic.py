@@ -134,11 +134,11 @@ class ClassicGroup(BaseGroup):
         silent = [member for member in self.members.values() if member.until_ms <= self._now_ms and not member.is_waiting]
         for member in silent:
             if member.id in self.members:  # removing one may complete a rebalance that drops the others
-                self._remove(member, f"{member} was not heard for {member.session_ms} ms")
+                self._remove(member, f"{member} sent no heartbeat for {member.session_ms} ms")
         if self.phase is ClassicGroupState.COMPLETING_REBALANCE and self._phase_ends_ms <= self._now_ms:
             leader = self.members.get(self._stored.leader)
             if leader is not None:
-                self._remove(leader, f"{leader} led, and did not share out the partitions in time")
+                self._remove(leader, f"the group leader {leader} did not assign the partitions in time")
         self._try_complete_join()
         untils = [member.until_ms for member in self.members.values() if not member.is_waiting]
         self.due_ms = min([*untils, *self._pending_ids.values(), self._phase_ends_ms, self._initial_delay_ends_ms or NEVER_MS])
@@ -229,7 +229,7 @@ class ClassicGroup(BaseGroup):
             self._submit(ReplaceStaticMember(self.name, self._stored.generation, old, join.new_id), complete)
         else:
             rename()
-            self._rebalance(f"{member} started again{_reason_suffix(join.reason)}")
+            self._rebalance(f"{member} restarted{_reason_suffix(join.reason)}")
 
     def _join_result(self, member: ClassicMember) -> JoinResult:
         """Return the JoinGroup result for a member of the current generation."""

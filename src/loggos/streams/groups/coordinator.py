@@ -185,7 +185,7 @@ class GroupCoordinator(BaseLogListener):
         error = await self.coordinator_error(name)
         group = self._consumer_group(name) if error == Code.NONE else None
         if group is None:
-            reason = f"the members of group {name} share out partitions among themselves: stop them first"
+            reason = f"group {name} has members that use the classic protocol: stop them first"
             return HeartbeatResult(error) if error != Code.NONE else HeartbeatResult(Code.GROUP_ID_NOT_FOUND, reason)
         answer: asyncio.Future[HeartbeatResult] = self._loop.create_future()
         group.heartbeat(self.now_ms(), heartbeat, lambda beaten: None if answer.done() else answer.set_result(beaten))
@@ -292,7 +292,7 @@ class GroupCoordinator(BaseLogListener):
         encoded = command.encoded()
         try:
             if len(encoded) > COMMAND_BYTES_MAX:
-                raise OverloadedError(f"a command of {len(encoded)} bytes about group {name}")
+                raise OverloadedError(f"the command for group {name} is too large: {len(encoded)} bytes")
             self._context.log.propose(self._context.machine.ID, encoded, answer)
         except (NotReadyError, OverloadedError):
             self._loop.call_later(GROUP_TICK_MS / 1000, answer, None)

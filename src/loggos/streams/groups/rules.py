@@ -211,7 +211,7 @@ class Groups:
     def _delete_offsets(self, command: DeleteOffsets, index: Index, stamps: Stamps) -> int:
         group = self.groups.get(command.group)
         if group is None or group.generation != command.generation:
-            raise CommandRejectedError(f"group {command.group} has changed since")
+            raise CommandRejectedError(f"group {command.group} was changed concurrently")
         dropped = 0
         for topic, partition, committed_ms in command.offsets:
             offset = self.offsets.get((command.group, topic, partition))
@@ -229,12 +229,12 @@ class Groups:
         if group.generation != command.was:
             raise CommandRejectedError(f"group {command.group} is in generation {group.generation}, not {command.was}")
         if self.consumers.members_of.count(command.group):
-            raise CommandRejectedError(f"the coordinator gives the members of group {command.group} their partitions")
+            raise CommandRejectedError(f"group {command.group} has members that use the consumer protocol")
         ids = [member.id for member in command.members]
         if len(set(ids)) != len(ids) or any(member.group != command.group for member in command.members):
-            raise CommandRejectedError("a generation has each member once")
+            raise CommandRejectedError("the members of a generation must be distinct and belong to its group")
         if command.leader not in (ids or [""]):
-            raise CommandRejectedError("a generation is led by one of its members")
+            raise CommandRejectedError("the leader of a generation must be one of its members")
         for key in self.members_of.of(command.group):
             self.members.drop(key)
         for member in command.members:
@@ -248,7 +248,7 @@ class Groups:
     def _assign(self, command: AssignPartitions, index: Index, stamps: Stamps) -> int:
         group = self.groups.get(command.group)
         if group is None or group.generation != command.generation or group.is_assigned or not group.leader:
-            raise CommandRejectedError(f"group {command.group} awaits no assignment of generation {command.generation}")
+            raise CommandRejectedError(f"group {command.group} expects no assignment for generation {command.generation}")
         given = dict(command.assignments)
         for member in self.members_in(command.group):
             self.members.put(replace(member, assignment=given.get(member.id, b"")))
@@ -260,7 +260,7 @@ class Groups:
         if group is None or member is None or group.generation != command.generation:
             raise CommandRejectedError(f"group {command.group} has no member {command.old} in generation {command.generation}")
         if member.instance is None or (command.group, command.new) in self.members:
-            raise CommandRejectedError("only a static member has a successor, who is no member yet")
+            raise CommandRejectedError("only a static member can be replaced, and only by an unused member id")
         self.members.drop(member.key)
         self.members.put(replace(member, id=command.new))
         if group.leader == command.old:
@@ -274,7 +274,7 @@ class Groups:
             raise CommandRejectedError(f"group {command.group} has members: stop them first")
         offsets = self.offsets_of.of(command.group)
         if len(offsets) > GROUP_OFFSETS_PER_COMMAND_MAX:
-            raise CommandRejectedError(f"group {command.group} has {len(offsets)} offsets: forget them first, in pieces")
+            raise CommandRejectedError(f"group {command.group} has {len(offsets)} offsets: delete them first, in batches")
         for key in offsets:
             self.offsets.drop(key)
         self.groups.drop(command.group)

@@ -92,21 +92,19 @@ def static_configs(broker: Broker) -> list[StaticConfig]:
     section, node, own = broker.context.section, broker.context.config, ConfigSource.NODE
     advertised = section.advertised_at(section.port) if section.advertised else node.address_of(section.port)
     return [
-        StaticConfig("node.id", str(broker.node), own, int, "The number of the node."),
-        StaticConfig("broker.id", str(broker.node), own, int, "The same."),
-        StaticConfig("log.dirs", node.data, own, tuple, "Where the node keeps its data."),
-        StaticConfig("listeners", f"PLAINTEXT://{node.host}:{section.port}", own, tuple, "Where Kafka's clients come in."),
-        StaticConfig("advertised.listeners", f"PLAINTEXT://{advertised}", own, tuple, "Where they come back."),
+        StaticConfig("node.id", str(broker.node), own, int, "The id of the node."),
+        StaticConfig("broker.id", str(broker.node), own, int, "The same as node.id."),
+        StaticConfig("log.dirs", node.data, own, tuple, "The node's data directory."),
+        StaticConfig("listeners", f"PLAINTEXT://{node.host}:{section.port}", own, tuple, "The address to listen on."),
+        StaticConfig("advertised.listeners", f"PLAINTEXT://{advertised}", own, tuple, "The address that clients connect to."),
+        StaticConfig("group.min.session.timeout.ms", str(section.session_ms_min), own, int, "The shortest session timeout."),
+        StaticConfig("num.partitions", str(section.partitions), own, int, "The default number of partitions of a topic."),
+        StaticConfig("default.replication.factor", str(section.copies), own, int, "The default replication factor of a topic."),
+        StaticConfig("auto.create.topics.enable", str(section.create_topics).lower(), own, bool, "Create topics on first use."),
+        StaticConfig("delete.topic.enable", "true", ConfigSource.DEFAULT, bool, "Topics can be deleted."),
         StaticConfig(
-            "group.min.session.timeout.ms", str(section.session_ms_min), own, int, "The least that a member may ask for."
+            "socket.request.max.bytes", str(KAFKA_FRAME_BYTES_MAX), ConfigSource.DEFAULT, int, "The maximum request size."
         ),
-        StaticConfig("num.partitions", str(section.partitions), own, int, "Of a topic that does not say how many it wants."),
-        StaticConfig("default.replication.factor", str(section.copies), own, int, "The same for replicas."),
-        StaticConfig(
-            "auto.create.topics.enable", str(section.create_topics).lower(), own, bool, "Are topics made when asked for?"
-        ),
-        StaticConfig("delete.topic.enable", "true", ConfigSource.DEFAULT, bool, "Topics can be dropped."),
-        StaticConfig("socket.request.max.bytes", str(KAFKA_FRAME_BYTES_MAX), ConfigSource.DEFAULT, int, "The largest request."),
     ]
 
 

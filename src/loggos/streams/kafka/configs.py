@@ -83,14 +83,12 @@ def _topic(broker: Broker, name: str) -> Topic:
 def _node(broker: Broker, name: str) -> int:
     """Return this broker's id, or ALL_BROKERS for an empty name. Raises KafkaError for any other broker."""
     if name not in ("", str(broker.node)):
-        raise KafkaError(Code.INVALID_REQUEST, f"this is broker {broker.node}: ask broker {name} itself")
+        raise KafkaError(Code.INVALID_REQUEST, f"this is broker {broker.node}: send the request to broker {name}")
     return int(name or ALL_BROKERS)
 
 
 def _unsupported_resource(entry: Any) -> KafkaError:
-    return KafkaError(
-        Code.INVALID_REQUEST, f"topics (2) and brokers (4) have settings, not what is of type {entry.resource_type}"
-    )
+    return KafkaError(Code.INVALID_REQUEST, f"resource type {entry.resource_type} has no settings; use 2 (topic) or 4 (broker)")
 
 
 def list_resources(broker: Broker, request: Request) -> Response:
@@ -129,9 +127,9 @@ def _apply_operations(
         elif each.config_operation == ConfigOperation.SET or known is None:
             values[each.name] = each.value
         elif each.config_operation not in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT):
-            raise KafkaError(Code.INVALID_REQUEST, f"operation {each.config_operation} is none of 0 to 3")
+            raise KafkaError(Code.INVALID_REQUEST, f"unknown operation {each.config_operation}; use 0 to 3")
         elif known.kind is not tuple:
-            raise KafkaError(Code.INVALID_CONFIG, f"{each.name} is no list: nothing can be appended to it or subtracted from it")
+            raise KafkaError(Code.INVALID_CONFIG, f"{each.name} is not a list, so APPEND and SUBTRACT do not apply to it")
         else:
             had = (values.get(each.name) or known.default).split(",")
             named = [word.strip() for word in (each.value or "").split(",")]
@@ -179,7 +177,7 @@ def _reject_static(broker: Broker, names: Iterable[str]) -> None:
     fixed = {fact.name for fact in static_configs(broker)}
     for name in names:
         if name in fixed:
-            reason = f"{name} cannot be changed while a broker runs: it is in its node's configuration"
+            reason = f"{name} cannot be changed while a broker runs: set it in the node's configuration"
             raise KafkaError(Code.INVALID_REQUEST, reason)
 
 

@@ -54,7 +54,7 @@ class RawRequest:
             end = HEAD_BYTES + max(length, 0)
             self.client = str(frame[HEAD_BYTES:end], "utf-8")
         except (struct.error, UnicodeDecodeError):
-            raise FrameError("a request without a header") from None
+            raise FrameError("the request has no valid header") from None
         self.connection, self.size = connection, len(frame)
         self.body = frame[end:]
         self.chunks: Sequence[Buffer] | None = None

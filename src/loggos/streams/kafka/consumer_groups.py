@@ -55,13 +55,13 @@ def _validate(request: Request) -> tuple[Code, str]:
     epoch, assignor = message.member_epoch, message.server_assignor
     wants_none = message.subscribed_topic_names is None and message.subscribed_topic_regex is None
     problems = {
-        "a member has an id": not message.member_id and (epoch != JOIN_EPOCH or request.version > 0),
+        "the member id is empty": not message.member_id and (epoch != JOIN_EPOCH or request.version > 0),
         "the instance id is empty: leave it null instead": message.instance_id == "",
-        f"there is no epoch {epoch}": epoch < STATIC_LEAVE_EPOCH,
-        "only a member with an instance id steps out": epoch == STATIC_LEAVE_EPOCH and not message.instance_id,
-        "who joins says how long it may take to give partitions away": epoch == JOIN_EPOCH and message.rebalance_timeout_ms <= 0,
-        "who joins says which topics it wants": epoch == JOIN_EPOCH and wants_none,
-        "who joins has no partitions": epoch == JOIN_EPOCH and message.topic_partitions != [],
+        f"the member epoch {epoch} is invalid": epoch < STATIC_LEAVE_EPOCH,
+        "only a static member can leave temporarily": epoch == STATIC_LEAVE_EPOCH and not message.instance_id,
+        "a joining member must set a rebalance timeout": epoch == JOIN_EPOCH and message.rebalance_timeout_ms <= 0,
+        "a joining member must subscribe to topics or a pattern": epoch == JOIN_EPOCH and wants_none,
+        "a joining member must report an empty list of partitions": epoch == JOIN_EPOCH and message.topic_partitions != [],
     }
     for reason, is_violated in problems.items():
         if is_violated:
@@ -87,7 +87,7 @@ async def _describe(broker: Broker, request: Request, name: str) -> dict[str, An
     if error != Code.NONE:
         return {**named, "error_code": error}
     if group is None or group.kind is not GroupType.CONSUMER:
-        reason = f"there is no group {name} whose coordinator shares out its partitions"
+        reason = f"there is no group {name} that uses the consumer protocol"
         return {**named, "error_code": Code.GROUP_ID_NOT_FOUND, "error_message": reason}
     described = {
         "group_id": name,

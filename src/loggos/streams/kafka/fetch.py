@@ -199,7 +199,7 @@ async def _find_offset(partition: LocalReplica | Code, one: Any, is_committed: b
         else:
             found = await partition.log.record_at(one.timestamp, end) if one.timestamp >= 0 else None
     except CorruptRecordsError as error:
-        logger.warning("no offset by time in %s: %s", partition.log.name, error)
+        logger.warning("cannot look up an offset by timestamp in %s: %s", partition.log.name, error)
         return answer | {"error_code": Code.CORRUPT_MESSAGE}
     return answer if found is None else answer | _position(partition, present, found[0]) | {"timestamp": found[1]}
 

@@ -50,7 +50,7 @@ async def _describe(broker: Broker, request: Request, name: str) -> dict[str, An
         return {"group_id": name, "error_code": error, **empty}
     if group is None or group.kind is not GroupType.CLASSIC:
         error = Code.GROUP_ID_NOT_FOUND if request.version >= NOT_FOUND_FROM else Code.NONE
-        not_found = {"error_code": error, "error_message": f"there is no group {name} of the classic kind"}
+        not_found = {"error_code": error, "error_message": f"there is no group {name} that uses the classic protocol"}
         return {"group_id": name, **not_found, **empty, "group_state": "Dead"}
     state = broker.groups.state(name)
     described = {

@@ -93,7 +93,7 @@ class MemoryBudget:
         self._timer = None
         if first in self._waiting and self.held >= held:
             heaviest = max(self._holders, key=lambda each: each.held)
-            logger.warning("Kafka's clients hold %d bytes, and one of them %d: it is disconnected", self.held, heaviest.held)
+            logger.warning("Kafka clients hold %d bytes: disconnecting the largest, which holds %d", self.held, heaviest.held)
             self.evictions += 1
             heaviest.evict()
         if self._waiting:

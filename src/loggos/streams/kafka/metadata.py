@@ -163,7 +163,7 @@ async def describe_cluster(broker: Broker, request: Request) -> Response:
     """Handle DescribeCluster."""
     message = request.message
     if message.endpoint_type != _BROKERS:
-        what = "clients reach brokers here, and no controllers"
+        what = "this endpoint is a broker, not a controller"
         return {"error_code": Code.MISMATCHED_ENDPOINT_TYPE, "error_message": what, "cluster_id": broker.context.config.cell}
     await _await_first_broker(broker)
     found = broker_endpoints(broker, request.connection, fenced=message.include_fenced_brokers)

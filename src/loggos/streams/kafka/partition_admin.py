@@ -36,7 +36,7 @@ def _row(broker: Broker, name: str, number: int) -> PartitionRow:
     topic = broker.topics.named(name)
     row: PartitionRow | None = broker.topics.partitions.get((topic.id, number)) if topic is not None else None
     if row is None:
-        raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {number} of a topic {name}")
+        raise KafkaError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {number} of topic {name}")
     return row
 
 
@@ -76,15 +76,13 @@ def _check_electable(broker: Broker, row: PartitionRow, election: ElectionType) 
     topics = broker.topics
     if election is ElectionType.UNCLEAN:
         if topics.has_leader(row):
-            raise KafkaError(Code.ELECTION_NOT_NEEDED, f"broker {row.leader} leads it")
+            raise KafkaError(Code.ELECTION_NOT_NEEDED, f"the partition already has a leader, broker {row.leader}")
         if not any(node in topics.brokers for node in row.replicas):
-            raise KafkaError(Code.ELIGIBLE_LEADERS_NOT_AVAILABLE, "none of its replicas is there")
+            raise KafkaError(Code.ELIGIBLE_LEADERS_NOT_AVAILABLE, "all replicas of the partition are offline")
     elif topics.has_leader(row) and row.leader == row.replicas[0]:
-        raise KafkaError(Code.ELECTION_NOT_NEEDED, f"its preferred leader, broker {row.leader}, leads it")
+        raise KafkaError(Code.ELECTION_NOT_NEEDED, f"the preferred leader, broker {row.leader}, already leads")
     elif not topics.can_elect_preferred(row):
-        raise KafkaError(
-            Code.PREFERRED_LEADER_NOT_AVAILABLE, f"broker {row.replicas[0]}, which is preferred, is away or not in sync"
-        )
+        raise KafkaError(Code.PREFERRED_LEADER_NOT_AVAILABLE, f"the preferred broker {row.replicas[0]} is offline or not in sync")
     return row
 
 
@@ -121,7 +119,7 @@ async def _reassign(broker: Broker, name: str, asked: Any, may_change: bool) -> 
         nodes = tuple(asked.replicas or ())
         if asked.replicas is None:
             if not row.is_reassigning:
-                raise KafkaError(Code.NO_REASSIGNMENT_IN_PROGRESS, "the partition does not move")
+                raise KafkaError(Code.NO_REASSIGNMENT_IN_PROGRESS, "the partition has no reassignment in progress")
         else:
             _check_assignment(broker, row, nodes, may_change)
         await broker.execute([ReassignPartition(row.topic, row.number, row.epoch, nodes)], Code.INVALID_REPLICA_ASSIGNMENT)
@@ -132,7 +130,7 @@ async def _reassign(broker: Broker, name: str, asked: Any, may_change: bool) -> 
 
 def _check_assignment(broker: Broker, row: PartitionRow, nodes: tuple[int, ...], may_change: bool) -> None:
     if not nodes or len(set(nodes)) < len(nodes):
-        raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "a partition has at least one replica, and each on a node of its own")
+        raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "a partition needs at least one replica, each on a different broker")
     known = broker.racks()  # as in Kafka, a reassignment waits for a broker that is down
     unknown = [node for node in nodes if node not in known]
     if unknown:
@@ -145,7 +143,7 @@ def _check_assignment(broker: Broker, row: PartitionRow, nodes: tuple[int, ...],
     had = len(row.replicas) - len(row.adding)
     if not may_change and len(nodes) != had:
         raise KafkaError(
-            Code.INVALID_REPLICATION_FACTOR, f"the partition has {had} replicas, and the request forbids to change that"
+            Code.INVALID_REPLICATION_FACTOR, f"the partition has {had} replicas, and the request forbids changing that"
         )
 
 
@@ -191,10 +189,10 @@ def _leader_replica(broker: Broker, name: str, number: int, epoch: int = -1) -> 
     row = _row(broker, name, number)
     replica = broker.partitions.get(row.key)
     if replica is None or replica.leader_state is None:
-        raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, "another broker leads it")
+        raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, "this broker is not the partition's leader")
     if 0 <= epoch != replica.leader_state.epoch:
         code = Code.FENCED_LEADER_EPOCH if epoch < replica.leader_state.epoch else Code.UNKNOWN_LEADER_EPOCH
-        raise KafkaError(code, f"its leader epoch is {replica.leader_state.epoch}")
+        raise KafkaError(code, f"the partition's leader epoch is {replica.leader_state.epoch}")
     return replica
 
 
@@ -212,10 +210,10 @@ async def _delete_before(broker: Broker, name: str, number: int, offset: int) ->
         replica = _leader_replica(broker, name, number)
         assert replica.leader_state is not None
         if DELETE not in replica.log.settings.cleanup_policy:
-            raise KafkaError(Code.POLICY_VIOLATION, f"topic {name} is compacted: nothing is deleted by its offset")
+            raise KafkaError(Code.POLICY_VIOLATION, f"topic {name} is compacted, so records cannot be deleted by offset")
         offset = replica.leader_state.watermark if offset == HIGH_WATERMARK else offset
         if not 0 <= offset <= replica.leader_state.watermark:
-            raise KafkaError(Code.OFFSET_OUT_OF_RANGE, f"offset {offset} is not safe yet")
+            raise KafkaError(Code.OFFSET_OUT_OF_RANGE, f"offset {offset} is negative or above the high watermark")
         await broker.execute([DeleteBefore(*replica.row.key, replica.leader_state.epoch, offset)], Code.NOT_LEADER_OR_FOLLOWER)
     except KafkaError as failure:
         return {"partition_index": number, "low_watermark": -1, "error_code": failure.code}

@@ -71,7 +71,7 @@ class PendingProduce(DeferredResponse):
         batch = _header(data.records)
         on_done = partial(self._on_appended, done, topic, data.index, partition, batch)
         if message.acks not in ACKS:
-            on_done(AppendResult(Code.INVALID_REQUIRED_ACKS, reason=f"acks is 0, 1 or -1 (all), not {message.acks}"))
+            on_done(AppendResult(Code.INVALID_REQUIRED_ACKS, reason=f"acks must be 0, 1 or -1 (all), not {message.acks}"))
         elif isinstance(partition, Code):
             on_done(AppendResult(partition))
         elif data.records is None:

@@ -59,7 +59,7 @@ def read_request(body: Buffer, version: int) -> ProduceRequest:
     except (struct.error, IndexError):
         raise FrameError(f"a Produce request of version {version} ends too soon") from None
     except UnicodeDecodeError:
-        raise FrameError("a Produce request names what is no text") from None
+        raise FrameError("a Produce request has a string that is not valid UTF-8") from None
 
 
 def _read_non_flexible(body: Buffer) -> ProduceRequest:

@@ -46,12 +46,12 @@ def _filter(components: Iterable[Any]) -> dict[str, str | None]:
         if each.entity_type in wanted:
             raise KafkaError(Code.INVALID_REQUEST, f"the filter names {each.entity_type} twice")
         if each.match_type not in list(QuotaMatch) or (each.match_type == QuotaMatch.EXACT) != (each.match is not None):
-            raise KafkaError(Code.INVALID_REQUEST, f"match type {each.match_type} with {each.match!r} is no filter")
+            raise KafkaError(Code.INVALID_REQUEST, f"match type {each.match_type} with {each.match!r} is not a valid filter")
         wanted[each.entity_type] = (
             each.match if each.match_type == QuotaMatch.EXACT else (DEFAULT_ENTITY, None)[each.match_type - 1]
         )
     if EntityType.ADDRESS in wanted and len(wanted) > 1:
-        raise KafkaError(Code.INVALID_REQUEST, "quotas of addresses are not combined with others")
+        raise KafkaError(Code.INVALID_REQUEST, "ip cannot be combined with other entity types")
     return wanted
 
 
@@ -95,14 +95,14 @@ def _change(entry: Any) -> ChangeQuota:
     for each in entry.entity:
         if each.entity_type not in list(EntityType) or each.entity_type in named:
             raise KafkaError(
-                Code.INVALID_REQUEST, f"quotas are for one of each of {', '.join(EntityType)}, not for {each.entity_type!r}"
+                Code.INVALID_REQUEST, f"the entity type {each.entity_type!r} is repeated or not one of {', '.join(EntityType)}"
             )
         if each.entity_name is not None and not 0 < len(each.entity_name) <= QUOTA_NAME_CHARACTERS_MAX:
             raise KafkaError(
-                Code.INVALID_REQUEST, f"a {each.entity_type} has a name of 1 to {QUOTA_NAME_CHARACTERS_MAX} characters"
+                Code.INVALID_REQUEST, f"a {each.entity_type} name must have 1 to {QUOTA_NAME_CHARACTERS_MAX} characters"
             )
         if each.entity_type == EntityType.ADDRESS and each.entity_name is not None and parse_ip(each.entity_name) is None:
-            raise KafkaError(Code.INVALID_REQUEST, f"{each.entity_name!r} is no IP address")
+            raise KafkaError(Code.INVALID_REQUEST, f"{each.entity_name!r} is not an IP address")
         named[each.entity_type] = DEFAULT_ENTITY if each.entity_name is None else each.entity_name
     if not named or (EntityType.ADDRESS in named and len(named) > 1):
         raise KafkaError(Code.INVALID_REQUEST, "a quota is for a user, a client-id, both, or an ip")
@@ -116,7 +116,7 @@ def _change(entry: Any) -> ChangeQuota:
             raise KafkaError(Code.INVALID_REQUEST, f"{' and '.join(named)} can have {', '.join(allowed)}, not {each.key!r}")
         if not each.remove and (not 0 < each.value < float("inf") or (each.key in _WHOLE and each.value % 1)):
             what = "a whole number" if each.key in _WHOLE else "a number"
-            raise KafkaError(Code.INVALID_REQUEST, f"{each.key} is {what} above 0, not {each.value}")
+            raise KafkaError(Code.INVALID_REQUEST, f"{each.key} must be {what} above 0, not {each.value}")
     limits = tuple([(each.key, repr(each.value)) for each in entry.ops if not each.remove])
     return ChangeQuota(tuple(sorted(named.items())), limits, tuple([each.key for each in entry.ops if each.remove]))
 

@@ -11,7 +11,7 @@ from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
 
-NO_ACLS = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker has no authorizer: everybody may do everything"}
+NO_ACLS = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker has no authorizer: all operations are allowed"}
 NO_USERS = {"error_code": Code.RESOURCE_NOT_FOUND, "error_message": "this broker has no users with passwords"}
 
 
@@ -37,7 +37,7 @@ def describe_users(broker: Broker, request: Request) -> Response:
 
 def alter_users(broker: Broker, request: Request) -> Response:
     """Handle AlterUserScramCredentials, which always fails."""
-    refused = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker keeps no users: clients come in without one"}
+    refused = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker has no users: clients do not authenticate"}
     answers = {each.name: _no_user(each) for each in request.message.deletions}
     answers |= {each.name: {"user": each.name, **refused} for each in request.message.upsertions}
     return {"results": list(answers.values())}
@@ -54,7 +54,7 @@ def sasl_handshake(broker: Broker, request: Request) -> Response:
 
 def sasl_authenticate(broker: Broker, request: Request) -> Response:
     """Handle SaslAuthenticate, which always fails."""
-    reason = "this door takes clients without authentication: use security.protocol=PLAINTEXT"
+    reason = "this listener does not support authentication: use security.protocol=PLAINTEXT"
     return {"error_code": Code.ILLEGAL_SASL_STATE, "error_message": reason}
 
 

@@ -114,7 +114,7 @@ class KafkaServer:
     def _evict_idlest(self) -> None:
         oldest, _ = self.connections.popitem(last=False)
         if not self.displaced:
-            logger.warning("more than %d Kafka clients: who was silent for longest makes way", self._connections_max)
+            logger.warning("more than %d Kafka connections: closing the one that has been idle longest", self._connections_max)
         self.displaced += 1
         oldest.evict()
 
@@ -129,7 +129,7 @@ class KafkaServer:
         served = self._served.get(request.key)
         if served is None or request.version not in served.api.versions:
             if served is None or served.api.name != API_VERSIONS:
-                raise FrameError(f"API {request.key} is not offered in version {request.version}")
+                raise FrameError(f"API {request.key} is not supported in version {request.version}")
             self._respond(
                 served, request, 0, {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": [self._advertised_versions(served)]}
             )

@@ -47,9 +47,9 @@ def _topic_spec(entry: Any) -> TopicSpec:
     """Convert one topic of the request, in which -1 means the default. Raises KafkaError if it is inconsistent."""
     named = {each.partition_index: tuple(each.broker_ids) for each in entry.assignments}
     if named and (entry.num_partitions, entry.replication_factor) != (-1, -1):
-        raise KafkaError(Code.INVALID_REQUEST, "where nodes are named, the numbers of partitions and of replicas are -1")
+        raise KafkaError(Code.INVALID_REQUEST, "with an assignment, the partition count and replication factor must be -1")
     if sorted(named) != list(range(len(entry.assignments))):
-        raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "the partitions whose nodes are named are 0, 1, 2 and so on, each once")
+        raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, "an assignment must list the partitions 0, 1, 2 and so on, each once")
     return TopicSpec(
         entry.name,
         None if entry.num_partitions == -1 else entry.num_partitions,

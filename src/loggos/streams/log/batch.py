@@ -87,12 +87,12 @@ class BatchHeader(NamedTuple):
 def header(records: Buffer, at: int = 0) -> BatchHeader:
     """Parse the header of the batch at position `at`. Raises CorruptRecordsError if there is no complete batch."""
     if len(records) - at < HEADER_BYTES:
-        raise CorruptRecordsError(f"{len(records) - at} bytes are no batch of records")
+        raise CorruptRecordsError(f"{len(records) - at} bytes are too few for a record batch")
     batch = BatchHeader(*HEADER.unpack_from(records, at))
     if batch.magic != MAGIC:
-        raise CorruptRecordsError(f"records of format {batch.magic}; this broker takes format {MAGIC}")
+        raise CorruptRecordsError(f"the records have format {batch.magic}; this broker accepts only format {MAGIC}")
     if batch.length < HEADER_BYTES - PREFIX or batch.last_delta < 0 or at + batch.size > len(records):
-        raise CorruptRecordsError(f"a batch says that it has {batch.size} bytes; {len(records) - at} are there")
+        raise CorruptRecordsError(f"a batch declares {batch.size} bytes, and {len(records) - at} are available")
     return batch
 
 

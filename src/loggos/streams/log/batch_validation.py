@@ -37,12 +37,12 @@ _RECORD_BYTES_MIN: Final = 7
 def validate_batch(records: memoryview, settings: TopicSettings) -> BatchHeader:
     """Validate a produced batch and return its header. Raises KafkaError if the batch is rejected."""
     if len(records) > _MAGIC_AT and records[_MAGIC_AT] != MAGIC:
-        reason = f"records of format {records[_MAGIC_AT]}; this broker takes format {MAGIC}, which all clients write by now"
+        reason = f"the records have format {records[_MAGIC_AT]}; this broker accepts only format {MAGIC}: upgrade the client"
         raise KafkaError(Code.INVALID_RECORD, reason)
     try:
         batch = header(records)
         if batch.size > settings.max_message_bytes:
-            reason = f"a batch of {batch.size} bytes; its topic takes {settings.max_message_bytes} at the most"
+            reason = f"the batch has {batch.size} bytes; the topic's max.message.bytes is {settings.max_message_bytes}"
             raise KafkaError(Code.MESSAGE_TOO_LARGE, reason)
         check_crc(records, 0, batch)
     except CorruptRecordsError as error:
@@ -51,7 +51,7 @@ def validate_batch(records: memoryview, settings: TopicSettings) -> BatchHeader:
     if reason:
         raise KafkaError(Code.INVALID_RECORD, reason)
     if batch.codec >= len(CODECS):
-        raise KafkaError(Code.UNSUPPORTED_COMPRESSION_TYPE, f"a batch is compressed in way {batch.codec}, which nobody knows")
+        raise KafkaError(Code.UNSUPPORTED_COMPRESSION_TYPE, f"the batch has the unknown compression codec {batch.codec}")
     batch = _check_start(records, batch)
     if COMPACT in settings.cleanup_policy:
         _require_keys(records, batch, settings)
@@ -120,7 +120,7 @@ def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: Topi
     except CorruptRecordsError as error:
         raise KafkaError(Code.INVALID_RECORD, str(error)) from None
     if len(changed) > settings.max_message_bytes:
-        reason = f"a batch of {len(changed)} bytes, packed as {name}; its topic takes {settings.max_message_bytes} at the most"
+        reason = f"the batch has {len(changed)} bytes as {name}; the topic's max.message.bytes is {settings.max_message_bytes}"
         raise KafkaError(Code.MESSAGE_TOO_LARGE, reason)
     return memoryview(changed), header(changed)
 
@@ -128,28 +128,28 @@ def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: Topi
 def _header_problem(batch: BatchHeader, size: int) -> str:
     """Return what is wrong with a batch's header, or ""."""
     if batch.size != size:
-        return "a request has one batch for a partition"
+        return "a request must have exactly one batch for a partition"
     if batch.is_control:
         return "only brokers write control records"
     if batch.records != batch.last_delta + 1:
-        return f"a batch says that it has {batch.records} records, and offsets for {batch.last_delta + 1}"
+        return f"the batch declares {batch.records} records, but offsets for {batch.last_delta + 1}"
     if not batch.codec and batch.records * _RECORD_BYTES_MIN > size - HEADER_BYTES:
-        return f"a batch says that it has {batch.records} records; {size - HEADER_BYTES} bytes cannot hold them"
+        return f"the batch declares {batch.records} records, which {size - HEADER_BYTES} bytes cannot hold"
     if batch.producer >= 0 and (batch.producer_epoch < 0 or batch.sequence < 0):
-        return f"producer {batch.producer} sent a batch without a number"
+        return f"producer {batch.producer} sent a batch without an epoch or a sequence number"
     return ""
 
 
 def _require_keys(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> None:
     if any(record.key is None for record in checked_records(records, batch, settings)):
-        reason = "a record without a key, and its topic is compacted: it keeps the newest of each key"
+        reason = "a record has no key, which a compacted topic requires"
         raise KafkaError(Code.INVALID_RECORD, reason)
 
 
 def _check_record_count(batch: BatchHeader) -> None:
     if batch.records > CHECKED_RECORDS_MAX:
-        reason = f"a batch of {batch.records} records; a topic that looks at each takes {CHECKED_RECORDS_MAX} at the most"
-        raise KafkaError(Code.MESSAGE_TOO_LARGE, f"{reason}: send smaller ones")
+        reason = f"the batch has {batch.records} records; a topic that validates each accepts at most {CHECKED_RECORDS_MAX}"
+        raise KafkaError(Code.MESSAGE_TOO_LARGE, f"{reason}: send smaller batches")
 
 
 def checked_records(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> Iterator[BatchRecord]:

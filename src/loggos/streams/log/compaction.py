@@ -169,7 +169,7 @@ class Compaction:
             for run in _group_segments(segments, self._log.settings):
                 await self._replace(run)
         except CorruptRecordsError as error:
-            logger.warning("partition %s stays as it is, not compacted: %s", self._log.name, error)
+            logger.warning("cannot compact partition %s: %s", self._log.name, error)
             self._log.uncompactable = segments[-1].name
         except FileNotFoundError:
             logger.info("partition %s was truncated, expired, reconfigured or removed while it was compacted", self._log.name)

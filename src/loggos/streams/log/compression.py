@@ -46,7 +46,7 @@ def _codecs() -> Any:
     try:
         import cramjam
     except ImportError:
-        raise CorruptRecordsError("this broker cannot look into compressed batches: pip install 'loggos[streams]'") from None
+        raise CorruptRecordsError("this broker cannot decode compressed batches: pip install 'loggos[streams]'") from None
     return cramjam
 
 

@@ -50,5 +50,5 @@ def marker_of(records: Buffer, at: int) -> Marker | None:
     try:
         _, _, _, _, _, _, kind, _, _, number, _ = _RECORD.unpack_from(records, at + HEADER_BYTES)
     except struct.error:
-        raise CorruptRecordsError("a marker that is cut off") from None
+        raise CorruptRecordsError("a transaction marker is truncated") from None
     return Marker(kind == 1, number) if kind in (0, 1) else None

@@ -138,15 +138,15 @@ class Producers:
 
     def _check_sequence(self, batch: BatchHeader, known: ProducerState | None, is_oldest: bool) -> BatchMetadata | None:
         if not self.is_whole:
-            raise SequenceError(Code.LEADER_NOT_AVAILABLE, "the partition's producers are being learnt again")
+            raise SequenceError(Code.LEADER_NOT_AVAILABLE, "the partition's producer state is being rebuilt")
         first, last = batch.sequence, (batch.sequence + batch.last_delta) % SEQUENCES
         label = f"producer {batch.producer}"
         if known is None:
             if first and batch.is_transactional and not is_oldest and self.is_new(batch.producer):
-                raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} begins with record {first}, not 0")
+                raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} starts at sequence {first}, not 0")
             return None
         if batch.producer_epoch < known.epoch:
-            reason = f"{label} is in epoch {known.epoch}; this is of epoch {batch.producer_epoch}"
+            reason = f"{label} is in epoch {known.epoch}, but the batch has epoch {batch.producer_epoch}"
             raise SequenceError(Code.INVALID_PRODUCER_EPOCH, reason)
         expected = 0
         if batch.producer_epoch == known.epoch and known.kept:
@@ -157,7 +157,7 @@ class Producers:
         if known.first >= 0 and not batch.is_transactional:
             raise SequenceError(Code.INVALID_TXN_STATE, f"{label} has an open transaction, and sent a batch outside of it")
         if first != expected:
-            raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} sent record {first}; its next is {expected}")
+            raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} sent sequence {first}; expected {expected}")
         return None
 
     def appended(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:

@@ -53,7 +53,7 @@ def records_of(data: Buffer, batch: BatchHeader, size_max: int, at: int = 0) -> 
             yield BatchRecord(time, offset, key, length < 0, body[start:end])
             position = end
     except IndexError:
-        raise CorruptRecordsError("a record is cut off") from None
+        raise CorruptRecordsError("a record is truncated") from None
 
 
 def check_records(body: Buffer, batch: BatchHeader, count: int) -> int:
@@ -113,7 +113,7 @@ def _varint(data: Buffer, at: int) -> tuple[int, int]:
         number |= (byte & 0x7F) << shift
         shift += 7
         if shift > 70:
-            raise CorruptRecordsError("a number in a record is too long")
+            raise CorruptRecordsError("a varint in a record is too long")
     return (number >> 1) ^ -(number & 1), at + 1
 
 

@@ -76,7 +76,7 @@ async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentNa
                 log.truncate_to = None if is_whole else log.end
             elif log.end < until and (segment.size or position):
                 log.flushed = log.submitted = log.filed = log.end
-                raise DamageError(file.path, segment.size, "batches are missing, or not as they were written")
+                raise DamageError(file.path, segment.size, "batches are missing or damaged")
             elif log.end < until:  # the log was reset, and restarts at the next segment
                 log.end = until
     log.segments = [segment for segment in log.segments if segment.size or segment is log.segments[-1]]
@@ -90,7 +90,7 @@ def replay(log: PartitionLog, entry: JournalEntry) -> None:
     if not log.segments or log.segments[-1].name.version != entry.version:
         return
     if entry.follows > log.end:
-        reason = f"it ends at offset {log.end}, and the journal goes on from {entry.follows}"
+        reason = f"the log ends at offset {log.end}, but the journal continues from {entry.follows}"
         raise DamageError(log.segments[-1].name.path(log.name), log.segments[-1].size, reason)
     for chunk in entry.chunks:
         for at, batch in batches(chunk):

@@ -125,7 +125,7 @@ class SegmentSummary(NamedTuple):
 
 
 class CompactionPass(NamedTuple):
-    """Records that a partition was compacted up to `end` by the time `at_ms`. If `at_ms` is 0, those tombstones are removed too."""
+    """A partition was compacted up to `end` by the time `at_ms`. If `at_ms` is 0, those tombstones are removed too."""
 
     at_ms: int
     end: int

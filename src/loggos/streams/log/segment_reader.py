@@ -28,7 +28,7 @@ class SegmentReader:
         self._partition, self._files = partition, files
 
     async def headers(self, segment: Segment, position: int) -> AsyncGenerator[tuple[int, BatchHeader], None]:
-        """Yield the position and header of each batch from this position on. Raises FileNotFoundError if the segment was deleted."""
+        """Yield the position and header of each batch from this position on. Raises FileNotFoundError if the file is gone."""
         async with self._files.use(segment.name.path(self._partition)) as file:
             data, start = b"", position
             while position < segment.size:
@@ -36,7 +36,7 @@ class SegmentReader:
                     data, start = await file.read(position, min(STREAMS_INDEX_BYTES, segment.size - position)), position
                 batch = BatchHeader(*HEADER.unpack_from(data, position - start))
                 if not HEADER_BYTES <= batch.size <= segment.size - position:
-                    raise CorruptRecordsError(f"a batch says that it has {batch.size} bytes")
+                    raise CorruptRecordsError(f"a batch declares an invalid size of {batch.size} bytes")
                 yield position, batch
                 position += batch.size
 
@@ -110,7 +110,7 @@ class SegmentReader:
                     else HEADER_BYTES
                 )
                 if size > min(STREAMS_BATCH_BYTES_MAX, segment.size - position - at):
-                    raise CorruptRecordsError(f"a batch says that it has {size} bytes")
+                    raise CorruptRecordsError(f"a batch declares an invalid size of {size} bytes")
                 if at + size > len(data):
                     if first >= 0:
                         break

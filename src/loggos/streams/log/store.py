@@ -95,9 +95,9 @@ class PartitionStore:
         if self._checkpoint.is_clean:
             await self._checkpoint.write()
         self._env.spawner.spawn(self._writer.run(), "write-partitions")
-        self._env.spawner.spawn(self._repeat(STREAMS_CHECKPOINT_MS, self._checkpoint_if_changed), "remember-partitions")
-        self._env.spawner.spawn(self._repeat(STREAMS_SPACE_CHECK_MS, self._check_free_space), "look-at-room")
-        self._env.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._apply_retention), "tidy-partitions")
+        self._env.spawner.spawn(self._repeat(STREAMS_CHECKPOINT_MS, self._checkpoint_if_changed), "checkpoint-partitions")
+        self._env.spawner.spawn(self._repeat(STREAMS_SPACE_CHECK_MS, self._check_free_space), "check-free-space")
+        self._env.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._apply_retention), "apply-retention")
         self._env.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._compact_due), "compact-partitions")
 
     async def _open_partition(self, name: str, names: Sequence[SegmentName], limit: asyncio.Semaphore) -> None:
@@ -245,7 +245,7 @@ class PartitionStore:
             try:
                 await work()
             except OutOfSpaceError as error:
-                logger.warning("partitions are looked after later: %s", error)
+                logger.warning("partition maintenance is postponed: %s", error)
 
     async def delete_expired(self, now_ms: int) -> None:
         """Apply retention, and delete the segments that are below their log's start offset."""

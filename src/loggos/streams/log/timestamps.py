@@ -31,15 +31,13 @@ class TimestampValidator:
         now_ms = self._clock.wall_ms()
         if settings.message_timestamp_type == LOG_APPEND_TIME:
             if batch.has_log_time:
-                raise KafkaError(
-                    Code.INVALID_TIMESTAMP, "a producer says that its records have the log's time; only the log gives it"
-                )
+                raise KafkaError(Code.INVALID_TIMESTAMP, "the batch is marked LogAppendTime, which only the broker may set")
             return set_log_append_time(records, batch, now_ms)
         if not 0 <= batch.first_ms <= batch.last_ms and not batch.has_log_time:
             batch = _fill_in_max_timestamp(records, batch, settings)
         newest_ms = now_ms + settings.message_timestamp_after_max_ms
         if batch.last_ms > newest_ms:
-            reason = f"a record of {batch.last_ms} ms since 1970, and its topic takes none after {newest_ms}: is the clock right?"
+            reason = f"the timestamp {batch.last_ms} is after the topic's limit of {newest_ms}: check the producer's clock"
             raise KafkaError(Code.INVALID_TIMESTAMP, reason)
         if settings.message_timestamp_before_max_ms == FOREVER:
             self._settings, self._accepted_until_ms = settings, newest_ms
@@ -61,5 +59,5 @@ def _reject_old(records: memoryview, batch: BatchHeader, settings: TopicSettings
     for record in checked_records(records, batch, settings):
         time_ms = batch.last_ms if batch.has_log_time else batch.first_ms + record.time
         if 0 <= time_ms < oldest_ms:
-            reason = f"a record of {time_ms} ms since 1970, and its topic takes none before {oldest_ms}"
+            reason = f"the timestamp {time_ms} is before the topic's limit of {oldest_ms} (message.timestamp.before.max.ms)"
             raise KafkaError(Code.INVALID_TIMESTAMP, reason)

@@ -132,7 +132,7 @@ class PartitionWriter:
 
     def _mark_out_of_space(self, logs: Sequence[PartitionLog], reason: str) -> None:
         if not self._out_of_space:
-            logger.warning("partitions take nothing new: %s", reason)
+            logger.warning("partitions reject writes: %s", reason)
         for log in logs:
             self._out_of_space[log], log.write_error = None, reason
             log.on_write_error()
@@ -156,7 +156,7 @@ class PartitionWriter:
                 await self._segments.apply_truncations(changing)
         out_of_space = [log for log in dirty if log in self._out_of_space] if self._out_of_space else ()
         if self.is_low and any(log.flushed < log.end for log in dirty):
-            raise OutOfSpaceError("its disk is nearly full, and the rest is for the cell's log: free space, or delete records")
+            raise OutOfSpaceError("the disk is nearly full, and the rest is for the cluster log: free space or delete records")
         if out_of_space:
             await self._retry_writes(out_of_space)
         full = [log for log in dirty if log.needs_segment()]
@@ -236,7 +236,7 @@ class PartitionWriter:
 
     def drain_journal(self, logs: Sequence[PartitionLog]) -> None:
         """Start moving these logs' entries from the journal's inactive file to their segments, which frees that file."""
-        self._env.spawner.spawn(self._drain_journal(logs), "empty-journal")
+        self._env.spawner.spawn(self._drain_journal(logs), "drain-journal")
 
     async def _drain_journal(self, logs: Sequence[PartitionLog]) -> None:
         for first in range(0, len(logs), STREAMS_FLUSH_PARTITIONS):

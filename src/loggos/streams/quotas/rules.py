@@ -71,7 +71,7 @@ class Quotas:
     def _change(self, command: ChangeQuota, index: Index, stamps: Stamps) -> int:
         found = self.quotas.get(command.entity)
         if found is None and len(self.quotas) >= QUOTAS_MAX:
-            raise CommandRejectedError(f"there are {QUOTAS_MAX} quotas: drop some")
+            raise CommandRejectedError(f"the limit of {QUOTAS_MAX} quotas is reached: delete some")
         limits = {**dict(found.limits if found is not None else ()), **dict(command.told)}
         kept = tuple(sorted([(name, value) for name, value in limits.items() if name not in command.dropped]))
         if kept:

@@ -124,7 +124,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
         if not self._is_greeted:
             own, hello = self._broker.hello(), decode_hello(body) if kind is ReplicaFrame.HELLO else None
             if hello is None or (hello.protocol, hello.cell) != (PROTOCOL, own.cell):
-                raise PeerError("whoever dials is no broker of this cell")
+                raise PeerError("the peer is not a broker of this cluster")
             self._is_greeted = True
             self._frames.size_max = REPLICA_FRAME_BYTES_MAX
             self.send_welcome()

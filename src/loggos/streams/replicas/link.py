@@ -231,7 +231,7 @@ class ReplicaLink(asyncio.Protocol):
     def _handle_welcome(self, kind: ReplicaFrame, body: bytes) -> None:
         welcome = decode_hello(body) if kind is ReplicaFrame.WELCOME else None
         if welcome is None or welcome.node != self.node or welcome.protocol != PROTOCOL:
-            raise PeerError("this is not the broker that was looked for")
+            raise PeerError("the peer is not the expected broker")
         was, self._is_up, self.lost_s = self._replicas, True, None
         self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.part)
         self._needs_aligned_start = not welcome.starts_inside_batches
@@ -246,7 +246,7 @@ class ReplicaLink(asyncio.Protocol):
 
     def _on_flushed(self, count: int) -> None:
         if not self._flushed_count < count <= self._sent_count:
-            raise PeerError(f"a follower has {count} frames on its disk, and {self._sent_count} were sent")
+            raise PeerError(f"a follower acknowledged {count} frames, but {self._sent_count} were sent")
         reached: dict[RemoteReplica, int] = {}
         had_capacity = self.has_capacity()
         for _ in range(count - self._flushed_count):

@@ -137,7 +137,7 @@ class LocalReplica:
     # --- leadership and the ISR -------------------------------------------------------------------------------------------------
 
     def update(self, row: Row, broker_epoch: int) -> None:
-        """Apply the partition's row, which may start or end leadership. `broker_epoch` is 0 while this broker is not registered."""
+        """Apply the partition's row, which may start or end leadership. `broker_epoch` is 0 for an unregistered broker."""
         self.row, self._broker_epoch = row, broker_epoch
         self.log.is_fully_replicated = len(row.isr) == len(row.replicas)
         leads = self.log.is_read = row.leader == self.node and broker_epoch != 0 and row.leader_part == broker_epoch
@@ -217,7 +217,7 @@ class LocalReplica:
         return end < max(self.log.compacted_end, self.log.sparse_end) or (is_compacted and end < self._follower_watermark)
 
     def update_watermark(self, end: int) -> None:
-        """Record the leader's high watermark. Records above it may still be truncated, so retention and compaction stay below it."""
+        """Record the leader's high watermark. Records above it may still be truncated, so cleanup stays below it."""
         self._follower_watermark = max(self._follower_watermark, min(end, self.log.end))
 
     def feed(self) -> None:

@@ -91,13 +91,13 @@ def decode_hello(body: Buffer) -> BrokerHello:
     try:
         return msgspec.json.decode(body, type=BrokerHello)
     except msgspec.MsgspecError as error:
-        raise PeerError(f"a broker's hello that cannot be read: {error}") from None
+        raise PeerError(f"cannot decode a broker's greeting: {error}") from None
 
 
 def decode_partition(body: Buffer) -> tuple[PartitionId, memoryview]:
     """Return the partition at the start of a frame, and the rest of the frame. Raises PeerError if it is too short."""
     if len(body) < _PARTITION.size:
-        raise PeerError("a broker's frame without a partition")
+        raise PeerError("a replication frame is too short to name a partition")
     topic, number, epoch = _PARTITION.unpack_from(body)
     return PartitionId((topic, number), epoch), memoryview(body)[_PARTITION.size :]
 
@@ -133,7 +133,7 @@ def decode_leader_log(rest: memoryview) -> LeaderLog:
     start, end, safe = _unpack(_RANGE, rest[: _RANGE.size])
     epochs = rest[_RANGE.size :]
     if len(epochs) % _EPOCH.size:
-        raise PeerError("a broker's epochs are cut off")
+        raise PeerError("a broker's list of leader epochs is truncated")
     return LeaderLog(start, end, safe, tuple([LeaderEpoch(*each) for each in _EPOCH.iter_unpack(epochs)]))
 
 
@@ -144,5 +144,5 @@ def decode_count(body: Buffer) -> int:
 
 def _unpack(layout: struct.Struct, data: Buffer) -> tuple[int, ...]:
     if len(data) != layout.size:
-        raise PeerError(f"a broker sent {len(data)} bytes where {layout.size} belong")
+        raise PeerError(f"a broker sent {len(data)} bytes instead of {layout.size}")
     return layout.unpack(data)

@@ -37,7 +37,9 @@ TOPIC_NAMES: Final[Mapping[str, str]] = {
 BROKER_NAMES: Final[Mapping[str, str]] = {topic: broker for broker, topic in TOPIC_NAMES.items()}
 # these must not depend on which broker leads a partition
 CLUSTER_WIDE: Final = ("min.insync.replicas", "unclean.leader.election.enable")
-_THROTTLE_DESCRIPTION: Final = "So many bytes a second, at the most, for replicas that catch up and that their topics name."
+_THROTTLE_DESCRIPTION: Final = (
+    "The maximum rate, in bytes per second, at which the replicas that their topics list as throttled catch up."
+)
 BROKER_SETTINGS: Final[Mapping[str, SettingDefinition]] = {
     **{name: KNOWN[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
     **{
@@ -55,7 +57,7 @@ def check_broker_settings(node: int, settings: Iterable[tuple[str, str | None]])
     found = check_settings(settings, BROKER_SETTINGS)
     alone = [setting.name for setting in found if setting.name in CLUSTER_WIDE] if node != ALL_BROKERS else ()
     if alone:
-        raise InvalidSettingError(f"{alone[0]} is the same for all brokers: name none")
+        raise InvalidSettingError(f"{alone[0]} can only be set for all brokers: leave the broker id empty")
     return found
 
 

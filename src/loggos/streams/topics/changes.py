@@ -113,13 +113,13 @@ class TopicChanges:
     def _partition(self, topic: TopicId, number: int, epoch: int) -> PartitionRow:
         found = self._topics.partitions.get((topic, number))
         if found is None or found.epoch != epoch:
-            raise CommandRejectedError("the partition has changed since")
+            raise CommandRejectedError("the partition was changed concurrently: retry")
         return found
 
     def _add_partitions(self, command: AddPartitions, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
         if topic.partitions != command.had:
-            raise CommandRejectedError(f"topic {topic.name} has {topic.partitions} partitions by now")
+            raise CommandRejectedError(f"topic {topic.name} has {topic.partitions} partitions already")
         self._topics.check_assignment(command.assignment)
         self._topics.topics.put(replace(topic, partitions=topic.partitions + len(command.assignment)))
         self._topics.create_partitions(topic.id, topic.partitions, command.assignment)
@@ -128,16 +128,16 @@ class TopicChanges:
     def _change_settings(self, command: ChangeSettings, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
         if topic.settings != command.was:
-            raise CommandRejectedError(f"the settings of topic {topic.name} have changed since")
+            raise CommandRejectedError(f"the settings of topic {topic.name} were changed concurrently: retry")
         if (IN_MEMORY in topic.settings) != (IN_MEMORY in command.settings):
-            raise CommandRejectedError(f"{IN_MEMORY.name} is chosen when a topic is made: make another one")
+            raise CommandRejectedError(f"{IN_MEMORY.name} cannot be changed after a topic is created: create another topic")
         self._topics.topics.put(replace(topic, settings=command.settings))
         return 0
 
     def _change_broker_settings(self, command: ChangeBrokerSettings, index: Index, stamps: Stamps) -> int:
         found = self._topics.broker_settings.get(command.node)
         if (found.settings if found is not None else ()) != command.was:
-            raise CommandRejectedError("the settings of brokers have changed since")
+            raise CommandRejectedError("the broker settings were changed concurrently: retry")
         if command.settings:
             self._topics.broker_settings.put(BrokerSettings(command.node, command.settings))
         elif found is not None:
@@ -147,23 +147,23 @@ class TopicChanges:
     def _reassign(self, command: ReassignPartition, index: Index, stamps: Stamps) -> int:
         partition = self._partition(command.topic, command.number, command.epoch)
         if not command.nodes and not partition.is_reassigning:
-            raise CommandRejectedError("the partition does not move")
+            raise CommandRejectedError("the partition has no reassignment in progress")
         before = tuple([node for node in partition.replicas if node not in partition.adding])
         nodes = command.nodes or before
         if len(set(nodes)) != len(nodes):
-            raise CommandRejectedError("a partition has replicas on nodes of their own")
+            raise CommandRejectedError("the replicas of a partition must be on different brokers")
         removing = tuple([node for node in before if node not in nodes])
         replicas = (*nodes, *removing)
         isr = tuple([replica for replica in partition.isr if replica.node in replicas])
         if not isr:
-            raise CommandRejectedError("none of the replicas that would be left is in sync")
+            raise CommandRejectedError("none of the remaining replicas is in sync")
         adding = tuple([node for node in nodes if node not in before])
         changed = replace(partition, replicas=replicas, isr=isr, adding=adding, removing=removing, epoch=partition.epoch + 1)
         if self._topics.has_leader(partition) and not set(replicas) <= set(partition.replicas):
             changed = self._topics.with_leader(changed, partition.leader, isr)
         changed = self._topics.elect(changed) or changed
         if changed.leader and changed.leader not in replicas:
-            raise CommandRejectedError("none of the replicas that would be left can lead")
+            raise CommandRejectedError("none of the remaining replicas can lead")
         self._topics.partitions.put(changed)
         return 0
 
@@ -180,21 +180,21 @@ class TopicChanges:
         partition = self._partition(command.topic, command.number, command.epoch)
         live = [node for node in partition.replicas if node in self._topics.brokers]
         if self._topics.has_leader(partition) or not live:
-            raise CommandRejectedError("the partition has a leader" if live else "no replica is there")
+            raise CommandRejectedError("the partition has a leader" if live else "all replicas are offline")
         self._topics.partitions.put(self._topics.elect(partition) or self._topics.with_leader(partition, live[0], []))
         return 0
 
     def _report_stalls(self, command: ReportStalls, index: Index, stamps: Stamps) -> int:
         partition = self._topics.partitions.get((command.topic, command.number))
         if partition is None or partition.leader_epoch != command.leader_epoch:
-            raise CommandRejectedError("the partition has another leader by now")
+            raise CommandRejectedError("the partition's leader has changed")
         self._topics.partitions.put(replace(partition, stalls=command.stalls))
         return 0
 
     def _delete_before(self, command: DeleteBefore, index: Index, stamps: Stamps) -> int:
         partition = self._topics.partitions.get((command.topic, command.number))
         if partition is None or partition.leader_epoch != command.leader_epoch:
-            raise CommandRejectedError("the partition has another leader by now")
+            raise CommandRejectedError("the partition's leader has changed")
         if command.offset > partition.start:
             self._topics.partitions.put(replace(partition, start=command.offset))
         return max(partition.start, command.offset)

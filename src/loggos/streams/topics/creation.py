@@ -43,7 +43,7 @@ def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic:
     if reason := topic_name_error(name):
         raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, reason)
     if topics.named(name) is not None:
-        raise KafkaError(Code.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
+        raise KafkaError(Code.TOPIC_ALREADY_EXISTS, f"topic {name} already exists")
     if assignment:
         _check_assignment(topics, assignment, racks)
     else:
@@ -80,7 +80,7 @@ def plan_partitions(
         return _add_partition_commands(topic.id, topic.partitions, _place(topics, racks, more, replication_factor))
     if len(assignment) != more:
         raise KafkaError(
-            Code.INVALID_REPLICA_ASSIGNMENT, f"{more} partitions are to come, and nodes are named for {len(assignment)}"
+            Code.INVALID_REPLICA_ASSIGNMENT, f"{more} partitions are added, but the assignment has {len(assignment)}"
         )
     _check_assignment(topics, assignment, racks)
     return _add_partition_commands(topic.id, topic.partitions, assignment)
@@ -89,7 +89,8 @@ def plan_partitions(
 def _place(topics: Topics, racks: Mapping[int, str], partitions: int, replication_factor: int) -> Assignment:
     """Choose the nodes of new partitions. The replication factor is never lowered. Raises KafkaError if it cannot be met."""
     if not 0 < replication_factor <= len(racks):
-        reason = f"replication factor {replication_factor} is not possible: the cluster has {len(racks)} brokers, so choose 1 to {len(racks)}"
+        advice = f"the cluster has {len(racks)} brokers, so choose 1 to {len(racks)}"
+        reason = f"replication factor {replication_factor} is not possible: {advice}"
         raise KafkaError(Code.INVALID_REPLICATION_FACTOR, reason)
     down = [node for node in racks if node not in topics.brokers or topics.brokers[node].is_draining]
     if len(down) == len(racks):
@@ -101,7 +102,9 @@ def _place(topics: Topics, racks: Mapping[int, str], partitions: int, replicatio
 
 def _check_count(partitions: int) -> None:
     if not 0 < partitions <= PARTITIONS_PER_TOPIC_MAX:
-        raise KafkaError(Code.INVALID_PARTITIONS, f"a topic has 1 to {PARTITIONS_PER_TOPIC_MAX} partitions, not {partitions}")
+        raise KafkaError(
+            Code.INVALID_PARTITIONS, f"a topic must have 1 to {PARTITIONS_PER_TOPIC_MAX} partitions, not {partitions}"
+        )
 
 
 def _check_assignment(topics: Topics, assignment: Sequence[tuple[int, ...]], racks: Mapping[int, str]) -> None:
@@ -111,8 +114,8 @@ def _check_assignment(topics: Topics, assignment: Sequence[tuple[int, ...]], rac
         if unknown:
             raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, f"the cluster has no broker {unknown[0]}; it has {sorted(racks)}")
         if not nodes or len(set(nodes)) < len(nodes) or len(nodes) != len(assignment[0]):
-            what = "each partition has equally many replicas, each on a node of its own"
-            raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, f"{what}; number {number} of those named has {list(nodes)}")
+            what = "all partitions need the same number of replicas, each on a different broker"
+            raise KafkaError(Code.INVALID_REPLICA_ASSIGNMENT, f"{what}; entry {number} of the assignment is {list(nodes)}")
         if not any(node in topics.brokers for node in nodes):
             raise KafkaError(
                 Code.INVALID_REPLICA_ASSIGNMENT, f"brokers {list(nodes)} are all down: a new partition needs a live one"

@@ -97,9 +97,9 @@ def topic_name_error(name: str) -> str:
     if not name or name in (".", ".."):
         return "a topic needs a name other than . and .."
     if len(name) > TOPIC_NAME_CHARACTERS_MAX:
-        return f"a topic's name has at most {TOPIC_NAME_CHARACTERS_MAX} characters, not {len(name)}"
+        return f"a topic name may have at most {TOPIC_NAME_CHARACTERS_MAX} characters, not {len(name)}"
     illegal = [letter for letter in name if not (letter.isascii() and (letter.isalnum() or letter in "._-"))]
-    return f"a topic's name has letters, digits, '.', '_' and '-', not {illegal[0]!r}" if illegal else ""
+    return f"a topic name may have only letters, digits, '.', '_' and '-', not {illegal[0]!r}" if illegal else ""
 
 
 def _complete_reassignment(partition: PartitionRow) -> PartitionRow:
@@ -177,7 +177,7 @@ class Topics:
         return UNCLEAN in (own or (everywhere.settings if everywhere is not None else ()))
 
     def _longest_log(self, partition: PartitionRow) -> int:
-        """Return the ISR member with the longest reported log, or 0 until every member has reported in its current broker epoch."""
+        """Return the ISR member with the longest reported log, or 0 until all have reported in their current broker epochs."""
         offered = {each.node: each for each in partition.offered}
         for replica in partition.isr:
             broker, offer = self.brokers.get(replica.node), offered.get(replica.node)
@@ -248,7 +248,7 @@ class Topics:
         if reason:
             raise CommandRejectedError(reason)
         if self.named(command.name) is not None or command.id in self.topics:
-            raise CommandRejectedError(f"topic {command.name} exists")
+            raise CommandRejectedError(f"topic {command.name} already exists")
         self.check_assignment(command.assignment)
         self.topics.put(Topic(command.id, command.name, len(command.assignment), command.settings))
         self.create_partitions(command.id, 0, command.assignment)
@@ -257,9 +257,9 @@ class Topics:
     def check_assignment(self, assignment: Sequence[tuple[int, ...]]) -> None:
         """Reject the command unless every partition has distinct replicas, of which at least one is live."""
         if not assignment or not all(nodes and len(set(nodes)) == len(nodes) for nodes in assignment):
-            raise CommandRejectedError("a topic has partitions, and each has replicas on nodes of its own")
+            raise CommandRejectedError("a topic needs partitions, each with replicas on different brokers")
         if not all(any(node in self.brokers for node in nodes) for nodes in assignment):
-            raise CommandRejectedError("a partition begins with a live replica")
+            raise CommandRejectedError("a new partition needs a live replica")
 
     def create_partitions(self, topic: TopicId, first: int, assignment: Sequence[tuple[int, ...]]) -> None:
         """Create a topic's partitions from the number `first` on, and elect their leaders."""
@@ -290,7 +290,7 @@ class Topics:
     def _change_isr(self, command: ChangeIsr, index: Index, stamps: Stamps) -> int:
         partition = self.partitions.get((command.topic, command.number))
         if partition is None or (partition.epoch, partition.leader_epoch) != (command.epoch, command.leader_epoch):
-            raise CommandRejectedError("the partition has changed since")
+            raise CommandRejectedError("the partition was changed concurrently: retry")
         was = {replica.node: replica for replica in partition.isr}
         members = []
         for node, broker_epoch in command.members:
@@ -298,12 +298,14 @@ class Topics:
             if node in was and (broker is None or self.is_replica_live(was[node])):
                 members.append(was[node])
             elif broker is None or broker.epoch != broker_epoch or node not in partition.replicas:
-                raise CommandRejectedError(f"node {node} has no replica of it that is live in epoch {broker_epoch}")
+                raise CommandRejectedError(
+                    f"node {node} has no replica of the partition that is live in broker epoch {broker_epoch}"
+                )
             else:
                 members.append(self._live_replica(command.topic, node))
         leads_on = partition.leader in [replica.node for replica in members]
         if not leads_on and not any(map(self.is_replica_live, members)):
-            raise CommandRejectedError("the leader leaves only where another one can lead")
+            raise CommandRejectedError("the leader can leave the ISR only if another member can lead")
         changed = replace(partition, isr=tuple(members), epoch=partition.epoch + 1)
         changed = (self.elect(changed) if changed.is_reassigning or not leads_on else None) or changed
         self.partitions.put(changed)
@@ -312,7 +314,7 @@ class Topics:
     def _report_log_end(self, command: ReportLogEnd, index: Index, stamps: Stamps) -> int:
         partition = self.partitions.get((command.topic, command.number))
         if partition is None or partition.leader_epoch != command.leader_epoch or self.has_leader(partition):
-            raise CommandRejectedError("the partition has a leader by now")
+            raise CommandRejectedError("the partition already has a leader")
         others = [each for each in partition.offered if each.node != command.node]
         reported = ReportedLogEnd(command.node, command.part, command.last, command.end)
         changed = replace(partition, offered=(*others, reported))

@@ -50,7 +50,7 @@ class TopicSettings:
 
     cleanup_policy: tuple[str, ...] = _choice(
         (DELETE,),
-        "What becomes of old records: delete them by age and size, keep the newest of each key, or both.",
+        "How old records are removed: delete by age and size, compact to the latest record of each key, or both.",
         DELETE,
         COMPACT,
     )
@@ -60,46 +60,46 @@ class TopicSettings:
     compression_lz4_level: int = _number(9, "No effect: brokers use LZ4's fast mode, as Kafka does at level 9.", 1, 17)
     compression_type: str = _choice(
         PRODUCER,
-        "How batches are compressed: as by their producer, or anew by brokers, which takes time and loggos[streams].",
+        "Keep the producer's compression, or recompress on the broker, which costs CPU time and needs loggos[streams].",
         *(PRODUCER, UNCOMPRESSED, "gzip", "snappy", "lz4", "zstd"),
     )
     compression_zstd_level: int = _number(3, "The level at which brokers compress with compression.type=zstd.", -131_072, 22)
-    delete_retention_ms: int = _number(86_400_000, "How long a compacted topic keeps the mark that a key was deleted.")
+    delete_retention_ms: int = _number(86_400_000, "How long a compacted topic retains tombstones.")
     errors_deadletterqueue_group_enable: bool = _choice(False, "No effect: there are no share groups.")
-    file_delete_delay_ms: int = _number(60_000, "No effect: files go when nobody reads them any more.")
-    flush_messages: int = _number(FOREVER, "No effect: what is acknowledged is on the disk already.", 1)
-    flush_ms: int = _number(FOREVER, "No effect: what is acknowledged is on the disk already.")
+    file_delete_delay_ms: int = _number(60_000, "No effect: files are freed when their last read ends.")
+    flush_messages: int = _number(FOREVER, "No effect: loggos.durability decides when records are synced.", 1)
+    flush_ms: int = _number(FOREVER, "No effect: loggos.durability decides when records are synced.")
     follower_replication_throttled_replicas: tuple[str, ...] = _choice(
-        (), "Which replicas follower.replication.throttled.rate of their brokers holds back while they catch up."
+        (), "The followers (partition:broker, or *) that follower.replication.throttled.rate limits while they catch up."
     )
-    index_interval_bytes: int = _number(4_096, "No effect: the index has a density of its own.", 0, INT_MAX)
+    index_interval_bytes: int = _number(4_096, "No effect: the index interval is fixed.", 0, INT_MAX)
     leader_replication_throttled_replicas: tuple[str, ...] = _choice(
-        (), "Which leaders hold back by leader.replication.throttled.rate what they send to replicas that catch up."
+        (), "The leaders (partition:broker, or *) whose catch-up traffic leader.replication.throttled.rate limits."
     )
     local_retention_bytes: int = _number(-2, "No effect: there is no tiered storage, so retention.bytes applies.", -2)
     local_retention_ms: int = _number(-2, "No effect: there is no tiered storage, so retention.ms applies.", -2)
     loggos_durability: str = _choice(
         SYNCED,
-        "What is acknowledged is on the disks of all replicas in sync, or in their memory, and on their disks a little later.",
+        "Acknowledge a write once all in-sync replicas have it on disk (synced), or already in memory (replicated).",
         *(SYNCED, REPLICATED),
     )
     loggos_record_validation: str = _choice(
         SAMPLED, "Whether brokers decode produced batches within a CPU budget, or every one, which is slower.", SAMPLED, FULL
     )
-    max_compaction_lag_ms: int = _number(FOREVER, "A record is compacted at the latest after this time.", 1)
+    max_compaction_lag_ms: int = _number(FOREVER, "The longest time that a record stays uncompacted.", 1)
     max_decompressed_message_bytes: int = _number(
-        64 << 20, "The most that a batch may hold once it is decompressed, where a broker has to look into it.", 1, INT_MAX
+        64 << 20, "The maximum decompressed size of a batch that a broker has to decode.", 1, INT_MAX
     )
-    max_message_bytes: int = _number(1_048_588, "The largest batch of records, compressed as it comes.", 0, INT_MAX)
-    message_timestamp_after_max_ms: int = _number(3_600_000, "Records are refused whose time is further ahead than this.")
-    message_timestamp_before_max_ms: int = _number(FOREVER, "Records are refused whose time is longer ago than this.")
+    max_message_bytes: int = _number(1_048_588, "The maximum size of a record batch, after compression.", 0, INT_MAX)
+    message_timestamp_after_max_ms: int = _number(3_600_000, "Reject records whose timestamp is further in the future.")
+    message_timestamp_before_max_ms: int = _number(FOREVER, "Reject records whose timestamp is further in the past.")
     message_timestamp_type: str = _choice(
-        CREATE_TIME, "Records have the time of their producer, or that at which the log gets them.", CREATE_TIME, LOG_APPEND_TIME
+        CREATE_TIME, "Keep the producer's timestamps, or replace them with the time of the append.", CREATE_TIME, LOG_APPEND_TIME
     )
-    min_cleanable_dirty_ratio: float = _number(0.5, "The share of a log not compacted yet from which compacting it pays.", 0, 1)
-    min_compaction_lag_ms: int = _number(0, "A record is not compacted before this time has passed.")
+    min_cleanable_dirty_ratio: float = _number(0.5, "The uncompacted share of a log at which compaction starts.", 0, 1)
+    min_compaction_lag_ms: int = _number(0, "The shortest time that a record stays uncompacted.")
     min_insync_replicas: int = _number(
-        2, "So many replicas in sync, or all if there are fewer, are needed to write with acks=all.", 1, INT_MAX
+        2, "The number of in-sync replicas that acks=all requires, capped at the replication factor.", 1, INT_MAX
     )
     preallocate: bool = _choice(False, "No effect: files grow as they are written.")
     remote_copy_lag_bytes: int = _number(-1, "No effect: there is no tiered storage.", -1)
@@ -107,16 +107,16 @@ class TopicSettings:
     remote_log_copy_disable: bool = _choice(False, "No effect: there is no tiered storage.")
     remote_log_delete_on_disable: bool = _choice(False, "No effect: there is no tiered storage.")
     remote_storage_enable: bool = _choice(False, "Always false: there is no tiered storage.", "false")
-    retention_bytes: int = _number(-1, "The oldest segments of a partition go when it is larger than this; -1: at no size.", -1)
-    retention_ms: int = _number(604_800_000, "Segments go when their newest record is older than this; -1: at no age.", -1)
+    retention_bytes: int = _number(-1, "Delete a partition's oldest segments beyond this size; -1 for no limit.", -1)
+    retention_ms: int = _number(604_800_000, "Delete segments whose newest record is older than this; -1 for no limit.", -1)
     segment_bytes: int = _number(
         1 << 30, "The size at which a new segment begins. Records are deleted by whole segments.", 1 << 20, INT_MAX
     )
     segment_index_bytes: int = _number(10_485_760, "No effect: an index is as large as its segment needs.", 4, INT_MAX)
-    segment_jitter_ms: int = _number(0, "No effect: segments that end together do no harm.")
+    segment_jitter_ms: int = _number(0, "No effect: segments may roll at the same time.")
     segment_ms: int = _number(604_800_000, "The age at which a new segment begins.", 1)
     unclean_leader_election_enable: bool = _choice(
-        False, "May a replica lead that lacks acknowledged records, when no other is left? They are lost then."
+        False, "Elect an out-of-sync replica when no in-sync one is left. This loses the records that it lacks."
     )
 
     @property
@@ -165,10 +165,10 @@ def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDe
     """Parse the value of a setting. Raises InvalidSettingError if the setting is unknown or the value is invalid."""
     definition = definitions.get(name)
     if definition is None:
-        raise InvalidSettingError(f"there is no setting {name!r} for {'topics' if definitions is KNOWN else 'brokers that run'}")
+        raise InvalidSettingError(f"there is no setting {name!r} for {'topics' if definitions is KNOWN else 'running brokers'}")
     value = _value(definition, "" if text is None else text.strip())
     if text is None or value is None:
-        raise InvalidSettingError(f"{name} is {_allowed(definition)}, not {'null' if text is None else repr(text)}")
+        raise InvalidSettingError(f"{name} must be {_allowed(definition)}, not {'null' if text is None else repr(text)}")
     return value
 
 
@@ -209,9 +209,9 @@ def _allowed(definition: SettingDefinition) -> str:
         what = "a whole number" if definition.kind is int else "a number"
         return f"{what} of at least {low}" if high == FOREVER else f"{what} from {low} to {high}"
     if not definition.allowed:
-        return "* or a list of partition:broker, with commas"
+        return "* or a comma-separated list of partition:broker"
     words = f"{', '.join(definition.allowed[:-1])} or {definition.allowed[-1]}"
-    return f"a list of {words}, with commas" if definition.kind is tuple else words
+    return f"a comma-separated list of {words}" if definition.kind is tuple else words
 
 
 @lru_cache(maxsize=1_024)
@@ -244,6 +244,6 @@ def check_settings(
     found: dict[str, Setting] = {}
     for name, text in settings:
         if name in found:
-            raise InvalidSettingError(f"{name} is told twice")
+            raise InvalidSettingError(f"{name} is given twice")
         found[name] = Setting(name, format_value(parse_value(name, text, definitions)))
     return tuple([found[name] for name in sorted(found)])

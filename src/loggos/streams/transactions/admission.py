@@ -64,7 +64,7 @@ class TransactionVerifier:
         `name` is the transactional id. `joins` means that the client does not send AddPartitionsToTxn.
         """
         if not name:
-            reason = "a transactional batch in a request without a transactional id"
+            reason = "the request has a transactional batch, but no transactional id"
             on_done(AppendResult(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason=reason))
             return
         identity, key = ProducerIdentity(*_PRODUCER.unpack_from(records, _PRODUCER_AT)), partition.row.key

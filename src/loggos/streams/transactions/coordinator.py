@@ -97,7 +97,7 @@ class TransactionCoordinator:
         for log in logs:
             if not log.producers.is_whole and log not in self._rebuilding:
                 self._rebuilding[log] = None
-                self._context.env.spawner.spawn(self._rebuild(log), "learn-producers")
+                self._context.env.spawner.spawn(self._rebuild(log), "rebuild-producers")
 
     async def _rebuild(self, log: PartitionLog) -> None:
         await rebuild_producers(log)
@@ -133,7 +133,7 @@ class TransactionCoordinator:
         if outcome is None:
             return -Code.COORDINATOR_NOT_AVAILABLE
         if outcome.marks == [STALE_CONNECTION]:
-            raise NotReadyError("a newer connection speaks for this transactional id")  # the server closes this connection
+            raise NotReadyError("a later connection has used this transactional id")  # the server closes this connection
         return outcome.marks[0] if outcome.is_done else -Code.INVALID_REQUEST
 
     def connection_id(self, connection: KafkaConnection, name: str) -> ConnectionId:

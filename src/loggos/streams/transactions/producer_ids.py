@@ -25,7 +25,7 @@ class ProducerIds:
             if taken is None:
                 outcome = await self._execute(ReserveProducerIds())
                 if outcome is None:
-                    raise NotReadyError("the cell did not say which ids for producers are free")
+                    raise NotReadyError("cannot reserve producer ids: the cluster did not respond")
                 self._ids = iter(range(outcome.marks[0], outcome.marks[0] + PRODUCER_ID_BLOCK))
                 taken = next(self._ids)
             return taken

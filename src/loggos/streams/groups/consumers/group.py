@@ -139,7 +139,9 @@ class ConsumerGroup(BaseGroup):
         if heartbeat.epoch == JOIN_EPOCH:
             if row is None and named and not named[0].is_away:
                 self._respond(
-                    HeartbeatResult(Code.UNRELEASED_INSTANCE_ID, f"{heartbeat.instance} is still a member, as {named[0].id}")
+                    HeartbeatResult(
+                        Code.UNRELEASED_INSTANCE_ID, f"instance id {heartbeat.instance} is still in use by member {named[0].id}"
+                    )
                 )
             elif row is None and named:
                 self._clear_deadlines(named[0].id)
@@ -147,7 +149,7 @@ class ConsumerGroup(BaseGroup):
             else:
                 self._update(heartbeat)
         elif row is None:
-            fenced = HeartbeatResult(Code.FENCED_INSTANCE_ID, f"{heartbeat.instance} is somebody else by now")
+            fenced = HeartbeatResult(Code.FENCED_INSTANCE_ID, f"instance id {heartbeat.instance} belongs to another member")
             self._respond(
                 fenced if named else HeartbeatResult(Code.UNKNOWN_MEMBER_ID, f"there is no member {heartbeat.member}: join again")
             )
@@ -197,7 +199,7 @@ class ConsumerGroup(BaseGroup):
         if wanted == row:
             self._reconcile(heartbeat)
         else:
-            reason = f"{_describe_member(wanted)} {'joined' if row is None or row.is_away else 'wants other topics'}"
+            reason = f"{_describe_member(wanted)} {'joined' if row is None or row.is_away else 'changed its subscription'}"
             self._bump_epoch(reason, (wanted,), (), lambda: self._reconcile(heartbeat))
 
     def _reconcile(self, heartbeat: ConsumerHeartbeat) -> None:
@@ -258,7 +260,7 @@ class ConsumerGroup(BaseGroup):
         counts = {topic: self._topics.topics[topic].partitions for topic in wanted}
         there: set[PartitionKey] = {(topic, number) for topic, count in counts.items() for number in range(count)}
         if there != {key for row in rows for key in partition_keys(row.target)}:
-            self._bump_epoch("the topics that it reads have changed", (), (), lambda: None)
+            self._bump_epoch("its subscribed topics have changed", (), (), lambda: None)
 
     # --- deadlines --------------------------------------------------------------------------------------------------------------
 
@@ -277,8 +279,8 @@ class ConsumerGroup(BaseGroup):
         holding = [name for name, until_ms in self._revoke_deadlines.items() if until_ms <= self._now_ms and name not in silent]
         self.due_ms = NEVER_MS
         if silent or holding:
-            reasons = [f"{name} was not heard for {CONSUMER_SESSION_MS} ms" for name in silent]
-            reasons += [f"{name} did not give away in time what others should read" for name in holding]
+            reasons = [f"{name} sent no heartbeat for {CONSUMER_SESSION_MS} ms" for name in silent]
+            reasons += [f"{name} did not revoke its partitions in time" for name in holding]
             self._bump_epoch("; ".join(reasons), (), (*silent, *holding), lambda: None)
         self.due_ms = min([NEVER_MS, *self._session_deadlines.values(), *self._revoke_deadlines.values()])
 

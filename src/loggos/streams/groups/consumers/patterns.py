@@ -25,18 +25,18 @@ def compile_pattern(pattern: str) -> Callable[[str], bool]:
     try:
         import re2
     except ImportError:
-        message = "this broker cannot match patterns: pip install 'loggos[streams]' where it runs, or name the topics"
+        message = "this broker cannot match patterns: pip install 'loggos[streams]' on its host, or list the topics"
         raise KafkaError(Code.INVALID_REGULAR_EXPRESSION, message) from None
     if len(pattern) > PATTERN_CHARACTERS_MAX:
-        message = f"a pattern of {len(pattern)} characters; at most {PATTERN_CHARACTERS_MAX} are allowed"
+        message = f"the pattern has {len(pattern)} characters; at most {PATTERN_CHARACTERS_MAX} are allowed"
         raise KafkaError(Code.INVALID_REGULAR_EXPRESSION, message)
     options = re2.Options()
     options.log_errors, options.never_capture, options.max_mem = False, True, PATTERN_MEMORY_BYTES
     try:
         compiled = re2.compile(pattern, options)
     except (re2.error, UnicodeEncodeError) as error:
-        reason = error.args[0].decode(errors="replace") if isinstance(error, re2.error) else "it is no text"
-        raise KafkaError(Code.INVALID_REGULAR_EXPRESSION, f"{pattern!r} is no regular expression of RE2: {reason}") from None
+        reason = error.args[0].decode(errors="replace") if isinstance(error, re2.error) else "it is not valid Unicode"
+        raise KafkaError(Code.INVALID_REGULAR_EXPRESSION, f"{pattern!r} is not a valid RE2 expression: {reason}") from None
     return lambda name: compiled.fullmatch(name) is not None
 
 

@@ -139,10 +139,10 @@ class ConsumerGroups:
         if group.generation != command.was:
             raise CommandRejectedError(f"group {command.group} is in epoch {group.generation}, not {command.was}")
         if group.kind is GroupType.CLASSIC and group.leader:
-            raise CommandRejectedError(f"the members of group {command.group} share out partitions among themselves")
+            raise CommandRejectedError(f"group {command.group} has members that use the classic protocol")
         present = {key[1] for key in self.members_of.of(command.group)} - {*command.gone} | {each.id for each in command.members}
         if {name for name, _ in command.targets} != present or any(each.group != command.group for each in command.members):
-            raise CommandRejectedError("an epoch has a target for each member")
+            raise CommandRejectedError("a group epoch needs a target assignment for each member")
         for name in command.gone:
             self._drop(command.group, name)
         for member in command.members:
@@ -192,7 +192,7 @@ class ConsumerGroups:
     def _resume(self, command: ResumeStaticMember, index: Index, stamps: Stamps) -> int:
         member = self._member(command.group, command.old)
         if not member.is_away or (command.group, command.new) in self.members:
-            raise CommandRejectedError(f"member {command.old} is not away, or {command.new} is a member")
+            raise CommandRejectedError(f"member {command.old} has not left, or {command.new} is already a member")
         held = [self.held[key] for key in self.owned_by.of(member.key)]
         self.members.drop(member.key)
         self.members.put(replace(member, id=command.new, is_away=False))
