@@ -95,9 +95,9 @@ class Cell:
     def read_barrier(self, done: Callable[[Index], None]) -> None:
         asyncio.get_running_loop().call_soon(done, Index(self.index))
 
-    def follow(self, machine: int, follower: Any) -> None: ...
+    def subscribe(self, machine: int, listener: Any) -> None: ...
 
-    cell_ms = leader = 0
+    cluster_ms = leader = 0
 
     def site(self, node: int, network: MemoryNetwork) -> Any:
         async def ask(command: Command) -> Outcome:
@@ -107,7 +107,7 @@ class Cell:
 
         config = NodeConfig(id=node, voters={str(node): f"{HOST}:1"}, data="", ports=Ports())
         return SimpleNamespace(
-            config=config, section=Section(), world=MemoryWorld(network), log=self, machine=self.machine,
+            config=config, section=Section(), env=MemoryWorld(network), log=self, machine=self.machine,
             members=self.members, registration=SimpleNamespace(epoch=node, directory=node), ask=ask,
         )  # fmt: skip
 

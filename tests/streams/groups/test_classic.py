@@ -14,7 +14,7 @@ def test_members_join_and_the_leader_shares_out() -> None:
     assert (a.leader, b.leader, a.generation, b.members) == (a.member, a.member, 2, ())
     assert [member for member, *_ in a.members] == [a.member, b.member]
     assert room.beat(a) == room.beat(b) == Code.NONE
-    reasons = [each.reason for each in room.log.groups["g"].rebalances]
+    reasons = [each.why for each in room.log.groups["g"].rebalances]
     assert reasons == [f"{a.member} (a at h) joined", f"{b.member} (b at h) joined"]
 
 
@@ -27,7 +27,7 @@ def test_who_is_silent_is_left_out_and_the_others_hear_of_it() -> None:
     assert found == Code.REBALANCE_IN_PROGRESS and room.beat(b) == Code.UNKNOWN_MEMBER_ID
     room.join("a", a.member)
     assert room.heard["a"].generation == 3 and [member for member, *_ in room.heard["a"].members] == [a.member]
-    assert "sent no heartbeat for 10000 ms" in room.log.groups["g"].rebalances[-1].reason
+    assert "sent no heartbeat for 10000 ms" in room.log.groups["g"].rebalances[-1].why
 
 
 def test_the_last_one_to_leave_leaves_an_empty_group() -> None:

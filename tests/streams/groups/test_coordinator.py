@@ -34,17 +34,17 @@ class Broker:
         timers = SimpleNamespace(create_future=loop.create_future, call_soon=loop.call_soon, time=lambda: 1)
         timers.call_at = lambda at_s, *call: SimpleNamespace(when=lambda: at_s, cancel=lambda: None)
         timers.call_later = lambda delay_s, call: self.later.append(call)
-        log = SimpleNamespace(cell_ms=0, read_barrier=lambda done: done(1), follow=lambda machine, follower: None)
+        log = SimpleNamespace(cluster_ms=0, read_barrier=lambda done: done(1), subscribe=lambda machine, listener: None)
         log.propose = lambda machine, command, answer, **more: self._out.append((command, answer))
-        self.site: Any = SimpleNamespace(
+        self.context: Any = SimpleNamespace(
             machine=machine_of(self._driver),
             log=log,
             config=SimpleNamespace(id=1),
             section=SimpleNamespace(first_rebalance_ms=0, session_ms_min=6_000, offsets_retention_minutes=1),
             registration=SimpleNamespace(is_confirmed=lambda: True),
-            world=SimpleNamespace(loop=timers, clock=SimpleNamespace(monotonic=lambda: 1), entropy=SimpleNamespace(token=bytes)),
+            env=SimpleNamespace(loop=timers, clock=SimpleNamespace(monotonic=lambda: 1), entropy=SimpleNamespace(token=bytes)),
         )
-        self.topics, self.groups = self.site.machine.topics, GroupCoordinator(self.site)
+        self.topics, self.groups = self.context.machine.topics, GroupCoordinator(self.context)
 
     def ask(self, handler: Any, **message: Any) -> Any:
         connection: Any = SimpleNamespace(host="h")

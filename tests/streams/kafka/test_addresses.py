@@ -26,8 +26,10 @@ def part(
 
 
 def found(*parts: Registration, came_to: str = "10.0.0.9", fenced: bool = False, host: str = "0.0.0.0") -> list[BrokerEndpoint]:
-    broker: Any = SimpleNamespace(site=SimpleNamespace(members=SimpleNamespace(parts=parts), config=SimpleNamespace(host=host)))
-    connection: Any = SimpleNamespace(reached_at=(came_to, 1))
+    broker: Any = SimpleNamespace(
+        context=SimpleNamespace(members=SimpleNamespace(registrations=parts), config=SimpleNamespace(host=host))
+    )
+    connection: Any = SimpleNamespace(local_address=(came_to, 1))
     return broker_endpoints(broker, connection, fenced=fenced)
 
 
@@ -71,16 +73,16 @@ def test_clients_that_come_before_any_broker_is_known_are_sent_away() -> None:
 @pytest.mark.parametrize("handler", [metadata, describe_cluster])
 def test_a_request_that_comes_just_before_the_first_broker_registers_is_answered(handler) -> None:
     """librdkafka's `list_topics` fails if its connection is closed."""
-    members, topics = SimpleNamespace(parts=[]), SimpleNamespace(brokers=[], topics=[])
+    members, topics = SimpleNamespace(registrations=[]), SimpleNamespace(brokers=[], topics=[])
     site = SimpleNamespace(members=members, config=SimpleNamespace(host="127.0.0.1", cell="c"))
     includes = dict.fromkeys(["include_topic_authorized_operations", "include_cluster_authorized_operations"], False)
     message = SimpleNamespace(topics=[], endpoint_type=1, include_fenced_brokers=False, **includes)
-    ask = SimpleNamespace(message=message, version=12, connection=SimpleNamespace(reached_at=("127.0.0.1", 1)))
+    ask = SimpleNamespace(message=message, version=12, connection=SimpleNamespace(local_address=("127.0.0.1", 1)))
 
     async def scenario():
-        answer = asyncio.ensure_future(handler(SimpleNamespace(site=site, topics=topics, node=1), ask))
+        answer = asyncio.ensure_future(handler(SimpleNamespace(context=site, topics=topics, node=1), ask))
         await asyncio.sleep(0)
-        members.parts.append(part(1, "127.0.0.1:9092"))
+        members.registrations.append(part(1, "127.0.0.1:9092"))
         topics.brokers.append(1)
         return await answer
 

@@ -39,7 +39,7 @@ def test_a_failed_request_ends_its_connection_alone(tmp_path: Path, handler: Han
         world = HostEnvironment(tmp_path, lambda name, error: stopped.append(name))
         told: list[dict[str, Any]] = []
         world.loop.set_exception_handler(lambda loop, context: told.append(context))
-        broker: Any = SimpleNamespace(site=SimpleNamespace(world=world), machine=StreamsMachine())
+        broker: Any = SimpleNamespace(context=SimpleNamespace(env=world), machine=StreamsMachine())
         door = KafkaServer(broker, [Api("Heartbeat", range(5), handler)])
         server = await world.network.listen("127.0.0.1", 0, door.connection)
         _, other = await asyncio.open_connection("127.0.0.1", server.port)
@@ -59,7 +59,7 @@ def test_a_failed_request_ends_its_connection_alone(tmp_path: Path, handler: Han
 def test_a_request_that_arrives_at_shutdown_leaves_no_coroutine_behind(tmp_path: Path, recwarn: pytest.WarningsRecorder) -> None:
     async def run() -> None:
         world = HostEnvironment(tmp_path, lambda name, error: None)
-        broker: Any = SimpleNamespace(site=SimpleNamespace(world=world), machine=StreamsMachine())
+        broker: Any = SimpleNamespace(context=SimpleNamespace(env=world), machine=StreamsMachine())
         door = KafkaServer(broker, [Api("Heartbeat", range(5), is_not_ready)])
         door.dispatch(RawRequest(door.connection(), memoryview(HEARTBEAT)[4:]))
         await world.close()

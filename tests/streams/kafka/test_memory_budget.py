@@ -69,7 +69,7 @@ async def serving(
     folder: Path, wait_ms: int = 600_000, connections_max: int = CONNECTIONS_MAX
 ) -> AsyncIterator[tuple[KafkaServer, Dial]]:
     world = HostEnvironment(folder, lambda name, error: None)
-    broker: Any = SimpleNamespace(site=SimpleNamespace(world=world), machine=StreamsMachine())
+    broker: Any = SimpleNamespace(context=SimpleNamespace(env=world), machine=StreamsMachine())
     door, clients = KafkaServer(broker, APIS, MemoryBudget(SIZE, wait_ms), connections_max), list[Client]()
     server = await world.network.listen("127.0.0.1", 0, door.connection)
 

@@ -146,7 +146,7 @@ class Home:
     """A broker with no others."""
 
     links: dict[int, Any] = {}
-    full: tuple[int, ...] = ()
+    full_nodes: tuple[int, ...] = ()
 
     def __init__(self, node: int = 1) -> None:
         self.node, self.clock = node, Noon()
@@ -159,7 +159,7 @@ class Home:
     def propose(self, command: object, answer: object) -> None:
         pass
 
-    def when_current(self, then: Callable[[bool], None]) -> None:
+    def read_barrier(self, then: Callable[[bool], None]) -> None:
         then(True)
 
     def feed_soon(self, partition: LocalReplica) -> None:

@@ -138,7 +138,7 @@ def test_damage_in_the_middle_is_no_torn_end(lives: Lives) -> None:
 
     lives.run(write)
     segments(lives)[2].data[100] ^= 1
-    assert lives.repair() == "batches are missing"
+    assert lives.repair() == "batches are missing or damaged"
     lives.run(look)
     lives.run(lambda store: flushed(store.log(TOPIC, 0)))
 

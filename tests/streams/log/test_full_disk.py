@@ -113,12 +113,12 @@ def test_a_segment_that_nobody_writes_to_does_not_stay() -> None:
     there = set[str]()
 
     class Files:
-        async def take(self, path: str, *, create: bool) -> None:
+        async def acquire(self, path: str, *, create: bool) -> None:
             if there:
                 raise OutOfSpaceError("no inode is left")
             there.add(path)
 
-        def give_back(self, held: object) -> None: ...
+        def release(self, held: object) -> None: ...
 
         def forget(self, path: str) -> None: ...
 

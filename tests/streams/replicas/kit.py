@@ -35,7 +35,7 @@ class Node:
 
     def __init__(self) -> None:
         self.node, self.clock, self.topics, self.proposed = 1, Noon(), Topics(), list[Command]()
-        self.full: list[int] = []
+        self.full_nodes: list[int] = []
         self.links = cast(dict[int, ReplicaLink], {node: Away() for node in (2, 3)})
         self.topics.topics.put(Topic(TOPIC, "kept", 1))
         for node in (1, 2, 3):
@@ -51,7 +51,7 @@ class Node:
         """Nobody knows what became of the last proposal."""
         self._answer(None)
 
-    def when_current(self, then: Callable[[bool], None]) -> None:
+    def read_barrier(self, then: Callable[[bool], None]) -> None:
         self.learn = then
 
     def feed_soon(self, partition: LocalReplica) -> None:

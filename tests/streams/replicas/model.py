@@ -1,7 +1,7 @@
 """The protocol of one partition as a small model, to be searched through all orders of events (search.py).
 
 What is decided, the shipped code decides: who leads and who is in sync (`Topics`), what a leader takes for safe and whom it
-proposes (`Leading`), what a follower cuts (`truncation_offset`). The model adds what lies between: each node sees the cell's log late,
+proposes (`LeaderState`), what a follower cuts (`truncation_offset`). The model adds the rest: each node sees the cell's log late,
 what a leader has reaches a follower one batch at a time or never, disks keep what was flushed and perhaps more, a proposal is
 taken late or never, and what a follower said is heard late or never.
 

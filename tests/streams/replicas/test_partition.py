@@ -95,7 +95,7 @@ def test_a_follower_without_room_holds_up_nobody() -> None:
     node.told(1, 2, 3)
     node.partition.reached(Replica(2, 20), 0)
     node.partition.reached(Replica(3, 30), 0)
-    node.full = [3]
+    node.full_nodes = [3]
     node.partition.review_isr()
     assert node.proposed == [], "it has all that the others have"
     heard = node.produce()
@@ -107,7 +107,7 @@ def test_a_follower_without_room_holds_up_nobody() -> None:
     assert [each.error for each in heard] == [Code.NONE]
     node.partition.reached(Replica(3, 30), 1)
     assert len(node.proposed) == 1, "it would leave again with the next record"
-    node.full = []
+    node.full_nodes = []
     node.partition.review_isr()
     assert node.proposed[1:] == [ChangeIsr(TOPIC, 0, 2, 1, ((1, 10), (2, 20), (3, 30)))]
 
@@ -116,10 +116,10 @@ def test_a_leader_without_room_makes_way_for_one_who_has() -> None:
     node = Node()
     node.told(1, 2, 3)
     node.produce()
-    node.full = [1, 2, 3]
+    node.full_nodes = [1, 2, 3]
     node.partition.reached(Replica(2, 20), 1)
     assert node.proposed == [], "nobody could take more than it does"
-    node.full = [1, 3]
+    node.full_nodes = [1, 3]
     node.partition.review_isr()
     assert node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((2, 20),))]
 
