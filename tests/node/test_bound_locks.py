@@ -86,7 +86,7 @@ def follow(node: CellNode, producers: Producers) -> SteppingLog:
         MACHINE_ID: FollowedMachine(ResultCodesCodec(), None),
     }
     silent = lambda event, **fields: None
-    options: dict[str, Any] = {"cell": "kit", "node": NodeId(1), "name": "data"}
+    options: dict[str, Any] = {"cluster": "kit", "node": NodeId(1), "name": "data"}
     return SteppingLog(node.world, "log.sock", machines, log=silent, fatal=node.fatal.append, **options)
 
 
