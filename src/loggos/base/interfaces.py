@@ -363,8 +363,7 @@ class Log(Protocol):
 
     @property
     def cluster_ms(self) -> int:
-        """The cluster time (safety rule 14): on the leader, the stamp of the next batch; elsewhere, that of the last applied one.
-        """
+        """The cluster time (safety rule 14): on the leader, the stamp of the next batch; elsewhere, that of the last applied one."""
         ...
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:

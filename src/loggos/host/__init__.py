@@ -1,12 +1,14 @@
-"""The real world: the ports of base/interfaces.py over this machine's clock, disk and network.
+"""The real environment: the interfaces of base/interfaces.py on this host's clock, disk, network and processes.
 
-    loop.py            the event loop (uvloop where it can be had), thread switching, garbage collection
-    environment.py           HostWorld: all ports of one node, supervision of its tasks
+    environment.py     HostEnvironment, which holds all interfaces of one process and supervises its tasks
+    loop.py            the event loop (uvloop if available), thread switching and garbage collection
     network.py         TCP and local sockets
-    descriptors.py     how many files and connections this process may have open
-    signals.py         those that end a command
-    disk.py            the data directory
-    journal_thread.py  the thread that makes a journal's batches durable
+    disk.py            the data directory, with direct_io.py and buffer_pool.py
+    journal_thread.py  the thread that makes writes durable, with sync_pool.py
+    children.py        starts child processes; child.py is their entry point, and prefork.py speeds up the first
+    logs.py            structured log lines
+    descriptors.py     the file descriptor limit
+    signals.py         the signals that stop a command
 
-Nothing here knows a service. tests/ports/ holds it to the same rules as the simulated world.
+This package knows no service. The suite in tests/ports/ holds it to the same rules as the simulated environment.
 """

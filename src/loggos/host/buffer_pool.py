@@ -1,8 +1,8 @@
-"""Memory for bulk data, which a socket fills and a disk takes as it is, or the other way round.
+"""A pool of buffers for bulk data that moves between sockets and disks without being copied.
 
-Memory from the allocator has to be cleared, and copied to a page's beginning before it can go past the page cache. This is
-neither, and where the system gives huge pages a megabyte is one piece for the device. A place comes back when the last view of it
-is gone, so nobody has to know when a transport has sent it. The lowest is taken first: what is never needed is never resident.
+Memory from the allocator must be cleared, and copied to a page boundary before direct I/O. These buffers need neither, and with
+huge pages a megabyte is contiguous for the device. A buffer returns to the pool when its last view is released, so no code has to
+track when a transport has sent it. The lowest free buffer is used first, so memory that is never needed is never resident.
 """
 
 from __future__ import annotations
@@ -15,22 +15,24 @@ from typing import Final
 
 from loggos.base.interfaces import Buffer
 
-_UNIT_BYTES: Final = 64 << 10  # whole pages on every system
+_UNIT_BYTES: Final = 64 << 10  # a multiple of the page size on every platform
 _FREE, _TAKEN = b"\0", b"\1"
 
 
 class BufferPool:
-    """Places are taken in one thread, and may be let go of in any."""
+    """A pool of `size_bytes`. Buffers must be allocated on one thread, but may be released on any."""
 
     def __init__(self, size_bytes: int) -> None:
         self._memory = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE)
         self._units = bytearray(size_bytes // _UNIT_BYTES)
-        with suppress(AttributeError, OSError):  # it is advice, and Linux's
+        with suppress(AttributeError, OSError):  # it is only advice, and specific to Linux
             self._memory.madvise(mmap.MADV_HUGEPAGE)
 
     def allocate(self, size_bytes: int) -> memoryview:
-        """It ends where a page does, so whole pages behind a head begin on one. From the allocator, if it is small or all are
-        taken."""
+        """Return a buffer that ends on a page boundary, so that whole pages after a header are aligned.
+
+        A small buffer, or any buffer while the pool is exhausted, comes from the normal allocator.
+        """
         count = -(-size_bytes // _UNIT_BYTES)
         if count < 2 or (first := self._units.find(_FREE * count)) < 0:
             return memoryview(bytearray(size_bytes))
@@ -44,6 +46,7 @@ class BufferPool:
 
 
 def is_page_aligned(chunk: Buffer) -> bool:
+    """Return whether `chunk` is a non-empty, writable view that starts on a page boundary."""
     if not isinstance(chunk, memoryview) or chunk.readonly or not chunk:
         return False
     return not ctypes.addressof(ctypes.c_char.from_buffer(chunk)) % mmap.PAGESIZE

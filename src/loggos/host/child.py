@@ -1,10 +1,13 @@
-"""A further process of a node, from the inside: `python -m loggos.host.child DIRECTORY`, started by children.py.
+"""The entry point of a child process: `python -m loggos.host.child DIRECTORY`, started by children.py.
 
-It reads from its standard input what to run. A thread waits for the end of that pipe and then ends the process at once, even
-where its loop hangs. An earlier life that still has its directory (paused, say, when its parent was killed) is ended first: only
-the node that holds the directory above starts such processes, so nobody else can have it rightly. What it logs is in its
-directory; whatever ends it is told in the last line of its output. The terminal's signals are its parent's business; SIGTERM
-cancels its program.
+The child reads the name of its program from standard input. A thread then waits for that pipe to close and exits the process at
+once, even if the event loop hangs.
+
+A predecessor that still holds the directory, for example because it was paused when its parent was killed, is killed first. That
+is safe because only the node that holds the parent directory starts such processes.
+
+The child logs to a file in its directory, and prints the reason for its exit as the last line of its output. It ignores the
+terminal's signals, which the parent handles. SIGTERM cancels its program.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ _LOCK_POLL_S: Final = 0.01
 
 
 def main(directory: str) -> int:
-    """The exit code."""
+    """Run the program that standard input names, and return the exit code."""
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     request = json.loads(_first_line())
@@ -60,7 +63,7 @@ def main(directory: str) -> int:
 
 
 def _first_line() -> bytes:
-    """Unbuffered: what follows is for the lifeline."""
+    """Read the request line without buffering, because the lifeline thread reads the same pipe afterwards."""
     line = b""
     while not line.endswith(b"\n"):
         piece = os.read(_LIFELINE, 1 << 16)
@@ -77,13 +80,13 @@ def _exit_with_parent() -> None:
 
 
 def check_release(release: str) -> None:
-    """ConfigError: the package was replaced under a running node."""
+    """Raise ConfigError if the installed package is not the release that the parent runs."""
     if release != RELEASE:
         raise ConfigError(f"this node runs Loggos {release}, and {RELEASE} is installed now: restart the node")
 
 
 def load(name: str) -> Program:
-    """What "module:function" names. ConfigError: it is not there."""
+    """Import the program "module:function". Raises ConfigError if it does not exist."""
     module, _, function = name.partition(":")
     try:
         program: Program = getattr(importlib.import_module(module), function)
@@ -93,6 +96,7 @@ def load(name: str) -> Program:
 
 
 async def run_program(program: Program, arguments: bytes, directory: str) -> int:
+    """Run the program until it returns or SIGTERM cancels it, then close its environment."""
     env = open_environment(directory)
     task = env.spawner.spawn(program(env, arguments), "program")
     env.loop.add_signal_handler(signal.SIGTERM, task.cancel)
@@ -102,7 +106,7 @@ async def run_program(program: Program, arguments: bytes, directory: str) -> int
 
 
 def open_environment(directory: str) -> HostEnvironment:
-    """The world of this process, once its directory is free. ConfigError: it cannot be used."""
+    """Return this process's environment once its directory is unlocked. Raises ConfigError if it stays unusable."""
     deadline = time.monotonic() + CHILD_LOCK_WAIT_MS / 1000
     while True:
         try:
@@ -115,7 +119,7 @@ def open_environment(directory: str) -> HostEnvironment:
 
 
 def kill_previous(directory: str) -> None:
-    """Kill what an earlier life of this process left running on the directory. It lets go of it some time after."""
+    """Kill any earlier child that is still running on the directory. Its lock is released shortly afterwards."""
     holders = lock_holders(directory)
     for process in psutil.process_iter(["cmdline"]):
         is_child = (process.info["cmdline"] or [])[-2:] == ["loggos.host.child", directory]
@@ -123,11 +127,14 @@ def kill_previous(directory: str) -> None:
             try:
                 process.kill()
             except psutil.Error:
-                pass  # it has ended, or is not ours to end: then the lock stays, and says so
+                pass  # it has exited, or may not be killed; then the lock stays and causes an error
 
 
 def lock_holders(directory: str) -> list[int]:
-    """Who has locked it, as far as this system tells: one that was forked (prefork.py) has no name of its own."""
+    """Return the pids that hold the directory's lock, if the system reports them.
+
+    A preforked child (prefork.py) cannot be recognised by its command line.
+    """
     try:
         number = f":{os.stat(directory).st_ino}"
         lines = [line.split() for line in Path("/proc/locks").read_text("ascii").splitlines()]
@@ -137,15 +144,17 @@ def lock_holders(directory: str) -> list[int]:
 
 
 def fail(task: str, error: BaseException) -> None:
+    """Report a failed task to the parent, and exit at once."""
     report_to_parent(f"{type(error).__name__}: {error}")
     os._exit(EXIT_FAILED)
 
 
 def report_to_parent(text: str) -> None:
+    """Write one line to standard output, which the parent reads."""
     try:
         os.write(1, text.replace("\n", " ").encode() + b"\n")
     except OSError:
-        pass  # nobody listens any more
+        pass  # the parent has exited
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""The Children port of the real world: further processes of this node, each an interpreter of its own (child.py is their side).
+"""Implements `ProcessLauncher` with real processes. child.py is their entry point.
 
-The child's standard input is its lifeline: it is told there what to run, and ends when that pipe does, which no other process
-holds. So it ends with its parent, however that ends. The last line of its standard output says why it ended.
+The child's standard input is its lifeline. The child reads its program's name from it, and exits when the pipe closes. No other
+process holds the pipe, so the child exits with its parent, however the parent exits. The last line of the child's standard output
+gives the reason for its exit.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _READ_BYTES: Final = 64 << 10
 
 
 class HostChildProcess:
-    """ports.Child."""
+    """Implements `ChildProcess`."""
 
     def __init__(self, process: asyncio.subprocess.Process | PreforkedProcess) -> None:
         self._process = process
@@ -37,10 +38,11 @@ class HostChildProcess:
 
     @property
     def pid(self) -> int:
+        """The process id."""
         return self._process.pid
 
     async def read_output(self) -> None:
-        """Take in what it says, to its end."""
+        """Read the child's output until it exits, and record how it exited."""
         output = self._process.stdout
         assert output is not None
         while piece := await output.read(_READ_BYTES):
@@ -58,7 +60,7 @@ class HostChildProcess:
 
     def stop(self) -> None:
         self._signal(signal.SIGTERM)
-        self._signal(signal.SIGCONT)  # a paused one must hear it
+        self._signal(signal.SIGCONT)  # a paused process must receive it too
 
     def kill(self) -> None:
         self._signal(signal.SIGKILL)
@@ -72,11 +74,11 @@ class HostChildProcess:
 
 
 class HostProcessLauncher:
-    """ports.Children, for the process whose data directory is `root`."""
+    """Implements `ProcessLauncher` for the process whose data directory is `root`."""
 
     def __init__(self, root: Path, spawner: Spawner) -> None:
         self._root, self._spawner = root, spawner
-        self.preforked: PreforkedProcess | None = None  # one that waits for its program
+        self.preforked: PreforkedProcess | None = None  # a child that is waiting for its program
         self._running: dict[HostChildProcess, None] = {}
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> HostChildProcess:
@@ -95,7 +97,7 @@ class HostProcessLauncher:
             return self._started(preforked, directory)
         process = await asyncio.create_subprocess_exec(
             sys.executable,
-            "-P",  # nothing is imported from the working directory
+            "-P",  # do not import from the working directory
             "-m",
             "loggos.host.child",
             path,
@@ -119,7 +121,7 @@ class HostProcessLauncher:
         del self._running[child]
 
     async def kill_all(self) -> None:
-        """None outlives this world."""
+        """Kill all children and wait for them to exit."""
         for child in self._running:
             child.kill()
         for child in list(self._running):
@@ -127,5 +129,5 @@ class HostProcessLauncher:
 
 
 def _environment(own: Mapping[str, str]) -> dict[str, str]:
-    """Ours, with everything importable there that is importable here; the child gives it back (child.py)."""
+    """Return this process's environment variables, with PYTHONPATH set to `sys.path`. child.py restores the original value."""
     return {**own, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}

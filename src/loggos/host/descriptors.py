@@ -1,7 +1,7 @@
-"""How many files and connections this process may have open at once: RLIMIT_NOFILE.
+"""The limit on this process's open files and connections, RLIMIT_NOFILE.
 
-Many systems give a process 1,024 and let it raise that by itself, up to the hard limit. What the number is then shared out to
-is not decided here (app/connection_limits.py).
+Many systems start a process with 1,024 and let it raise that up to the hard limit. `loggos.app` divides the descriptors among the
+listeners.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import resource
 import sys
 from typing import Final
 
-_OPEN_MAX: Final = 10_240  # all that macOS grants where it says that there is no hard limit
+_OPEN_MAX: Final = 10_240  # the most that macOS grants when it reports no hard limit
 
 
 def raise_descriptor_limit() -> int:
-    """Raise the soft limit to the hard one; how many descriptors this process may have now."""
+    """Raise the soft limit as far as possible, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (hard, max(soft, _OPEN_MAX)):
         try:

@@ -1,12 +1,11 @@
-"""Writes past the page cache: straight from an aligned buffer of ours to the device (O_DIRECT).
+"""Writes that bypass the page cache, from an aligned buffer straight to the device (O_DIRECT).
 
-A journal's batch is written once and hardly ever read, so a copy in the page cache serves nobody; without it a synced write takes
-a tenth less time and a fifth less CPU time, and a failed one leaves no page behind that a later sync could pass over.
+A journal batch is written once and rarely read, so caching it is useless. Without the cache a synced write takes 10 % less time
+and 20 % less CPU time, and a failed write leaves no page behind that a later sync could skip.
 
-Rules:
-- Only writes of whole sectors at whole sectors can go this way, of a size that the buffer holds. The rest goes the usual way.
-- Where the file system or the device refuses (EINVAL: no O_DIRECT, or larger sectors), the file's writes go the usual way from
-  then on. Any other error is an error.
+- Only sector-aligned writes that fit in the buffer use this path. All others are buffered.
+- If the file system or the device rejects direct I/O (EINVAL: no O_DIRECT, or larger sectors), that file uses buffered writes
+  from then on. Any other error is reported.
 
 Source: open(2), O_DIRECT.
 """
@@ -29,28 +28,29 @@ NONE: Final = -1
 
 
 def open_direct(descriptor: int) -> int:
-    """A second descriptor of an open file, past the page cache; NONE where there is no such thing."""
+    """Open a second descriptor for the same file with O_DIRECT. Return NONE if that is not supported."""
     if not hasattr(os, "O_DIRECT"):
         return NONE
     try:
         return os.open(f"/proc/self/fd/{descriptor}", os.O_RDWR | os.O_DIRECT | os.O_CLOEXEC)
-    except OSError:  # not this file system, or no /proc: the usual way reports what is really wrong
+    except OSError:  # an unsupported file system, or no /proc; the buffered path reports any real problem
         return NONE
 
 
 class DirectBuffer(threading.local):
-    """An aligned copy of what is about to be written. Each thread has its own, made when it is first needed."""
+    """A page-aligned buffer for direct I/O. Each thread has its own, allocated on first use."""
 
     def __init__(self) -> None:
         self._memory: mmap.mmap | None = None
 
     def view(self, size_bytes: int) -> memoryview:
+        """Return a view of the first `size_bytes` of this thread's buffer."""
         if self._memory is None:
-            self._memory = mmap.mmap(-1, DIRECT_BULK_BYTES, flags=mmap.MAP_PRIVATE)  # begins on a page
+            self._memory = mmap.mmap(-1, DIRECT_BULK_BYTES, flags=mmap.MAP_PRIVATE)  # page-aligned
         return memoryview(self._memory)[:size_bytes]
 
     def fill(self, chunks: Sequence[Buffer], size_bytes: int) -> Buffer:
-        """The chunks, one after another; to be written before the next call."""
+        """Return the concatenated chunks in page-aligned memory. The result is valid until the next call."""
         if len(chunks) == 1 and is_page_aligned(chunks[0]):
             return chunks[0]
         memory, at = self.view(size_bytes), 0
@@ -62,15 +62,18 @@ class DirectBuffer(threading.local):
 
 
 def fits(offset: int, size_bytes: int) -> bool:
-    """Can a write go past the page cache?"""
+    """Return whether a journal write is aligned and small enough for direct I/O."""
     return not (offset | size_bytes) % JOURNAL_SECTOR_BYTES and 0 < size_bytes <= DIRECT_WRITE_BYTES_MAX
 
 
 def fits_bulk(offset: int, size_bytes: int) -> bool:
-    """Whole pages: a page of the cache that the system has to find anew costs several times what the copy into it does."""
+    """Return whether a bulk transfer consists of whole pages and fits in the buffer.
+
+    Direct I/O pays off there, because allocating a page cache page costs several times as much as copying into it.
+    """
     return not (offset | size_bytes) % mmap.PAGESIZE and 0 < size_bytes <= DIRECT_BULK_BYTES
 
 
 def is_unsupported(error: OSError) -> bool:
-    """Does the error say that this file takes no such writes, rather than that one failed?"""
+    """Return whether the error means that the file does not support direct I/O, rather than that a write failed."""
     return error.errno in (errno.EINVAL, errno.EOPNOTSUPP)

@@ -1,13 +1,12 @@
-"""The data directory on a real disk: ports.Disk and ports.File.
+"""Implements `Disk` and `File` for a data directory on a real disk.
 
-Rules:
-- The journal's writes and fdatasyncs have a thread of their own (rule 21), in call order: journal_thread.py. Everything else goes
-  through a second thread, one after another.
-- After a failed write or sync a file refuses for good, under whatever handle: the kernel may have dropped the dirty pages,
-  and a later success would prove nothing. EIO and friends are StorageError.
-- A full disk is OutOfSpaceError and spoils nothing that was synced before. What was written since may be gone, also where it
-  took the place of other bytes (btrfs and ZFS need room for that): whoever is told so writes all of it again, or gives it up.
-- The data directory is locked while it is open: two processes never share one.
+- The journal's writes and fdatasyncs run in call order on a dedicated thread (journal_thread.py, safety rule 21). All other
+  operations run one at a time on a second thread.
+- After a failed write or sync, a file rejects all further writes, through any handle. The kernel may have dropped the dirty
+  pages, so a later success would prove nothing. EIO and similar errors raise StorageError.
+- A full disk raises OutOfSpaceError and harms nothing that was synced before. Data written since the last sync may be lost, even
+  if it overwrote other data (btrfs and ZFS need space for that). The caller must write all of it again or abandon it.
+- The data directory is locked while it is open, so two processes never share one.
 
 Sources: pwritev2(2) with RWF_DSYNC, fdatasync(2); "Can Applications Recover from fsync Failures?" (ATC 2020).
 """
@@ -34,51 +33,51 @@ from loggos.host.journal_thread import JournalThread, Write
 Result = TypeVar("Result")
 Names = list[str]
 _VECTORS_MAX: Final = 512  # chunks per pwritev; the system's IOV_MAX is 1,024
-_UNKNOWN_BYTES: Final = 1 << 60  # some file systems on networks do not tell: they show that they are full where they are written
+_UNKNOWN_BYTES: Final = 1 << 60  # for network file systems that report no size; a full one is detected by a write
 _PAGE_BYTES: Final = 4096
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
 class SystemCalls:
-    """The system calls that make bytes durable. OSError."""
+    """The system calls that make data durable, in a class so that tests can make them fail. They raise OSError."""
 
-    has_write_sync: bool = hasattr(os, "RWF_DSYNC")  # is there `write_sync`?
+    has_write_sync: bool = hasattr(os, "RWF_DSYNC")  # whether this platform supports `write_sync`
 
     def sync(self, descriptor: int) -> None:
-        """Make all of a file durable."""
+        """Make a whole file durable."""
         data_sync(descriptor)
 
     def open_direct(self, descriptor: int) -> int:
-        """A second descriptor of the same file, past the page cache; -1: none."""
+        """Open a second descriptor for the same file that bypasses the page cache. Return -1 if that is not supported."""
         return direct_io.open_direct(descriptor)
 
     def write_sync(self, descriptor: int, chunks: Sequence[Buffer], offset: int) -> int:
-        """Write, and make what was written durable. Gives how many bytes it took."""
+        """Write the chunks durably with one system call, and return the number of bytes written."""
         return os.pwritev(descriptor, chunks, offset, os.RWF_DSYNC)
 
     def drop(self, descriptor: int, start: int, end: int) -> None:
-        """Keep nothing of this range in the page cache that is durable."""
+        """Ask the kernel to evict the clean pages of this range from the page cache."""
         if hasattr(os, "posix_fadvise"):
-            with suppress(OSError):  # it was advice
+            with suppress(OSError):  # it is only advice
                 os.posix_fadvise(descriptor, start, end - start, os.POSIX_FADV_DONTNEED)
 
 
 class HostFile:
-    """An open file of the data directory."""
+    """Implements `File` for an open file in the data directory."""
 
     def __init__(self, disk: HostDisk, path: str, descriptor: int) -> None:
         self.path = path
         self._descriptor = descriptor
         self._disk = disk
         self._is_open = True
-        # May it hold bytes that were never synced, as far as this handle knows? An earlier process may have left some. Then a
-        # sync of one range is not enough.
+        # Whether the file may hold unsynced data, which an earlier process may have left too. If so, syncing only the written
+        # range is not enough.
         self._is_unsynced = True
         self.keep_cached = True
-        self._end = self._dropped = 0  # of what was written last; what ends there or before left the page cache
-        self._direct: int | None = None  # a descriptor past the page cache; direct.NONE: not this file; None: not tried yet
+        self._end = self._dropped = 0  # the end of the last write, and of the range evicted from the page cache
+        self._direct: int | None = None  # the O_DIRECT descriptor; NONE if unsupported, None if not tried yet
 
-    # --- the port ---
+    # --- the File interface -----------------------------------------------------------------------------------------------------
 
     async def size(self) -> int:
         return await self._disk.run(self._size)
@@ -118,7 +117,7 @@ class HostFile:
         self._close_direct()
         os.close(self._descriptor)
 
-    # --- in the threads ---
+    # --- on the worker threads --------------------------------------------------------------------------------------------------
 
     def _size(self) -> int:
         try:
@@ -141,7 +140,7 @@ class HostFile:
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def _read_uncached(self, offset: int, buffer: memoryview) -> Buffer:
-        """The usual way says what is wrong, if this one fails."""
+        """Read with direct I/O if possible. Otherwise fall back to a buffered read, which reports any real error."""
         size_bytes = len(buffer)
         if (
             direct_io.fits_bulk(offset, size_bytes)
@@ -157,7 +156,7 @@ class HostFile:
         return self._read(offset, size_bytes)
 
     def write_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
-        """Write all chunks, here and now. StorageError, OutOfSpaceError."""
+        """Write all chunks on the calling thread. Raises StorageError or OutOfSpaceError."""
         self._disk.raise_if_failed(self.path)
         if not self._is_open:
             raise StorageError(f"{self.path}: it is closed")
@@ -182,7 +181,7 @@ class HostFile:
             offset += written
 
     def _write_rest(self, data: bytes, written: int, offset: int) -> int:
-        """The system took only a part (a signal, or a disk that is nearly full): go on until all is taken or it says why not."""
+        """Continue a short write, caused by a signal or a nearly full disk, until it completes or fails."""
         view = memoryview(data)
         while written < len(view):
             count = os.pwrite(self._descriptor, view[written:], offset + written)
@@ -192,7 +191,7 @@ class HostFile:
         return written
 
     def sync_now(self) -> None:
-        """Make the file's bytes durable, here and now. StorageError."""
+        """Sync the file on the calling thread. Raises StorageError or OutOfSpaceError."""
         self._disk.raise_if_failed(self.path)
         self._is_unsynced = False
         try:
@@ -202,8 +201,7 @@ class HostFile:
         self._drop(self._end)
 
     def write_sync_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
-        """Write all chunks and make them durable, here and now; in one system call if that will do. StorageError,
-        OutOfSpaceError."""
+        """Write and sync on the calling thread, with one system call if possible. Raises StorageError or OutOfSpaceError."""
         if not self._can_write_sync(chunks):
             self.write_now(offset, chunks)
             self.sync_now()
@@ -224,15 +222,17 @@ class HostFile:
             self._drop(offset + size_bytes)
 
     def _drop(self, end: int) -> None:
-        """What is durable leaves the page cache where nobody reads it: its pages take what is written next, and a page that the
-        system has to find anew costs several times what the copy into it does. The last page stays, for it is written again."""
+        """Evict the durable data of a rarely read file from the page cache, so that its pages are reused for the next writes.
+
+        Allocating a fresh page costs several times as much as copying into it. The last page stays, because it is written again.
+        """
         if not self.keep_cached and end - self._dropped >= CACHE_DROPPED_BYTES:
             end -= end % _PAGE_BYTES
             self._disk.calls.drop(self._descriptor, self._dropped, end)
             self._dropped = end
 
     def _write_direct(self, write: direct_io.WriteSync, offset: int, chunks: Sequence[Buffer], size_bytes: int) -> int:
-        """Past the page cache. Gives how many bytes it took; direct.NONE: none, it does not go this way here. OSError."""
+        """Write with direct I/O. Return the number of bytes written, or NONE if it is not supported. Raises OSError."""
         calls = self._disk.calls
         if self._direct is None:
             self._direct = calls.open_direct(self._descriptor)
@@ -252,11 +252,11 @@ class HostFile:
         self._direct = direct_io.NONE
 
     def _can_write_sync(self, chunks: Sequence[Buffer]) -> bool:
-        """Does one system call write all this and sync all that has to be?"""
+        """Return whether one system call can write these chunks and leave the whole file durable."""
         return self._disk.calls.has_write_sync and self._is_open and not self._is_unsynced and len(chunks) <= _VECTORS_MAX
 
     def _failed(self, what: str, error: OSError) -> StorageError | OutOfSpaceError:
-        """Remember a failure for good, unless the disk is full."""
+        """Return the error to raise, and mark the file as permanently failed unless the disk is merely full."""
         self._is_unsynced = True
         if error.errno not in _FULL:
             self._disk.failed[self.path] = None
@@ -264,7 +264,7 @@ class HostFile:
 
 
 class HostDisk:
-    """The data directory of one node. Paths are relative to it. `calls` make bytes durable (tests give some that fail)."""
+    """Implements `Disk` for one data directory, which it creates and locks. Tests pass `calls` that fail."""
 
     def __init__(
         self,
@@ -277,7 +277,7 @@ class HostDisk:
         self._close_timeout_s = close_timeout_s
         self.calls = calls or SystemCalls()
         self.failed: dict[str, None] = {}
-        self.files: dict[HostFile, None] = {}  # that are open
+        self.files: dict[HostFile, None] = {}  # the open files
         self.direct_buffer = direct_io.DirectBuffer()
         self._buffer_pool = BufferPool(BULK_PAGES_BYTES)
         self._loop = loop
@@ -287,17 +287,19 @@ class HostDisk:
         self._is_closed = False
 
     def close(self) -> None:
-        """Finish what was handed over, stop the threads, unlock the directory. In the loop's thread, and holding up the loop: see
-        `finish`. What the disk does not confirm in time is abandoned; then the directory stays locked until the process ends."""
+        """Finish the pending writes, stop the threads and unlock the directory. This blocks the event loop; see `finish`.
+
+        Writes that the disk does not confirm in time are abandoned, and the directory then stays locked until the process exits.
+        """
         if self._stop_journal(self._close_timeout_s):
             self._release()
 
     async def finish(self) -> None:
-        """The same as `close`, without holding up the loop."""
+        """Close the disk like `close`, without blocking the event loop."""
         timeout_s = self._close_timeout_s
         pending = [future for future in self._journal.pending() if not future.done()]
         if pending and (await asyncio.wait(pending, timeout=timeout_s))[1]:
-            timeout_s = 0.0  # it has had its time
+            timeout_s = 0.0  # the timeout has already passed
         if self._stop_journal(timeout_s):
             await self._loop.run_in_executor(None, self._release)
 
@@ -312,6 +314,7 @@ class HostDisk:
         os.close(self._lock)
 
     def write_sync(self, file: HostFile, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
+        """Submit a write to the journal thread, and return a future that completes when it is durable."""
         if self._is_closed:
             raise StorageError(f"{file.path}: the data directory is closed")
         future: asyncio.Future[None] = self._loop.create_future()
@@ -319,10 +322,11 @@ class HostDisk:
         return future
 
     async def run(self, work: Callable[..., Result], *args: object) -> Result:
-        """On the thread for everything but the journal."""
+        """Run `work` on the thread that handles everything except journal writes."""
         return await self._loop.run_in_executor(self._others, work, *args)
 
     def raise_if_failed(self, path: str) -> None:
+        """Raise StorageError if a write or sync of this file has ever failed."""
         if path in self.failed:
             raise StorageError(f"{path}: an earlier write or sync failed, so none is believed; restart the node")
 
@@ -332,7 +336,7 @@ class HostDisk:
             raise StorageError(f"{path!r} is no path inside the data directory")
         return self.root.joinpath(*parts)
 
-    # --- the port ---
+    # --- the Disk interface -----------------------------------------------------------------------------------------------------
 
     async def open(self, path: str, *, create: bool = False) -> HostFile:
         return await self.run(self._open, path, create)
@@ -410,7 +414,7 @@ class HostDisk:
 
 
 def data_sync(descriptor: int) -> None:
-    """fdatasync, or the nearest that the platform has (on macOS only F_FULLFSYNC reaches the disk)."""
+    """Call fdatasync or the platform's closest equivalent. On macOS only F_FULLFSYNC reaches the disk."""
     if hasattr(fcntl, "F_FULLFSYNC"):
         fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
     elif hasattr(os, "fdatasync"):
@@ -429,22 +433,24 @@ def sync_directory(path: Path) -> None:
 
 
 def make_directory(path: Path, sync: Callable[[Path], None] = sync_directory) -> None:
-    """Make a directory, and what is missing above it, for this user alone. Every name that it makes survives a power cut: the
-    directory that holds it is synced. OSError."""
+    """Create a directory and any missing parents with mode 0700, and sync each parent so that they survive a power loss.
+
+    Raises OSError on failure.
+    """
     missing = []
     for level in (path.absolute(), *path.absolute().parents):
         if level.exists():
             break
         missing.append(level)
     for level in reversed(missing):
-        level.mkdir(0o700, exist_ok=True)  # another process may have been faster
+        level.mkdir(0o700, exist_ok=True)  # another process may have created it meanwhile
         sync(level.parent)
     if not path.is_dir():
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path))
 
 
 def _lock_directory(root: Path) -> int:
-    """Make the data directory if need be, and lock it. ConfigError says what is wrong with it."""
+    """Create the data directory if necessary, lock it, and return the descriptor that holds the lock. Raises ConfigError."""
     try:
         make_directory(root)
         descriptor = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -461,7 +467,7 @@ def _lock_directory(root: Path) -> int:
 
 
 def _storage_error(what: str, path: str, error: OSError) -> StorageError | OutOfSpaceError:
-    """Our error for the system's."""
+    """Translate an OSError into OutOfSpaceError or StorageError."""
     if error.errno in _FULL:
         what = "the quota is used up" if error.errno == errno.EDQUOT else "no space left"
         return OutOfSpaceError(f"{what} for {path}: free space on its disk, or inodes (df -i), then try again")

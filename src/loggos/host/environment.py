@@ -1,8 +1,7 @@
-"""HostWorld: all ports of one node in the real world.
+"""`HostEnvironment`, which implements `Environment` on a real host.
 
-Rules: `wall_ms` is for people, `monotonic` for intervals; randomness comes from the system. A supervised task that dies of an
-error, or a callback that raises one, is reported to `on_failure` exactly once, which is expected to stop the node; the others
-go on until it does.
+A supervised task that fails, or a loop callback that raises, is reported to `on_failure` exactly once. That handler is expected
+to stop the node; the other tasks continue until it does.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ FailureHandler = Callable[[str, BaseException], None]
 
 
 class HostClock:
-    """ports.Clock."""
+    """Implements `Clock` with the system's clocks."""
 
     def monotonic(self) -> float:
         return time.monotonic()
@@ -37,7 +36,7 @@ class HostClock:
 
 
 class HostEntropy:
-    """ports.Entropy."""
+    """Implements `Entropy` with the system's secure random source."""
 
     def token(self, size_bytes: int) -> bytes:
         return secrets.token_bytes(size_bytes)
@@ -47,7 +46,7 @@ class HostEntropy:
 
 
 class HostSpawner:
-    """ports.Spawner: keeps its tasks, reports the ones that die of an error."""
+    """Implements `Spawner`. It keeps a reference to each task, and reports the tasks that fail."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_failure: FailureHandler) -> None:
         self._loop = loop
@@ -68,7 +67,7 @@ class HostSpawner:
             self._on_failure(task.get_name(), error)
 
     def loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """The loop's exception handler: a callback that raised is as bad as a task that died; the rest is logged."""
+        """Handle an event loop error. A callback that raised counts as a failed task; anything else is only logged."""
         error = context.get("exception")
         if "handle" in context and isinstance(error, BaseException):
             log.critical("a callback failed: %s", error, exc_info=error)
@@ -77,7 +76,7 @@ class HostSpawner:
             loop.default_exception_handler(context)
 
     async def stop(self) -> None:
-        """Cancel what still runs and wait for it; used at a graceful stop."""
+        """Cancel the remaining tasks and wait for them, during a graceful stop."""
         tasks = [task for task in self._tasks if task is not asyncio.current_task()]
         for task in tasks:
             task.cancel()
@@ -85,8 +84,10 @@ class HostSpawner:
 
 
 class HostEnvironment:
-    """ports.World of one node. Make it inside a running loop. `on_failure(task name, error)` must stop the node; without one the
-    loop itself is stopped. `calls`: see HostDisk."""
+    """The environment of one real process. Create it inside a running event loop.
+
+    `on_failure(task_name, error)` must stop the node; by default the event loop is stopped. `calls` is passed to `HostDisk`.
+    """
 
     def __init__(
         self, data_directory: Path | str, on_failure: FailureHandler | None = None, calls: SystemCalls | None = None
@@ -110,16 +111,16 @@ class HostEnvironment:
 
     def descriptors(self) -> tuple[int, int] | None:
         try:
-            opened = len(os.listdir("/dev/fd")) - 1  # the one that looks is among them
+            opened = len(os.listdir("/dev/fd")) - 1  # minus the descriptor that lists the directory
         except OSError:
-            return None  # a platform without it
+            return None  # this platform has no /dev/fd
         return opened, resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
     def _stop_loop(self, task: str, error: BaseException) -> None:
         self._loop.stop()
 
     async def close(self) -> None:
-        """End the children, then the tasks, then the disk; all that was handed to it is finished, unless it hangs."""
+        """Kill the children, cancel the tasks, and close the disk after its pending writes, unless they hang."""
         await self.host_children.kill_all()
         await self._spawner.stop()
         await self._disk.finish()

@@ -1,16 +1,16 @@
-"""The thread that makes a journal's batches durable: ports.File.write_sync behind the future.
+"""The thread that carries out `File.write_sync`, and so makes journal batches durable.
 
-Rules:
-- A file's writes are done in call order, and all complete in call order. Whatever queued up meanwhile shares one fdatasync per
-  file and one wake-up of the loop.
-- The fewer system calls the better: at each the thread lets go of the interpreter's lock and must get it back from the loop. So a
-  write that is alone is one call that writes and syncs.
-- A small write is handed over when the loop's turn is about to end: handed over earlier, the thread would wake only to wait for
-  the lock. A large one goes at once, since then turns are long.
-- A sync that hangs holds up neither the loop nor the end of the process.
+- A file's writes are done in call order, and all writes complete in call order. Writes that queue up share one fdatasync per file
+  and one wake-up of the event loop.
+- System calls are minimised, because each releases the GIL and the thread must then win it back from the event loop. So a lone
+  write is a single call that writes and syncs.
+- A small write is submitted at the end of the loop iteration; any earlier, the thread would wake only to wait for the GIL. A
+  large write is submitted at once, because large writes come with long iterations.
+- A sync that hangs blocks neither the event loop nor the exit of the process.
 
-Weighed and measured: Linux native AIO (a copy in the loop's thread, fdatasync by io_submit). It needs no thread of ours, but the
-kernel syncs on a worker bound to the submitting CPU: where that is busy p50 went from 0.2 to 4 ms, and CPU in all did not fall.
+Linux native AIO (a copy on the loop's thread, and fdatasync through io_submit) was measured and rejected. It needs no thread, but
+the kernel syncs on a worker that is bound to the submitting CPU. With that CPU busy, p50 rose from 0.2 to 4 ms, and total CPU
+time did not fall.
 """
 
 from __future__ import annotations
@@ -31,18 +31,22 @@ Outcome = StorageError | OutOfSpaceError | None
 
 
 class WritableFile(Protocol):
-    """What the thread needs of a file. All raise StorageError, OutOfSpaceError."""
+    """The blocking operations that the thread needs from a file. All may raise StorageError or OutOfSpaceError."""
 
-    def write_now(self, offset: int, chunks: Sequence[Buffer]) -> None: ...
+    def write_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
+        """Write the chunks without syncing."""
 
-    def sync_now(self) -> None: ...
+    def sync_now(self) -> None:
+        """Make the file durable."""
 
     def write_sync_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
-        """Both, in as few system calls as the system allows."""
+        """Write and sync, with as few system calls as the platform allows."""
         ...
 
 
 class Write(NamedTuple):
+    """One write, and the future that completes when it is durable."""
+
     file: WritableFile
     offset: int
     chunks: Sequence[Buffer]
@@ -50,20 +54,21 @@ class Write(NamedTuple):
 
 
 class JournalThread:
-    """Takes writes in order, makes them durable, and tells the loop."""
+    """Makes submitted writes durable in order, and completes their futures on the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._queue: SimpleQueue[Write | None] = SimpleQueue()
-        self._held: list[Write] = []  # until the end of the turn
+        self._held: list[Write] = []  # until the end of the loop iteration
         self._pending: deque[Write] = deque()
-        self._done: deque[Outcome] = deque()  # of the first ones pending
-        self._sync_pool: SyncPool[list[Write], list[Outcome]] | None = None  # none where only one file is written at a time
+        self._done: deque[Outcome] = deque()  # the outcomes of the first pending writes
+        # created when several files are first written at once
+        self._sync_pool: SyncPool[list[Write], list[Outcome]] | None = None
         self._thread = threading.Thread(target=self._work, name="loggos-journal", daemon=True)
         self._thread.start()
 
     def submit(self, write: Write) -> None:
-        """Its future tells the end."""
+        """Queue a write. Its future reports the outcome."""
         self._pending.append(write)
         self._held.append(write)
         if sum(map(len, write.chunks)) > JOURNAL_HOLD_BYTES_MAX:
@@ -77,12 +82,14 @@ class JournalThread:
             self._queue.put(write)
 
     def pending(self) -> list[asyncio.Future[None]]:
-        """The futures of those without an answer from the disk."""
+        """Return the futures of the writes that have not completed."""
         return [write.future for write in self._pending]
 
     def stop(self, timeout_s: float) -> bool:
-        """End the thread once all is done, and give up after this long. False: the disk hangs, and what was written last may
-        still reach it; the thread is left behind, which keeps no process from ending."""
+        """Stop the thread after the pending writes, waiting at most `timeout_s`. Return False if the disk hangs.
+
+        In that case the last writes may still reach the disk. The thread is left behind, but does not keep the process alive.
+        """
         self._hand_over()
         self._queue.put(None)
         self._thread.join(timeout_s)
@@ -94,19 +101,19 @@ class JournalThread:
             future.cancel()
         return is_done
 
-    # --- in the thread ---
+    # --- on the journal thread --------------------------------------------------------------------------------------------------
 
     def _work(self) -> None:
         while True:
             batch, is_last = self._take()
             if batch:
                 self._process(batch)
-                batch.clear()  # its bytes are not kept while this thread waits
+                batch.clear()  # free the data before this thread waits
             if is_last:
                 return
 
     def _take(self) -> tuple[list[Write], bool]:
-        """Wait for a write, then take all that are there."""
+        """Wait for a write, and return all queued writes and whether the thread must stop after them."""
         queue = self._queue
         item = queue.get()
         batch: list[Write] = []
@@ -122,10 +129,10 @@ class JournalThread:
         try:
             self._loop.call_soon_threadsafe(self._complete)
         except RuntimeError:
-            return  # the loop is closed: nobody waits any more
+            return  # the loop is closed, so nothing is waiting
 
     def _write_files(self, batch: list[Write]) -> list[Outcome]:
-        """Each file in a thread of its own: the disk works on one while the next is copied to the page cache."""
+        """Write each file on its own thread, so that the disk works on one while the next is copied to the page cache."""
         files: dict[WritableFile, list[Write]] = {}
         for write in batch:
             files.setdefault(write.file, []).append(write)
@@ -135,7 +142,7 @@ class JournalThread:
         outcomes = dict(zip(files, map(iter, self._sync_pool.all(list(files.values()))), strict=True))
         return [next(outcomes[write.file]) for write in batch]
 
-    # --- in the loop's thread ---
+    # --- on the event loop ------------------------------------------------------------------------------------------------------
 
     def _complete(self) -> None:
         while self._done and self._pending:
@@ -143,7 +150,7 @@ class JournalThread:
 
 
 def _write_file(writes: list[Write]) -> list[Outcome]:
-    """All are of one file, and share its sync."""
+    """Carry out writes to one file with a single sync, and return the outcome of each."""
     file = writes[0].file
     if len(writes) == 1:
         return [_attempt(file.write_sync_now, writes[0].offset, writes[0].chunks)]
@@ -162,7 +169,7 @@ def _attempt(work: Callable[..., None], *args: object) -> Outcome:
 
 def _resolve(future: asyncio.Future[None], error: Outcome) -> None:
     if future.done():
-        return  # whoever waited has given up
+        return  # the waiter was cancelled
     if error is None:
         future.set_result(None)
     else:

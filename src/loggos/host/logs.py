@@ -1,8 +1,9 @@
-"""Structured logs: one line per event, `time event key=value …`, to stderr and a file of the data directory.
+"""Structured logging: one line per event, `time event: key=value …`, to stderr and to a file in the data directory.
 
-Values with spaces are quoted as JSON. The file is appended to and turned over once (node.log, node.log.1) at LOG_FILE_BYTES_MAX.
-Services, which know no log of events, use `logging`: `logger.info("client refused", {"why": …})`. `EventHandler` makes events of
-that, so many of each kind as a log can bear.
+Values with spaces are quoted as JSON. At LOG_FILE_BYTES_MAX the file is rotated, and one old file is kept (node.log.1).
+
+Services use the standard `logging` module, as in `logger.info("client refused", {"why": …})`. `EventHandler` turns such records
+into events, and rate-limits each kind.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from loggos.base.limits import LOG_EVENTS_BURST, LOG_EVENTS_PER_S, LOG_FILE_BYTE
 
 
 def format_value(value: Any) -> str:
+    """Format a field's value, quoted as JSON if it is empty or contains spaces, quotes, '=' or unprintable characters."""
     text = str(value)
     return json.dumps(text) if not text or not text.isprintable() or any(c in text for c in ' "=') else text
 
@@ -29,7 +31,7 @@ Logger = Callable[..., None]
 
 
 class EventLog:
-    """Call it: `log("leader", leader=2)`. `node`: told in every line; None: the file's place says enough."""
+    """A callable that writes one event: `log("leader", leader=2)`. Every line includes `node`, unless that is None."""
 
     def __init__(self, path: Path | None, node: int | None, stderr: IO[str] | None = None) -> None:
         self._path, self._by = path, "" if node is None else f"node={node} "
@@ -70,7 +72,7 @@ class EventLog:
 
 
 class _TokenBucket:
-    """How many lines of one kind may be written now."""
+    """The rate limit for one kind of log line."""
 
     __slots__ = ("at_s", "left", "left_out")
 
@@ -88,9 +90,11 @@ class _TokenBucket:
 
 
 class EventHandler(logging.Handler):
-    """Writes what is logged to a log of events: a message with fields as that event, any other as `logged`. Of each kind (an
-    event, or what one logger says) LOG_EVENTS_BURST at once and LOG_EVENTS_PER_S for long; the next line says how many were left
-    out. What ends the node is always written."""
+    """A `logging` handler that writes to an event log. A message with fields becomes that event, and any other `logged`.
+
+    Each event, and each logger's plain messages, are limited to bursts of LOG_EVENTS_BURST and a rate of LOG_EVENTS_PER_S. The
+    next line that is written reports how many were dropped. CRITICAL records are always written.
+    """
 
     def __init__(self, log: Logger, monotonic: Callable[[], float]) -> None:
         super().__init__(logging.INFO)
@@ -98,6 +102,7 @@ class EventHandler(logging.Handler):
         self._buckets: dict[str, _TokenBucket] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Write a record as an event, unless its rate limit is exceeded."""
         is_event = isinstance(record.args, Mapping)
         now_s = self._monotonic()
         kind = str(record.msg) if is_event else record.name
@@ -120,7 +125,7 @@ class EventHandler(logging.Handler):
 
 @contextmanager
 def capture_logging(log: Logger, monotonic: Callable[[], float]) -> Iterator[None]:
-    """Meanwhile all that this process logs goes to `log`: what Loggos says from INFO on, what others say from WARNING on."""
+    """Within the block, send this process's logging to `log`: Loggos's from INFO up, and other libraries' from WARNING up."""
     handler, root, ours = EventHandler(log, monotonic), logging.getLogger(), logging.getLogger("loggos")
     level = ours.level
     root.addHandler(handler)

@@ -1,8 +1,8 @@
-"""The event loop of a real node, and the settings of interpreter and processor that keep its turns short (rules 20 and 21).
+"""A node's event loop, and the interpreter settings that keep its latency low (safety rules 20 and 21).
 
-`run` uses uvloop where it is installed and asyncio's own loop elsewhere. A full collection costs about 124 ms per 500,000
-znodes, and while many are made it would come again and again. So a node calls `disable_full_gc` before it has a state: from then
-on none happens by itself. `freeze_gc` takes what has been restored out of the collector's sight.
+`run` uses uvloop if it is installed, and otherwise asyncio's own loop. A full garbage collection takes about 124 ms per 500,000
+znodes, and would recur while many are being created. So a node calls `disable_full_gc` before it loads its state, and `freeze_gc`
+afterwards to hide that state from the collector.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from loggos.host.time_slices import request_short_time_slices
 
 try:
     import uvloop
-except ImportError:  # not on every platform
+except ImportError:  # uvloop is not available on every platform
     uvloop = None  # type: ignore[assignment,unused-ignore]
 
 Result = TypeVar("Result")
-SWITCH_INTERVAL_S: Final = 0.0005  # how soon a thread gets the interpreter back after its system call
+SWITCH_INTERVAL_S: Final = 0.0005  # how soon a thread regains the GIL after a system call
 _YOUNG_THRESHOLD: Final = 50_000  # allocations between young collections
-_MIDDLE_THRESHOLD: Final = 4  # young collections between middle ones, which look at what outlived those: 50 ms at the most
+_MIDDLE_THRESHOLD: Final = 4  # young collections between middle ones, which scan the survivors: 50 ms at most
 _FULL_THRESHOLD: Final = 1_000_000  # middle collections between full ones: in effect never
 _BRIEF_THRESHOLDS: Final = (5_000, 2, 200)
 
 
 def new_loop(prefer_uvloop: bool = True) -> asyncio.AbstractEventLoop:
-    """A fresh event loop: uvloop's if it is wanted and importable."""
+    """Return a fresh event loop: uvloop's if it is preferred and available."""
     if prefer_uvloop and uvloop is not None:
         return uvloop.new_event_loop()
     return asyncio.new_event_loop()
 
 
 def run(main: Callable[[], Coroutine[Any, Any, Result]], prefer_uvloop: bool = True) -> Result:
-    """Run `main()` to its end on a fresh loop."""
+    """Run `main()` to completion on a fresh event loop, and return its result."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     request_short_time_slices()
     with asyncio.Runner(loop_factory=lambda: new_loop(prefer_uvloop)) as runner:
@@ -44,21 +44,27 @@ def run(main: Callable[[], Coroutine[Any, Any, Result]], prefer_uvloop: bool = T
 
 
 def disable_full_gc() -> None:
-    """Call before the state is restored: no full collections by themselves, and few others."""
+    """Turn off automatic full collections and make the others rare. Call this before the state is restored."""
     gc.collect()
     gc.set_threshold(_YOUNG_THRESHOLD, _MIDDLE_THRESHOLD, _FULL_THRESHOLD)
 
 
 def shorten_gc_pauses() -> None:
-    """For a process whose state comes and goes, in cycles too, so that it cannot do without full collections: they are rare, and
-    do not look at what is imported by now. Else each stops a broker for 30 to 130 ms, every few seconds under load."""
+    """Make full collections rare, and exclude everything imported so far from them.
+
+    This is for a process that creates reference cycles and so needs full collections. Without it, each one stops a broker for 30
+    to 130 ms, every few seconds under load.
+    """
     gc.freeze()
     gc.set_threshold(*_BRIEF_THRESHOLDS)
 
 
 def tune_malloc() -> None:
-    """For a process that moves bulk data. glibc gives a freed megabyte back to the system at once, which has to find and clear
-    its pages again for the next packet: a fifth of what a replica costs. Source: mallopt(3)."""
+    """Make glibc keep freed memory, in a process that moves bulk data. Source: mallopt(3).
+
+    By default glibc returns a freed megabyte to the kernel at once, which must then allocate and clear the pages again for the
+    next packet. That is a fifth of a replica's cost.
+    """
     import ctypes
 
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
@@ -68,5 +74,5 @@ def tune_malloc() -> None:
 
 
 def freeze_gc() -> None:
-    """Call after restore: no collection looks at what is there now."""
+    """Exclude all existing objects from future collections. Call this after the state is restored."""
     gc.freeze()

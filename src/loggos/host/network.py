@@ -1,7 +1,8 @@
-"""The Network port over real sockets: TCP, and local sockets between processes of one user.
+"""Implements `Network` with real TCP sockets and Unix domain sockets.
 
-Rules: TCP has Nagle's delay off and a bound on silence; a listener takes few connections in one turn of the loop, so that
-those that a door refuses are closed before they fill the table of descriptors; a local socket is open to its user only.
+Outgoing TCP connections have Nagle's algorithm off and a timeout for unacknowledged data. A listener accepts only a few
+connections per event loop iteration, so that rejected ones are closed before they exhaust the file descriptors. A local socket is
+accessible only to its user.
 """
 
 from __future__ import annotations
@@ -18,15 +19,15 @@ from typing import Any, Final
 from loggos.base.interfaces import ProtocolFactory
 from loggos.base.limits import PEER_USER_TIMEOUT_MS
 
-_BACKLOG: Final = 1_024  # connections that the system accepts while the loop is busy
-_ACCEPTS_PER_TURN: Final = 16  # connections that asyncio's own loop takes at once; uvloop takes one
-_LOCAL_BACKLOG: Final = 64  # as _BACKLOG, of local sockets
-_SOCKET_PATH_BYTES_MAX: Final = 100  # of a local socket, on every system
-_DESCRIPTORS: Final = "/proc/self/fd"  # Linux: a directory that is open has a short name there
+_BACKLOG: Final = 1_024  # connections that the kernel queues while the loop is busy
+_ACCEPTS_PER_TURN: Final = 16  # connections that asyncio's own loop accepts at once; uvloop accepts one
+_LOCAL_BACKLOG: Final = 64  # the same as _BACKLOG, for local sockets
+_SOCKET_PATH_BYTES_MAX: Final = 100  # a length that every platform allows
+_DESCRIPTORS: Final = "/proc/self/fd"  # on Linux, an open directory has a short path here
 
 
 class HostServer:
-    """ports.Server."""
+    """Implements `Server`."""
 
     def __init__(self, server: asyncio.AbstractServer, port: int) -> None:
         self.port = port
@@ -37,7 +38,7 @@ class HostServer:
 
 
 class HostNetwork:
-    """ports.Network."""
+    """Implements `Network`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -84,7 +85,7 @@ class HostNetwork:
             return await self._loop.create_unix_connection(factory, short_path)
 
     async def _check_not_in_use(self, path: str) -> None:
-        """OSError if a process answers at `path`; else what is left there of a dead one is removed."""
+        """Raise OSError if a process listens at `path`. Remove a socket file that a dead process left there."""
         try:
             transport, _ = await self.connect_local(path, asyncio.Protocol)
         except ConnectionRefusedError:
@@ -97,20 +98,20 @@ class HostNetwork:
 
 
 def _lengthen_backlog(descriptor: int) -> None:
-    """The loops' own `backlog` is at once how many connections wait and how many asyncio takes in a turn."""
+    """Raise the listen backlog separately, because asyncio uses `backlog` also as the number of accepts per iteration."""
     with socket.socket(fileno=os.dup(descriptor)) as duplicate:
         duplicate.listen(_BACKLOG)
 
 
 def _numeric(address: Sequence[Any]) -> str:
-    """An address of getaddrinfo as text: the interface of a link-local one belongs to it."""
+    """Format an address from getaddrinfo, including the interface of a link-local address."""
     is_scoped = len(address) == 4 and address[3] != 0
     return f"{address[0]}%{address[3]}" if is_scoped else str(address[0])
 
 
 @contextmanager
 def _short_socket_path(path: str) -> Iterator[str]:
-    """Another name of `path` for this while, where it is too long for a socket and Linux offers a shorter one."""
+    """Yield `path`, or on Linux a shorter alias that is valid within the block if it is too long for a socket."""
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX or not os.path.isdir(_DESCRIPTORS):
         yield path
@@ -123,7 +124,7 @@ def _short_socket_path(path: str) -> Iterator[str]:
 
 
 def _bind_private(path: str) -> socket.socket:
-    """A socket at `path` that only this user can open: nobody can connect before it listens, and by then its mode is set."""
+    """Bind a socket at `path` that only this user can open. Its mode is set before it listens, so there is no race."""
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         listening.setblocking(False)
@@ -137,14 +138,14 @@ def _bind_private(path: str) -> socket.socket:
 
 
 def set_no_delay(transport: asyncio.BaseTransport) -> None:
-    """TCP_NODELAY; both loops set it by themselves on Linux, so this is for the others."""
+    """Set TCP_NODELAY. On Linux both event loops already do so; this is for other platforms."""
     connection = transport.get_extra_info("socket")
     if connection is not None and connection.family in (socket.AF_INET, socket.AF_INET6):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def set_user_timeout(transport: asyncio.BaseTransport) -> None:
-    """TCP_USER_TIMEOUT, where the platform has it: a machine that confirms nothing is given up in seconds, not in minutes."""
+    """Set TCP_USER_TIMEOUT where it exists, so that an unresponsive host is given up after seconds rather than minutes."""
     connection = transport.get_extra_info("socket")
     option = getattr(socket, "TCP_USER_TIMEOUT", None)
     if option is not None and connection is not None and connection.family in (socket.AF_INET, socket.AF_INET6):

@@ -1,7 +1,7 @@
-"""A further process of a node, forked before the node's own has a thread or a loop: it has everything imported, and waits to be
-told what to run. So a node's first data process is there at once; later ones are interpreters of their own (children.py).
+"""Forks a child process before the node has a thread or an event loop, so that the first data process starts at once.
 
-Only where a process can be waited for by a descriptor: Linux. Elsewhere there is none, and nothing but time is lost.
+The child has everything imported already, and waits for a request that names its program. Later children are fresh interpreters
+(children.py). This needs pidfd, so it works only on Linux; elsewhere the first start is merely slower.
 """
 
 from __future__ import annotations
@@ -14,11 +14,14 @@ from typing import Final
 
 from loggos.host.child import EXIT_FAILED, main
 
-_DESCRIPTORS_MAX: Final = 1 << 16  # that are looked at and closed in the new process
+_DESCRIPTORS_MAX: Final = 1 << 16  # descriptors up to this number are closed in the child
 
 
 class PreforkedProcess:
-    """Looks like asyncio's `Process`, as far as children.py needs it. Make it by `prefork`, then `begin` once in a loop."""
+    """A forked child that imitates as much of `asyncio.subprocess.Process` as children.py needs.
+
+    Create it with `prefork`, then call `begin` once inside an event loop.
+    """
 
     def __init__(self, pid: int, directory: str, stdin_fd: int, output: int) -> None:
         self.pid, self.directory = pid, directory
@@ -27,7 +30,7 @@ class PreforkedProcess:
         self._ended: asyncio.Future[int]
 
     async def begin(self, request: bytes) -> None:
-        """Say what to run. The pipe stays open: its end is the process's."""
+        """Send the request that names the program. The pipe stays open, because the child exits when it closes."""
         loop = asyncio.get_running_loop()
         self.stdout = asyncio.StreamReader()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(self.stdout), os.fdopen(self._output, "rb"))
@@ -44,16 +47,18 @@ class PreforkedProcess:
         self._ended.set_result(os.waitstatus_to_exitcode(status))
 
     async def wait(self) -> int:
+        """Wait for the process to exit, and return its exit code, or the negated signal number."""
         return await asyncio.shield(self._ended)
 
     def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal. Raises ProcessLookupError if the process has exited."""
         if self._ended.done():
             raise ProcessLookupError(self.pid)
         os.kill(self.pid, number)
 
 
 def prefork(directory: str) -> PreforkedProcess | None:
-    """For this directory. Call it while this process has one thread and no loop."""
+    """Fork a child for this data directory, or return None without pidfd. Call it before any thread or event loop exists."""
     if not hasattr(os, "pidfd_open"):
         return None
     (stdin_fd, ours), (theirs, output) = os.pipe(), os.pipe()

@@ -1,4 +1,4 @@
-"""Signals that end a command. Cheap to import: a process needs this before anything else."""
+"""The signals that stop a command. This module is cheap to import, because a process needs it before anything else."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import os
 import signal
 from types import FrameType
 
-INIT_PID = 1  # of a container
+INIT_PID = 1  # the first process of a container
 
 
 def stop_signals() -> list[signal.Signals]:
-    """What ends a command in order. SIGHUP (its terminal is gone) only if it is not ignored: nohup wants the command to go on."""
+    """Return the signals that stop a command gracefully. SIGHUP is omitted if it is ignored, as under nohup."""
     hang_up = [] if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN else [signal.SIGHUP]
     return [signal.SIGTERM, signal.SIGINT, *hang_up]
 
 
 def exit_on_stop_signals(*, is_graceful: bool) -> None:
-    """Until a command has handlers of its own, these signals end it at once: it has begun nothing yet.
+    """Make the stop signals exit the process at once, until the command installs its own handlers.
 
-    `in_order`: that is how it is meant to end, so its exit code is 0. The system gives a container's first process none of the
-    usual handlers: a SIGTERM that it has not asked for is dropped.
+    With `is_graceful`, a signal is the command's normal way to end, so the exit code is 0. A container's first process always
+    needs a handler, because the kernel drops a SIGTERM that it does not handle.
     """
     if is_graceful:
         for number in stop_signals():

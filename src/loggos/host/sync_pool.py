@@ -1,6 +1,6 @@
-"""Threads that sync several files at the same time: a disk takes what comes together in fewer steps than one after another.
+"""A thread pool that syncs several files in parallel, which a disk handles faster than one after another.
 
-A sync that hangs keeps no process from ending, so the threads are daemons, which those of an executor are not.
+A hung sync must not keep the process alive, so the threads are daemons, unlike those of an executor.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Outcome = TypeVar("Outcome")
 
 
 class SyncPool(Generic[File, Outcome]):
-    """`sync` is called for each file, in some thread. One caller at a time."""
+    """Calls `sync` for each file on one of `threads` threads. Only one caller may use it at a time."""
 
     def __init__(self, sync: Callable[[File], Outcome], threads: int) -> None:
         self._sync, self._threads = sync, threads
@@ -27,15 +27,16 @@ class SyncPool(Generic[File, Outcome]):
     def _work(self) -> None:
         while (taken := self._files.get()) is not None:
             self._done.put((taken[0], self._sync(taken[1])))
-            del taken  # its bytes are not kept while this thread waits
+            del taken  # free the data before this thread waits
 
     def all(self, files: Sequence[File]) -> list[Outcome]:
-        """What came of each."""
+        """Sync all files, and return their outcomes in the same order."""
         for numbered in enumerate(files):
             self._files.put(numbered)
         done = dict([self._done.get() for _ in files])
         return [done[position] for position in range(len(files))]
 
     def stop(self) -> None:
+        """Make the threads exit once they are idle."""
         for _ in range(self._threads):
             self._files.put(None)

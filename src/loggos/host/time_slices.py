@@ -1,8 +1,8 @@
-"""How long this thread, and those that it starts, keep a processor before others get it.
+"""Requests a short scheduler time slice for this thread and the threads that it starts.
 
-A node works for some 50 µs at a time, then waits for a disk or for a peer. While others compute, Linux lets it wait for the end
-of their slices, up to 4 ms. Who asks for a short slice of its own gets the processor at once; its share does not grow. On two
-busy cores a synced write of 4 KiB took 0.3 ms so, and 4.0 ms otherwise.
+A node works for about 50 µs at a time, and then waits for a disk or a peer. On a busy host, Linux makes it wait up to 4 ms for
+other tasks' slices to end. A task with a short slice is scheduled at once, without getting a larger share of the CPU. On two busy
+cores, a synced write of 4 KiB took 0.3 ms with this and 4.0 ms without.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-SLICE_NS: Final = 100_000  # the shortest that Linux gives
-_SET: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}  # sched_setattr: Python has no function for it
+SLICE_NS: Final = 100_000  # the shortest that Linux allows
+_SET: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}  # sched_setattr, which Python does not wrap
 _ATTRIBUTES: Final = struct.Struct("=IIQiIQQQII")  # size, policy, flags, nice, priority, slice; the rest is for other policies
 
 
 def request_short_time_slices() -> None:
-    """Linux 6.12 and newer do it; older ones take the call and change nothing, and elsewhere there is none."""
+    """Request the short slice. This works from Linux 6.12 on; older kernels ignore it, and other platforms are skipped."""
     call = _SET.get(platform.machine())
     if sys.platform.startswith("linux") and call is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
         nice = os.getpriority(os.PRIO_PROCESS, 0)
         wanted = _ATTRIBUTES.pack(_ATTRIBUTES.size, os.SCHED_OTHER, 0, nice, 0, SLICE_NS, 0, 0, 0, 0)
-        with suppress(OSError, AttributeError):  # a library without this function
+        with suppress(OSError, AttributeError):  # a C library without `syscall`
             ctypes.CDLL(None).syscall(call, 0, wanted, 0)

@@ -1,1 +1,1 @@
-"""One member of the cell: the replica and what it drives. Knows consensus, storage and ports; knows no service by name."""
+"""One member of the cluster: the replica and the components that it drives. This package knows no service by name."""

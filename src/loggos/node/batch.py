@@ -1,14 +1,14 @@
-"""The payload of a DATA entry: the leader's stamps, then runs of commands.
+"""The payload of a DATA entry: the leader's stamps, followed by runs. A run is one command with its header.
 
-    batch   level u8 (feature_levels.py), wall_ms i64, cell_ms i64, then runs to the end
+    batch   level u8 (feature_levels.py), wall_ms i64, cluster_ms i64, then runs to the end
     run     machine u8, origin node u8, epoch u16, length u32, command (length bytes)
 
-Machine 0 stands for a command with an end: `machine u8, cell_ms i64, command`. It goes to that machine unless the batch's cell
-time is later. It came with feature level 4.
+Machine 0 marks a command with a deadline: `machine u8, cluster_ms i64, command`. It is applied to that state machine unless the
+batch's cluster time is past the deadline. This requires feature level 4.
 
-`origin` and `epoch` let the node that proposed a run recognise it when it is applied. `epoch` is that node's count of
-interruptions (rule 12), so a run that its proposer has given up is told from one it waits for. A Forward to the
-leader carries runs in the same form, so the leader joins bytes and looks at nothing. Pure.
+`origin` and `epoch` let the proposing node recognise its run when it is applied. `epoch` counts that node's interruptions (safety
+rule 12), which distinguishes an abandoned run from one that the node still waits for. A FORWARD frame carries runs in the same
+format, so the leader only has to concatenate them.
 """
 
 from __future__ import annotations
@@ -24,26 +24,30 @@ from loggos.base.interfaces import Buffer
 HEADER: Final = struct.Struct(">Bqq")
 RUN_HEADER: Final = struct.Struct(">BBHI")
 EPOCHS: Final = 1 << 16
-EXPIRING: Final = 0  # in the place of the machine
+EXPIRING: Final = 0  # used as the state machine id
 EXPIRING_LEVEL: Final = 4
-EXPIRING_HEADER: Final = struct.Struct(">Bq")  # machine, cell_ms
+EXPIRING_HEADER: Final = struct.Struct(">Bq")  # state machine id, deadline in cluster time
 
 
-# machine, origin, epoch, begin and end of the command in the batch: a plain tuple, for it is made for every run of every batch
+# State machine id, origin, epoch, and the command's start and end offsets. A plain tuple, because one is created for every run.
 Run = tuple[int, NodeId, int, int, int]
 
 
 def encode_run(machine: int, origin: NodeId, epoch: int, command: bytes) -> bytes:
+    """Return a command with its run header."""
     return RUN_HEADER.pack(machine, origin, epoch, len(command)) + command
 
 
 def encode_expiring(machine: int, until_ms: int, command: bytes) -> bytes:
-    """What stands for the command in a run of LAPSING."""
+    """Wrap a command with its deadline, for a run whose state machine id is EXPIRING."""
     return EXPIRING_HEADER.pack(machine, until_ms) + command
 
 
 def decode_expiring(data: bytes) -> tuple[int, int, bytes]:
-    """Machine, end, command. InternalError: it is cut short (a leader has checked that)."""
+    """Return the state machine id, the deadline and the command.
+
+    Raises InternalError if the data is truncated, which the leader has already ruled out.
+    """
     if len(data) < EXPIRING_HEADER.size:
         raise InternalError(f"a command with an end, of {len(data)} bytes, is cut short")
     machine, until_ms = EXPIRING_HEADER.unpack_from(data)
@@ -51,17 +55,18 @@ def decode_expiring(data: bytes) -> tuple[int, int, bytes]:
 
 
 def encode_batch(stamps: Stamps, runs: Iterable[Buffer]) -> bytes:
-    """`runs`: encoded runs, or several joined."""
+    """Encode a batch. Each element of `runs` holds one or more encoded runs."""
     return b"".join([HEADER.pack(stamps.level, stamps.wall_ms, stamps.cluster_ms), *runs])
 
 
 def decode_stamps(payload: bytes) -> Stamps:
+    """Return the stamps from a batch's header."""
     level, wall_ms, cluster_ms = HEADER.unpack_from(payload)
     return Stamps(wall_ms, cluster_ms, level)
 
 
 def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
-    """The runs of `data` from `offset`. InternalError if they do not end where the data ends (a leader has checked that)."""
+    """Return the runs in `data` from `offset` on. Raises InternalError if one is truncated, which the leader has ruled out."""
     end = len(data)
     unpack, header_size = RUN_HEADER.unpack_from, RUN_HEADER.size
     runs: list[Run] = []
@@ -78,8 +83,10 @@ def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
 
 
 def count_valid_runs(data: Buffer, known_machines: Iterable[int]) -> int:
-    """How many runs forwarded bytes hold; -1 if not all are whole and of known machines, which a leader checks before it
-    proposes them (rule 15)."""
+    """Return the number of runs in forwarded data, or -1 if one is truncated or names an unknown state machine.
+
+    The leader checks this before it proposes them (safety rule 15).
+    """
     known, offset, end, count = set(known_machines), 0, len(data), 0
     while end - offset >= RUN_HEADER.size:
         machine, _, _, length = RUN_HEADER.unpack_from(data, offset)

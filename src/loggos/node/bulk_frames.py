@@ -1,5 +1,7 @@
-"""Frames that bring bulk data (wire.py says what they look like). Each has memory of its own, as long as anybody holds it: its
-bytes stay there until they are in their files, and what a long one lacks is read from the socket to its place.
+"""A reader for frames that carry bulk data. The frame format is described in wire.py.
+
+Each frame gets its own buffer, which stays valid as long as it is referenced, so its bytes can be written to files without a
+copy. The rest of a long frame is read from the socket directly into that buffer.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ _CHECKED_AT = 8
 
 
 class BulkFrameReader:
-    """Fill `place()`, then tell `filled`: whole frames go to `sink(kind, body)`. PeerError: these are none."""
+    """Splits a byte stream into frames, in the style of `asyncio.BufferedProtocol`, and calls `sink(kind, body)` for each."""
 
     def __init__(
         self,
@@ -30,13 +32,15 @@ class BulkFrameReader:
         self._sink, self._types, self._allocate = sink, types, allocate
         self.size_max = PEER_FRAME_BYTES_MAX  # checked before a frame's memory is allocated
         self._read_buffer = memoryview(bytearray(REPLICA_READ_BUFFER_BYTES))
-        self._partial: memoryview | None = None  # a frame that has not come whole, or the head of one
-        self._end = 0  # of what came of it
+        self._partial: memoryview | None = None  # an incomplete frame, or an incomplete header
+        self._end = 0  # how much of it has arrived
 
     def get_buffer(self) -> memoryview:
+        """Return the buffer that the next bytes must be read into."""
         return self._read_buffer if self._partial is None else self._partial[self._end :]
 
     def buffer_updated(self, size: int) -> None:
+        """Process `size` bytes that were read into the buffer. Raises PeerError if they are not valid frames."""
         if self._partial is None:
             self._split_frames(self._read_buffer[:size])
             return
@@ -57,7 +61,7 @@ class BulkFrameReader:
             self._keep_partial(data)
 
     def _keep_partial(self, data: memoryview) -> None:
-        """Keep it, with place for the rest of its frame, or of the frame's head."""
+        """Copy `data` into a buffer that is large enough for the rest of its frame, or of the frame's header."""
         partial = self._allocate(self._size_of(data) if len(data) >= HEAD.size else HEAD.size)
         partial[: len(data)] = data
         self._partial, self._end = memoryview(partial), len(data)
@@ -71,7 +75,7 @@ class BulkFrameReader:
         self._sink(self._types(kind), data[HEAD.size :])
 
     def _size_of(self, data: memoryview) -> int:
-        """Of the frame whose head lies there."""
+        """Return the total size of the frame whose header is at the start of `data`."""
         size: int = HEAD.unpack_from(data)[0]
         if not HEAD.size - _LENGTH_BYTES <= size <= self.size_max:
             raise PeerError(f"a data process's frame of {size} bytes; the limit is {self.size_max}")

@@ -1,27 +1,25 @@
-"""What one node is told: a TOML file, or the same record built by code.
+"""The configuration of one node, read from a TOML file or built in code.
 
-    cell = "orders"            # name of the cell; a data directory of another cell is refused
+    cell = "orders"            # the cluster's name; a data directory of another cluster is rejected
     id = 1                     # this node
     data = "/var/lib/loggos"
-    host = "127.0.0.1"         # where this node listens, on all its ports; that of its own address below unless told
-
-    [ports]                    # zookeeper 2181, console 8080 unless told; the peer port is that of this node's address below
+    host = "127.0.0.1"         # the address that all ports bind to; by default, the host of this node's entry in [voters]
+    [ports]                    # by default zookeeper 2181 and console 8080; the peer port comes from [voters]
     zookeeper = 2181
-
-    [voters]                   # every voter's peer address, this node's too: where the others reach it
+    [voters]                   # the peer address of every voter, including this node
     1 = "127.0.0.1:2185"
     2 = "127.0.0.1:2195"
 
-`host` may be left out where this node's own address is one of its machine. It is needed where the others reach the node by
-another (behind address translation), or by a name that this machine takes for itself (127.0.1.1 in /etc/hosts): then name
-an address of the machine, or all of them ("0.0.0.0", "::"). One at which the others could never reach the node is refused:
-loopback here and not there, or the other way round, or "0.0.0.0" for an IPv6 address.
+`host` may be omitted if this node's own address belongs to its machine. It is needed if the others reach the node through address
+translation, or by a name that resolves to loopback on this machine (127.0.1.1 in /etc/hosts). Then set it to an address of the
+machine, or to all of them ("0.0.0.0", "::"). A `host` at which the others could never reach the node is rejected: loopback on
+only one side, or "0.0.0.0" for an IPv6 address.
 
-Where a release has data services, [place] may say where the node stands, so that what they keep is spread over what fails
-apart: rack, zone, region. Each of them has a section of its own.
+Each data service has a section of its own. [place] may give the node's rack, zone and region, so that the data services spread
+replicas over failure domains.
 
-Public addresses need TLS and authentication, or insecure = true. Unknown keys are errors that name the nearest known one.
-Pure but for `load`.
+Public addresses require insecure = true, because there is no TLS or authentication. An unknown key is an error that suggests the
+closest known key.
 """
 
 from __future__ import annotations
@@ -43,13 +41,12 @@ from loggos.base.limits import CONTAINER_CHECK_MS, HEARTBEAT_MS, SESSION_TICK_MS
 from loggos.lib.tabular.text import decode_text
 from loggos.node.members.state_machine import Location
 
-_NAME: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")  # of a machine
+_NAME: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")  # a host name
 _DIGEST: Final = re.compile(r"super:[A-Za-z0-9+/]{27}=")
 
 
 class Ports(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """TCP ports; 0 asks the system for a free one. `peer` need not be written: this node's own address among voters or learners
-    counts."""
+    """TCP ports; 0 picks a free port. `peer` may be omitted, because this node's address in `voters` or `learners` sets it."""
 
     zookeeper: int = 2181
     console: int = 8080
@@ -57,16 +54,16 @@ class Ports(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CoordinationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """ZooKeeper's knobs."""
+    """The settings of the coordination (ZooKeeper) service."""
 
     tick_ms: int = 2_000
     superuser_digest: str = ""  # "super:" + base64(sha1("super:password"))
-    connections_per_address_max: int = 0  # 0: no limit of its own
-    container_check_ms: int = CONTAINER_CHECK_MS  # a container goes when it was left empty for this long to twice as long
+    connections_per_address_max: int = 0  # 0: no separate limit
+    container_check_ms: int = CONTAINER_CHECK_MS  # an empty container is deleted after one to two of these intervals
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One node. `voters`: node id → "host:port" of its peer port, this node's own among them."""
+    """The configuration of one node. `voters` maps each node id, including this node's, to its peer address "host:port"."""
 
     id: int
     voters: dict[str, str]
@@ -78,40 +75,42 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     learners: dict[str, str] = {}
     insecure: bool = False
     place: Location = Location()
-    services: dict[str, dict[str, Any]] = {}  # [NAME] of each data service that this node serves
-    http_names: tuple[str, ...] = ()  # further names under which its HTTP ports are reached (origin_check.py)
+    services: dict[str, dict[str, Any]] = {}  # the section of each data service that this node runs
+    http_names: tuple[str, ...] = ()  # further host names that its HTTP ports accept (origin_check.py)
 
     @property
     def node(self) -> NodeId:
+        """This node's id."""
         return NodeId(self.id)
 
     @property
     def voter_ids(self) -> list[NodeId]:
+        """The ids of all voters, ascending."""
         return sorted(NodeId(int(name)) for name in self.voters)
 
     def peer_addresses(self) -> dict[NodeId, tuple[str, int]]:
-        """Every voter's and learner's peer address, by node id, ascending."""
+        """Return the peer address of every voter and learner, ordered by node id."""
         merged = {**self.voters, **self.learners}
         return {NodeId(int(name)): parse_address(merged[name]) for name in sorted(merged, key=int)}
 
     @property
     def own_address(self) -> tuple[str, int]:
-        """Where the other nodes reach this one."""
+        """The address at which the other nodes reach this one."""
         return self.peer_addresses()[self.node]
 
     @property
     def client_address(self) -> str:
-        """Where clients reach it: "host:port", or "" if the system is to choose the port."""
+        """The "host:port" at which ZooKeeper clients reach this node, or "" if the system picks the port."""
         return self.address_of(self.ports.zookeeper) if self.ports.zookeeper else ""
 
     def address_of(self, port: int) -> str:
-        """Where others reach a port of this node, wherever it listens."""
+        """Return the "host:port" at which others reach a port of this node, whatever address it binds to."""
         host = self.own_address[0]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """("host", port) of "host:port"; ConfigError otherwise."""
+    """Split "host:port" into the host and the port. Raises ConfigError if it is not valid."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
     if not is_host(host) or not is_number(port, 65535):
@@ -120,11 +119,12 @@ def parse_address(text: str) -> tuple[str, int]:
 
 
 def is_host(text: str) -> bool:
-    """An IP address, or a name that may be looked up."""
+    """Return whether `text` is an IP address or a valid host name."""
     return parse_ip(text) is not None or _NAME.fullmatch(text) is not None
 
 
 def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Return `host` as an IP address, or None if it is not one."""
     try:
         return ipaddress.ip_address(host)
     except ValueError:
@@ -132,11 +132,11 @@ def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def is_number(text: str, highest: int) -> bool:
-    """A whole number from 1 to `highest`, in ASCII digits, and not longer than that."""
+    """Return whether `text` is an integer from 1 to `highest`, in ASCII digits and with no more digits than `highest`."""
     return text.isascii() and text.isdigit() and len(text) <= len(str(highest)) and 0 < int(text) <= highest
 
 
-Sections = Mapping[str, type[msgspec.Struct]]  # of data services, by name: what may stand in them
+Sections = Mapping[str, type[msgspec.Struct]]  # the schema of each data service's section, by name
 NO_SECTIONS: Final[Sections] = MappingProxyType({})
 
 
@@ -147,8 +147,11 @@ def load(
     insecure: bool = False,
     sections: Sections = NO_SECTIONS,
 ) -> NodeConfig:
-    """Read and check a configuration file; ConfigError says what, where and how to mend it. `changes`: keys that override the
-    file's, those in [ports] and [coordination] one by one; without a path they are all there is."""
+    """Read and validate a configuration file. Raises ConfigError with the location, the problem and the fix.
+
+    `changes` overrides keys of the file; in [ports] and [coordination] it overrides single keys. Without a path, `changes` is the
+    whole configuration.
+    """
     data = {} if path is None else read(path)
     for key, value in (changes or {}).items():
         written = data.get(key)
@@ -160,16 +163,17 @@ def load(
 
 
 def read(path: str | Path) -> dict[str, Any]:
-    """What the file says, unchecked. ConfigError: it cannot be read, or is not TOML."""
+    """Return the file's contents without validation. Raises ConfigError if it cannot be read or is not TOML."""
     try:
         return tomllib.loads(decode_text(Path(path).read_bytes(), str(path)))
     except OSError as error:
         raise ConfigError(f"cannot read the configuration {path}: {error.strerror}: check the path and its permissions") from None
-    except (InputError, ValueError, RecursionError) as error:  # not text, not TOML, endless numbers, endless nesting
+    except (InputError, ValueError, RecursionError) as error:  # not text, not TOML, huge numbers, or too deeply nested
         raise ConfigError(f"{path} is not TOML: {error}") from None
 
 
 def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sections = NO_SECTIONS) -> NodeConfig:
+    """Build and validate a configuration from parsed TOML. Raises ConfigError, with `where` as the location."""
     known = [name for name in NodeConfig.__struct_fields__ if name != "services" and (sections or name != "place")]
     _check_known_keys(data, [*known, *sections], where, "")
     tables: Sections = {"ports": Ports, "coordination": CoordinationConfig, "place": Location, **sections}
@@ -193,14 +197,14 @@ def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sect
 
 
 def _check_peer_port(data: dict[str, Any], config: NodeConfig, where: str) -> None:
-    """Written twice, it must be the same."""
+    """Raise ConfigError if ports.peer is set and differs from the port of this node's own address."""
     port = config.own_address[1]
     if "peer" in data.get("ports", {}) and config.ports.peer != port:
         raise ConfigError(f"{where}: ports.peer is {config.ports.peer}, this node's address says {port}: leave ports.peer out")
 
 
 def check(config: NodeConfig, where: str = "configuration") -> None:
-    """Everything that types cannot say."""
+    """Validate everything that the field types cannot express. Raises ConfigError."""
     _check_nodes(config, where)
     if not config.cell or len(config.cell) > 100:
         raise ConfigError(f"{where}: cell needs a name of 1 to 100 characters")
@@ -228,7 +232,7 @@ def _check_nodes(config: NodeConfig, where: str) -> None:
 
 
 def is_node_id(name: str) -> bool:
-    """A whole number from 1 to NODE_ID_MAX, written in the one way."""
+    """Return whether `name` is an integer from 1 to NODE_ID_MAX, without leading zeros."""
     return is_number(name, NODE_ID_MAX) and name == str(int(name))
 
 
@@ -257,7 +261,7 @@ def _check_numbers(config: NodeConfig, where: str) -> None:
 
 
 def check_not_public(config: NodeConfig, where: str) -> None:
-    """Safe by default: there is no TLS yet, so only loopback, unless told otherwise."""
+    """Raise ConfigError if an address is not loopback and `insecure` is not set, because there is no TLS."""
     hosts = [config.host, *(address[0] for address in config.peer_addresses().values())]
     for host in hosts:
         if not config.insecure and not is_loopback(host):
@@ -276,8 +280,10 @@ def _check_host(config: NodeConfig, where: str) -> None:
 
 
 def may_be_reached(host: str, at: str) -> bool:
-    """Is a node that listens on `host` to be reached at `at`? Only what is sure counts against it: what a name stands for, and
-    which addresses are translated on the way, is not known here."""
+    """Return whether a node that binds to `host` can possibly be reached at `at`.
+
+    Only a certain mismatch returns False, because names are not resolved here and address translation is unknown.
+    """
     listens, reached = parse_ip(host), parse_ip(at)
     if listens is not None and listens.is_unspecified:
         return reached is None or reached.version == listens.version
@@ -288,6 +294,7 @@ def may_be_reached(host: str, at: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
+    """Return whether `host` is "localhost" or a loopback address."""
     address = parse_ip(host)
     return host == "localhost" if address is None else address.is_loopback
 

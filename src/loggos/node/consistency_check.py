@@ -1,17 +1,16 @@
-"""Agreement: this node tells the others what it holds, and judges what they say (rule 18).
+"""Detects diverged replicas by exchanging digests of the state (safety rule 18).
 
-Two digests are compared, each by a `DigestVotes` of its own (digests.py):
+Two digests are compared, each with its own `DigestVotes` (digests.py):
 
-    rolling   over every entry and what it left, at every DIGEST_EVERY slots; shows that nodes went different ways
-    full      over the whole state, by a walk beside the log (a scrub); shows also what was stored wrong and never read again
+    rolling   covers every entry and its results, every DIGEST_EVERY slots; detects that nodes applied the log differently
+    full      covers the whole state, by a background walk (a scrub); also detects corrupt state that is never read
 
-All nodes scrub at the same slots, for these follow from the replicated state alone (`is_due`): where the cell's clock, which the
-batches carry, passes a multiple of a time that grows with the state. So a restart or an installed snapshot puts nobody out of
-step, a difference is found in bounded time however much is written, and scrubs take a bounded share of the loop. A log that
-stands still is scrubbed where it stands. A scrub gives way to a snapshot; the others then compare without this node.
+All nodes scrub at the same slots, because `is_due` depends only on replicated state: a scrub is due when the cluster time passes
+a multiple of an interval that grows with the state. So a restart or an installed snapshot does not put a node out of step, a
+difference is found in bounded time under any load, and scrubs take a bounded share of the event loop. An idle log is scrubbed at
+its current slot. A snapshot preempts a scrub; the other nodes then compare without this one.
 
-The newest of both is told again every DIGEST_AGAIN_MS: to a node that was away, started, or lost a frame. Must not know what a
-machine's state is.
+The latest digests are resent every DIGEST_RESEND_MS, for peers that were away, have restarted or lost a frame.
 """
 
 from __future__ import annotations
@@ -34,14 +33,16 @@ PREEMPTED: Final = object()
 
 
 def is_due(before_ms: int, now_ms: int, items: int, least_ms: int = SCRUB_EVERY_MS) -> bool:
-    """Is the state, of so many items, to be compared after a batch that moved the cell's clock from `before_ms` to `now_ms`? The
-    times between are powers of two: nodes that do not count alike still meet at every slot of the longer one."""
+    """Return whether a scrub is due after a batch that moved the cluster time from `before_ms` to `now_ms`.
+
+    The intervals are powers of two, so nodes whose item counts differ still meet at every slot of the longer interval.
+    """
     every_ms = max(least_ms, 1 << (items * SCRUB_ITEM_MS).bit_length())
     return before_ms // every_ms != now_ms // every_ms
 
 
 class DigestStream:
-    """One kind of digest: how it travels, what was said of it, and the newest of this node."""
+    """One kind of digest: its wire format, the votes received for it, and this node's latest value."""
 
     def __init__(self, name: str, kind: FrameType, body: struct.Struct, digests: DigestVotes) -> None:
         self.name, self.kind, self.body, self.digests = name, kind, body, digests
@@ -49,34 +50,36 @@ class DigestStream:
 
     @property
     def agreed_slot(self) -> Slot:
+        """The latest slot at which a majority agreed with this node."""
         return self.digests.agreed_slot
 
 
 class ConsistencyChecker:
-    """One per replica, which hands over what it applied, ticks, and peers' frames."""
+    """Computes this node's digests and compares them with its peers'. The replica passes it applied slots, ticks and frames."""
 
-    every_ms: int = SCRUB_EVERY_MS  # a power of two; the simulation's is shorter
+    every_ms: int = SCRUB_EVERY_MS  # a power of two; the simulator uses a shorter interval
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         node, voters = replica.node, list(replica.engine.membership.voters)
         self.rolling = DigestStream("rolling", FrameType.DIGEST, DIGEST, DigestVotes(node, voters))
         self.full = DigestStream("full", FrameType.FULL_DIGEST, FULL_DIGEST, DigestVotes(node, voters))
-        self._walk: DigestSteps | None = None  # of the scrub that is under way
-        self._next_check_s = 0.0  # when to tell again, and to see whether the log stands still
-        self._idle_since: tuple[Slot, float] = (Slot(-1), 0.0)  # where it stood, and since when
+        self._walk: DigestSteps | None = None  # the scrub in progress
+        self._next_check_s = 0.0  # when to resend the digests and check for an idle log
+        self._idle_since: tuple[Slot, float] = (Slot(-1), 0.0)  # the last slot seen, and since when
 
     def applied(self, slot: Slot, before_ms: int) -> None:
-        """The slot was just applied; the cell's clock stood at `before_ms` before."""
+        """Publish or start any digest that is due after `slot`. `before_ms` is the cluster time before that slot."""
         registry = self._replica.registry
         if slot % DIGEST_EVERY == 0:
             self._publish(self.rolling, slot, registry.rolling_digest)
         now_ms, every_ms = registry.stamps.cluster_ms, self.every_ms
         if before_ms // every_ms != now_ms // every_ms and is_due(before_ms, now_ms, registry.item_count(), every_ms):
-            self._end_walk()  # that of somebody who asked at another slot: this one is compared
+            self._end_walk()  # a scrub that was started at another slot yields to this one, which all nodes compare
             self.scrub()
 
     def tick(self, now_s: float) -> None:
+        """Resend the latest digests when due, and scrub a log that has been idle for SCRUB_IDLE_MS."""
         if now_s < self._next_check_s:
             return
         self._next_check_s = now_s + DIGEST_RESEND_MS / 1000
@@ -92,7 +95,7 @@ class ConsistencyChecker:
     # --- scrubs --------------------------------------------------------------------------------------------------------------
 
     def scrub(self) -> None:
-        """Begin to make the full digest of the state as it is now, unless it was made, or a scrub or a snapshot is under way."""
+        """Start a full digest of the current state, unless it exists already or a scrub or a snapshot is in progress."""
         registry, newest = self._replica.registry, self.full.newest
         if self._walk is not None or (newest is not None and newest[0] == registry.slot):
             return
@@ -125,11 +128,11 @@ class ConsistencyChecker:
         self._replica.mesh.flush()
 
     def record_preempted(self) -> None:
-        """Nothing is lost: the others compare without this node, and it with them at the next slot that is due."""
+        """Count an abandoned scrub. It is harmless: this node takes part again at the next slot that is due."""
         self._replica.metrics.count("scrubs_given_up")
 
     async def _run_walk(self, walk: DigestSteps) -> int | None:
-        """None: it gave way, or the state that it walked over was replaced."""
+        """Run a scrub to its end. Return None if it was preempted or the state was replaced."""
         registry = self._replica.registry
         restores = registry.restores
         while True:
@@ -142,7 +145,7 @@ class ConsistencyChecker:
                 digest: int | None = stop.value
                 return digest
 
-    # --- telling and judging -------------------------------------------------------------------------------------------------
+    # --- publishing and comparing -----------------------------------------------------------------------------------------------
 
     def _publish(self, stream: DigestStream, slot: Slot, digest: int) -> None:
         stream.newest = (slot, digest)
@@ -155,9 +158,11 @@ class ConsistencyChecker:
             mesh.post(node, frame(stream.kind, stream.body.pack(slot, digest)))
 
     def on_rolling(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        """Handle a peer's rolling digest."""
         self._on_digest(self.rolling, node, body)
 
     def on_full(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        """Handle a peer's full digest."""
         self._on_digest(self.full, node, body)
 
     def _on_digest(self, stream: DigestStream, node: NodeId, body: bytes) -> None:
@@ -165,7 +170,7 @@ class ConsistencyChecker:
         self.compare(stream, Slot(slot), node, digest)
 
     def compare(self, stream: DigestStream, slot: Slot, node: NodeId, digest: int) -> Verdict:
-        """Take in what a node says, and act on what follows from it."""
+        """Record a node's digest. Stop this node if it differs from the majority, and stop writes if there is no majority."""
         verdict = stream.digests.record(slot, node, digest)
         if verdict is Verdict.WE_DIFFER:
             reason = f"this node's state at slot {slot} differs from the majority's by its {stream.name} digest"

@@ -1,10 +1,12 @@
-"""Runs what a service decides for its machine: where the cell leads, and nowhere else.
+"""Runs a service's reconciliation loop on the leader, and on no other node.
 
-`steps(changed, cell_ms)` looks at the service's tables and says what to propose, and when to look again if nobody writes. It is
-called after batches that changed one of the tables. Nothing more is asked for while something is out: the next steps see what the
-last ones did. Of more commands than may be out at once the first are proposed, and what had changed counts as changed once more.
-Each command must name what it changes by an epoch or a term, so that a late or doubled one does nothing. Commands are urgent: by
-them an overloaded cell helps itself.
+After a batch has changed one of the service's tables, `plan(changed, cluster_ms)` returns the commands to propose and the cluster
+time at which to run again even without changes. It is not called while commands are in flight, so each call sees the effects of
+the previous one. If it returns more commands than may be in flight, the first ones are proposed and the same keys count as
+changed again.
+
+Each command must name its target by an epoch or a term, so that a late or duplicate command has no effect. Commands have the
+highest priority, because an overloaded cluster needs them to recover.
 """
 
 from __future__ import annotations
@@ -21,13 +23,15 @@ from loggos.base.state_machine import Command
 from loggos.base.table import Table
 from loggos.node.log_listeners import BaseLogListener
 
-Changed = Sequence[Collection[Any]]  # keys, for each table
+Changed = Sequence[Collection[Any]]  # the changed keys of each table
 PlanFunction = Callable[[Changed, int], tuple[Sequence[Command], int | None]]
 
 
 class Controller(BaseLogListener):
-    """Implements Follower of `machine`. At the time that `steps` named, and when this node begins to lead, all rows count as
-    changed."""
+    """A `LogListener` that runs `plan` for one state machine.
+
+    All rows count as changed when this node becomes the leader, and at the time that `plan` requested.
+    """
 
     def __init__(self, env: Environment, log: Log, machine: int, tables: Sequence[Table[Any, Any]], plan: PlanFunction) -> None:
         self._env, self._log, self._machine, self._tables, self._plan = env, log, machine, tables, plan
@@ -38,9 +42,10 @@ class Controller(BaseLogListener):
         log.subscribe(machine, self)
 
     def stop(self) -> None:
+        """Cancel the effect of any pending timer."""
         self._stopped = True
 
-    # --- Follower ------------------------------------------------------------------------------------------------------------
+    # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
         self._in_flight.pop(command, None)
@@ -62,10 +67,10 @@ class Controller(BaseLogListener):
         if became_leader:
             self._reconcile_in(0)
 
-    # --- deciding ------------------------------------------------------------------------------------------------------------
+    # --- reconciling ------------------------------------------------------------------------------------------------------------
 
     def _reconcile_in(self, ms: int) -> None:
-        """Or sooner, if that was asked for already."""
+        """Reconcile all rows in `ms` milliseconds, unless that is already scheduled sooner."""
         at_s = self._env.loop.time() + ms / 1000
         if self._timer is not None:
             if self._timer.when() <= at_s:

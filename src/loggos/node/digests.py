@@ -1,8 +1,6 @@
-"""Do the nodes agree? Each tells the others its digests at slots that are the same for all; where they differ, the minority
-stops (rule 18). What is told when: consistency_check.py.
+"""Compares the digests that the nodes report for the same slot, so that a diverged minority stops (safety rule 18).
 
-`DigestVotes.hear` gives a verdict when a slot's votes decide something: AGREED, WE_DIFFER (a quorum holds another digest:
-this node must stop) or SPLIT (every voter has spoken and no digest has a quorum: writes must stop). Pure.
+This module only counts votes. consistency_check.py decides when digests are computed and sent.
 """
 
 from __future__ import annotations
@@ -14,10 +12,16 @@ from typing import Final
 from loggos.base.ids import NodeId, Slot
 
 DIGEST_EVERY: Final = 64  # slots between comparisons of rolling digests
-SLOTS_KEPT: Final = 64  # for which what was heard waits for who is slower
+SLOTS_KEPT: Final = 64  # undecided slots whose votes are kept for slower nodes
 
 
 class Verdict(IntEnum):
+    """The result of comparing the digests for one slot.
+
+    WE_DIFFER: a majority has another digest, so this node must stop. SPLIT: every voter has reported and no digest has a
+    majority, so writes must stop.
+    """
+
     UNDECIDED = 0
     AGREED = 1
     WE_DIFFER = 2
@@ -25,7 +29,7 @@ class Verdict(IntEnum):
 
 
 class DigestVotes:
-    """`voters`: whose word makes a majority; a learner compares itself with them and counts for nobody."""
+    """The digests received for recent slots. Only `voters` form a majority; a learner merely compares itself with them."""
 
     def __init__(self, node: NodeId, voters: Iterable[NodeId]) -> None:
         self._node, self._voters = node, sorted(voters)
@@ -33,6 +37,7 @@ class DigestVotes:
         self.agreed_slot = Slot(0)
 
     def record(self, slot: Slot, node: NodeId, digest: int) -> Verdict:
+        """Record a node's digest for `slot`, and return the verdict so far."""
         if slot <= self.agreed_slot or (node != self._node and node not in self._voters):
             return Verdict.UNDECIDED
         votes = self._votes.setdefault(slot, {})

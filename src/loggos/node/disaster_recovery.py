@@ -1,12 +1,13 @@
-"""What is left of a cell that has lost the data of a majority, made the beginning of a new one (docs/operations.md).
+"""Disaster recovery: starts a cluster from one node's data after a majority has lost theirs (docs/operations.md).
 
-Offline, and only because an operator says so: what the lost nodes alone had acknowledged is gone, and nobody can tell what that
-was. So nothing may pass for it: the state becomes a snapshot of a cell with a founding of its own, whose index lies above all
-that the old one can have given out (rule 9), and in which nobody has promised or accepted anything yet.
+This runs offline and only on an operator's command, because writes that only the lost nodes had acknowledged are gone and cannot
+be identified. Nothing may be mistaken for those writes. So the state becomes the snapshot of a cluster with another cluster id,
+with an index above every index that the old cluster can have issued (safety rule 9), and without any promises or accepted
+entries.
 
-The other voters join it empty. By the hello of the node that has the state (Standing.RECOVERED) they know that they are voters of
-the second kind, REFOUNDED. Only the snapshot says that these may vote, so they keep silent until they hold it: no quorum can
-begin without the state. Must not know any service.
+The other voters join empty. The hello of the node with the state (BootstrapState.RECOVERED) makes them take
+RECOVERED_INCARNATION. Only the snapshot lists that incarnation as a voter, so they cannot vote until they have received it, and
+no quorum can form without the state.
 """
 
 from __future__ import annotations
@@ -29,12 +30,15 @@ from loggos.storage.identity import CLUSTER_ID_BITS, FIRST_CLUSTER_ID, Identity
 from loggos.storage.recovery import JournalRecovery
 from loggos.storage.snapshots import SnapshotStore
 
-RECOVERED_INCARNATION = Incarnation(2)  # of all its voters
+RECOVERED_INCARNATION = Incarnation(2)  # of all voters of a recovered cluster
 BEFORE_RECOVERY = "before-recovery"  # the directories before-recovery-N hold the logs that were set aside
 
 
 async def read_state(disk: Disk, registry: StateMachineRegistry) -> list[DamageError]:
-    """Bring an empty registry as far as the directory goes, and say what of it cannot be read. Changes nothing there."""
+    """Load as much of the directory as possible into an empty registry, and return the errors for the unreadable parts.
+
+    Neither the journal nor a committed snapshot is modified.
+    """
     damages: list[DamageError] = []
     origin = NO_BALLOT
     try:
@@ -50,15 +54,17 @@ async def read_state(disk: Disk, registry: StateMachineRegistry) -> list[DamageE
     try:
         await recovery.scan()
     except DamageError as damage:
-        damages.append(damage)  # what comes before it has been found
+        damages.append(damage)  # the entries before the damage have been read
     for payload in accepted_payloads(recovery.found.entries, registry.slot, origin):
         registry.apply(Slot(registry.slot + 1), payload)
     return damages
 
 
 def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot) -> Iterator[bytes]:
-    """What this node accepted after a slot, up to the first gap: each batch as the state machine is given it, a no-op as b"". Any
-    of it may have been acknowledged. A batch counts only within an unbroken run of its leader's, as ever (rule 1)."""
+    """Yield the payloads that this node accepted after a slot, up to the first gap. Any of them may have been acknowledged.
+
+    A no-op yields b"", and so does a batch outside an unbroken run of its leader (safety rule 1).
+    """
     while (entry := entries.get(after := Slot(after + 1))) is not None:
         if entry.kind is EntryKind.NOOP:
             origin = entry.origin
@@ -68,13 +74,13 @@ def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot
 
 
 def new_identity(old: Identity, entropy: Entropy) -> Identity:
-    """Of the same node, in the new cell."""
+    """Return this node's identity in the recovered cluster, with a fresh cluster id."""
     cluster_id = FIRST_CLUSTER_ID + entropy.below(1 << CLUSTER_ID_BITS)
     return msgspec.structs.replace(old, incarnation=RECOVERED_INCARNATION, founding=cluster_id, has_journal=False, is_lost=False)
 
 
 async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, identity: Identity, floor: RecoveryFloor) -> None:
-    """Make an empty directory that of the node which brings this state into the new cell. Its identity is written last."""
+    """Write the registry's state, with a raised index, as the snapshot in an empty directory. The identity is written last."""
     registry.index = Index(floor.next_id(registry.index))
     vouches_from = Slot(registry.slot + 1)
     membership = Membership({NodeId(voter): Voter(RECOVERED_INCARNATION, vouches_from) for voter in identity.voters}, {})
@@ -86,8 +92,11 @@ async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, iden
 
 
 async def retire_log(disk: Disk) -> str:
-    """Move the log and the identity to a new directory, and return its name. The node then joins like an empty one, but with its
-    blocks and partitions. After a crash, run it again: the identity moves last."""
+    """Move the log and the identity to a fresh directory, and return its name.
+
+    The node then joins like an empty one, but keeps its blocks and partitions. This is safe to repeat after a crash, because the
+    identity moves last.
+    """
     aside = await identities.unused_name(disk, BEFORE_RECOVERY)
     await disk.make_directory(aside)
     await disk.sync_dir("")
@@ -105,8 +114,10 @@ async def has_retired_log(disk: Disk) -> bool:
 
 
 async def install_recovered_state(disk: Disk) -> str:
-    """What was made in `recovered/` becomes the data of this directory; what was here is kept, in the directory whose name this
-    gives. After a crash in the middle do it again: until the identity moves, the last of all, no node starts here."""
+    """Replace this directory's log with the contents of `recovered/`, and return the directory that holds the old log.
+
+    This is safe to repeat after a crash. The recovered identity moves last, and until then no node starts here.
+    """
     aside = await identities.unused_name(disk, BEFORE_RECOVERY)
     await disk.make_directory(aside)
     await disk.sync_dir("")

@@ -1,9 +1,9 @@
-"""Room on the disks of the cell: this node's is looked at once a second, beside the hot path; the others tell theirs by hello.
+"""Tracks free disk space in the cluster. This node checks its own every second, and peers report theirs in their hellos.
 
-A leader whose disk has less free than the reserve makes way for a voter with room, and writes on until one has taken over. Where
-no voter has room, clients' writes are refused, and whoever asks is told why; what little the cell itself writes (sessions that
-come and go) still finds its place, and what is left goes to snapshots, which let the journal shrink. A follower goes on as long
-as it can. What a full disk does is the journal's and the persister's affair. Knows no consensus, only who has room.
+A leader with less than the reserve free yields to a voter that has space, and keeps writing until one takes over. If no voter has
+space, client writes are rejected with the reason. The cluster's own small writes, such as opening and closing sessions, still
+fit, and the rest of the reserve is for snapshots, which let the journal shrink. A follower continues for as long as it can. The
+journal and the persister handle a disk that is completely full.
 """
 
 from __future__ import annotations
@@ -18,37 +18,40 @@ from loggos.base.limits import DISK_LOW_RESIGN_MS, DISK_SPACE_CHECK_MS
 
 
 class SpaceOwner(Protocol):
-    """Whom the watch tells."""
+    """What the monitor needs from its owner."""
 
-    def space_changed(self, is_low: bool, free_bytes: int) -> None: ...
+    def space_changed(self, is_low: bool, free_bytes: int) -> None:
+        """Called when this node's free space becomes low or recovers."""
 
     def last_write_found_no_space(self) -> bool:
-        """Did the last write find none, whatever the system says is free?"""
+        """Return whether the last write found the disk full, whatever the system reports as free."""
         ...
 
-    def reclaim_space(self) -> None: ...
+    def reclaim_space(self) -> None:
+        """Free some space if possible. Called at each check while space is low."""
 
-    def yield_leadership(self) -> None: ...
+    def yield_leadership(self) -> None:
+        """Give up leadership, if this node leads."""
 
 
 class DiskSpaceMonitor:
-    """One per replica. `run` is its only task, spawned once. `votes`: may this node lead?"""
+    """Monitors disk space for one replica. Spawn `run` once. `votes` is True if this node is a voter and so may lead."""
 
     def __init__(self, disk: Disk, owner: SpaceOwner, clock: Clock, reserve_bytes: int, node: NodeId, *, votes: bool) -> None:
         self._disk, self._owner, self._clock, self.reserve_bytes = disk, owner, clock, reserve_bytes
         self._node, self._votes = node, votes
         self.is_low = False
         self._free_bytes = 0
-        self._has_space: dict[NodeId, bool] = {node: True} if votes else {}  # of each voter that is here, by its own word
-        self._yields_s = 0.0  # when it makes way next, if it leads
+        self._has_space: dict[NodeId, bool] = {node: True} if votes else {}  # as reported by each connected voter
+        self._yields_s = 0.0  # the earliest time at which to yield leadership
 
     async def run(self) -> None:
-        """Look, for ever."""
+        """Check the free space periodically, forever."""
         while True:
             try:
                 self._update(await self._disk.free_bytes())
             except StorageError:
-                pass  # room is unknown; a disk that fails shows itself where it is written
+                pass  # the free space is unknown; a failing disk is detected by the next write
             await asyncio.sleep(DISK_SPACE_CHECK_MS / 1000)
 
     def _update(self, free_bytes: int) -> None:
@@ -58,7 +61,7 @@ class DiskSpaceMonitor:
             if self._votes:
                 self._has_space[self._node] = not self.is_low
             self._owner.space_changed(self.is_low, free_bytes)
-            self._yields_s = self._clock.monotonic() + 2 * DISK_SPACE_CHECK_MS / 1000  # the others will have looked, too
+            self._yields_s = self._clock.monotonic() + 2 * DISK_SPACE_CHECK_MS / 1000  # by then the others have checked too
         if self.is_low:
             self._owner.reclaim_space()
             if not self.is_cluster_full() and self._clock.monotonic() >= self._yields_s:
@@ -66,23 +69,26 @@ class DiskSpaceMonitor:
                 self._owner.yield_leadership()
 
     def is_below_reserve(self, free_bytes: int) -> bool:
+        """Return whether this much free space is less than the reserve."""
         return free_bytes < self.reserve_bytes
 
     @property
     def shortage(self) -> str:
-        """For people: what there is too little of."""
+        """A description of the shortage, for messages."""
         if self.is_low and not self.is_below_reserve(self._free_bytes):
             return f"writes find none, though {self._free_bytes >> 20} MiB are free: see its quota, and its inodes by df -i"
         return f"less than {self.reserve_bytes >> 20} MiB free"
 
-    # --- the cell ------------------------------------------------------------------------------------------------------------
+    # --- the cluster ------------------------------------------------------------------------------------------------------------
 
     def update_peer(self, voter: NodeId, has_space: bool) -> None:
+        """Record whether a voter has space."""
         self._has_space[voter] = has_space
 
     def lost(self, node: NodeId) -> None:
+        """Forget a disconnected voter."""
         self._has_space.pop(node, None)
 
     def is_cluster_full(self) -> bool:
-        """Has no voter room, of those that are here?"""
+        """Return whether none of the connected voters has space."""
         return bool(self._has_space) and not any(self._has_space.values())

@@ -1,8 +1,8 @@
-"""Bringing a feature level that machines wait for (registry.py), where nobody writes: rule 15.
+"""Activates a feature level that an inactive state machine needs, in a cluster without writes (safety rule 15).
 
-A cell passes to the newest level that all its nodes know with the next write. A machine that is shut until then cannot write. So
-where somebody attends to it, the leader proposes a batch without commands; a follower hands it none, and it does the same. A cell
-in which nobody does is left alone.
+A cluster normally moves to the newest common level with its next write, but an inactive state machine cannot write. So if a
+service is waiting for such a state machine, the leader proposes an empty batch. A follower triggers that by forwarding an empty
+proposal. Without a waiting service, nothing is proposed.
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ if TYPE_CHECKING:
 
 
 class FeatureActivator:
-    """Of one replica. `tick` while a machine is shut."""
+    """Triggers the move to a higher feature level for one replica."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._requested_s = float("-inf")
 
     def tick(self) -> None:
+        """Propose or request an empty batch if that would activate a needed level. Call this while a state machine is inactive."""
         replica, leader = self._replica, self._replica.leader
         needed = self._needed_levels()
         if not needed or leader == NO_NODE or replica.levels.next(replica.level) < min(needed):
@@ -37,7 +38,7 @@ class FeatureActivator:
             replica.mesh.post(leader, frame(FrameType.FORWARD, EPOCH.pack(replica.outbox.epoch)))
 
     def _needed_levels(self) -> list[int]:
-        """The levels that somebody waits for."""
+        """Return the levels of the inactive state machines that have waiters."""
         registry = self._replica.registry
         listeners = ((level, registry.listeners.get(machine)) for machine, level in registry.inactive.items())
         return [level for level, listener in listeners if listener is not None and listener.has_waiters()]

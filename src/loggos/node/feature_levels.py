@@ -1,12 +1,13 @@
-"""Feature levels: the rules by which a batch of the log is applied (rule 15).
+"""Feature levels: the versions of the rules by which a batch is applied (safety rule 15).
 
-Every batch carries its level, stamped by the leader that proposed it. A release knows the levels of a range. One in which the
-same command leaves something else than before, or in which there is a new command, takes the next level, and keeps the rules of
-the older ones for as long as it knows them: machines are told the level with the other stamps. A leader goes on to the newest
-level that every node of the cell knows, while all are there to say so. So a cell passes to the new rules at one slot, once the
-last node runs the new release, and every node that applies the log again does as all did the first time.
+The leader stamps a level on every batch, and state machines receive it with the other stamps. A release supports a range of
+levels. A release that adds a command or changes the effect of one takes the next level, and keeps the old rules for as long as it
+supports the old levels.
 
-Levels begin at 3: before the first release these bytes had another meaning. Pure.
+The leader moves to the newest level that all nodes support, and only while all are connected. So a cluster switches at a single
+slot, after its last node is upgraded, and replaying the log always gives the original result.
+
+Levels start at 3, because this byte had another meaning before the first release.
 """
 
 from __future__ import annotations
@@ -25,11 +26,12 @@ NO_LEVELS: Final = range(0)
 
 
 def format_levels(levels: range) -> str:
+    """Format a range of levels for a message."""
     return f"{levels[0]} to {levels[-1]}" if len(levels) > 1 else f"{levels[0]}"
 
 
 def check_level_known(level: int, known: range, what: str) -> None:
-    """ConfigError if this release does not know the rules that `what` was made under."""
+    """Raise ConfigError if this release does not support the level at which `what` was written."""
     if level in known:
         return
     if level > known[-1]:
@@ -40,30 +42,33 @@ def check_level_known(level: int, known: range, what: str) -> None:
 
 
 def level_not_active_error(what: str, needed: int, in_force: int) -> NotReadyError:
-    """Why something may not be proposed yet."""
+    """Return the error for a proposal that needs a feature level which is not active yet."""
     reason = f"feature level {needed}, and level {in_force} is in force"
     return NotReadyError(f"{what} came with {reason}: it can be used once all nodes run this release")
 
 
 class ClusterLevels:
-    """What the nodes of a cell know, by the word of those that run now."""
+    """The feature levels that the nodes of the cluster support, as reported in their hellos."""
 
     def __init__(self, known: range, others: Iterable[NodeId]) -> None:
         self._known = known
-        self._others = dict.fromkeys(others, NO_LEVELS)  # who is not there knows none
+        self._others = dict.fromkeys(others, NO_LEVELS)  # a disconnected node counts as supporting none
         self._recompute(NO_LEVEL)
 
     def update(self, node: NodeId, known: range) -> None:
+        """Record the levels that a node supports."""
         self._others[node] = known
         self._recompute(self._cached_for)
 
     def lost(self, node: NodeId) -> None:
-        """It may come back as another release."""
+        """Forget a disconnected node's levels, because it may return with another release."""
         self.update(node, NO_LEVELS)
 
     def next(self, in_force: int) -> int:
-        """The level to stamp next: the newest that all know; the one in force while any node is away, or does not know that one
-        and so may have to go back to the release that does."""
+        """Return the level to stamp on the next batch: the newest that all nodes support.
+
+        It stays at `in_force` while any node is disconnected, or does not support that level and so may have to be rolled back.
+        """
         if in_force != self._cached_for:
             self._recompute(in_force)
         return self._cached_level

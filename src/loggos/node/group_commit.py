@@ -1,7 +1,7 @@
-"""Group commit: when a leader proposes the next slot (`decisions/0005-group-commit.md`).
+"""Group commit: decides when the leader proposes its next slot.
 
-What waits behind a slot in flight leaves together, but large batches and far peers are pipelined. When a slot is chosen, its
-writers are awaited for a moment: they will soon have something to write, as a rule. Knows how much waits, not what.
+Commands that queue behind a slot in flight are proposed together, but large batches and slow round trips are pipelined. After a
+slot is chosen, the leader waits briefly for its writers, because they usually write again at once.
 """
 
 from __future__ import annotations
@@ -22,35 +22,37 @@ from loggos.node.outbox import Outbox
 
 
 class Proposer(Protocol):
-    """What is asked of the engine."""
+    """The part of the engine that group commit uses."""
 
-    def can_propose(self) -> bool: ...
+    def can_propose(self) -> bool:
+        """Return whether the engine would accept a batch."""
 
-    def in_flight(self) -> int: ...
+    def in_flight(self) -> int:
+        """Return the number of slots that are proposed and not yet chosen."""
 
 
 class GroupCommit:
-    """One per replica. `wake`: called when it may be time, though nothing else has happened."""
+    """The group commit policy of one replica. It calls `wake` when a wait has ended and a proposal may be due."""
 
     def __init__(
         self, engine: Proposer, outbox: Outbox, clock: Clock, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]
     ) -> None:
         self._engine, self._outbox, self._clock, self._loop, self._wake = engine, outbox, clock, loop, wake
         self._proposed_s = 0.0  # when the last slot was proposed
-        self._proposed_runs = 0  # how many runs it took; 0 once it is chosen
-        self._awaited_runs = 0  # how many the next one waits for
+        self._proposed_runs = 0  # the number of runs in that slot; 0 once it is chosen
+        self._awaited_runs = 0  # the number of runs that the next slot waits for
         self._awaited_until_s = 0.0
-        self._has_waited = False  # for writers of the last slot
-        self._skips_left = 0  # so many slots wait for nobody
-        self._skip_backoff = 0  # how many were left out after the last wait, which was in vain
+        self._has_waited = False  # the next slot has waited for the writers of the last one
+        self._skips_left = 0  # this many slots skip the wait
+        self._skip_backoff = 0  # the number of slots skipped after the last useless wait
         self._is_timer_set = False
 
     def record_proposal(self) -> None:
-        """All that waits, or as much as a slot takes, is about to be proposed."""
+        """Record that the queued runs, or as many as fit in a slot, are about to be proposed."""
         self._proposed_s, self._proposed_runs = self._clock.monotonic(), self._outbox.queue_runs
 
     def check_chosen(self) -> None:
-        """Was the last slot chosen since? Whoever wrote in it, or waits behind it, is awaited from now on."""
+        """If the last slot has been chosen, start waiting for the writers that were in it or queued behind it."""
         if not self._proposed_runs or self._engine.in_flight():
             return
         if self._skips_left:
@@ -63,7 +65,7 @@ class GroupCommit:
         self._has_waited = False
 
     def should_propose(self) -> bool:
-        """Shall what waits be proposed now?"""
+        """Return whether the queued runs should be proposed at this moment."""
         if not self._engine.can_propose():
             return False
         if self._outbox.queue_bytes >= EARLY_SLOT_BYTES:
@@ -83,7 +85,7 @@ class GroupCommit:
         return True
 
     def _adjust_backoff(self) -> None:
-        """If not half of the awaited came, they are further away than GATHER_MS, or have gone: they are awaited less often."""
+        """Wait less often if fewer than half of the writers returned: they are further than GROUP_COMMIT_WAIT_MS away, or gone."""
         self._has_waited = False
         if 2 * self._outbox.queue_runs >= self._awaited_runs:
             self._skip_backoff = 0

@@ -1,8 +1,8 @@
-"""Who leads, as this node acts on it: what its services are told of that, and the cell's clock.
+"""Tracks the leader as this node's services see it, and keeps the cluster time while this node leads.
 
-News of the engine count once all that was chosen before them is applied here. When another node leads, or the way to the leader
-breaks, the fate of what this node has handed over is unknown, and its services are interrupted (rule 12, outbox.py). A leader's
-clock goes on from the last batch that was applied (rule 14).
+This node acts as a settled leader only after it has applied everything that was chosen before its term. When another node becomes
+leader or the connection to the leader breaks, the outcome of pending proposals is unknown, and the services are interrupted
+(safety rule 12, outbox.py). A leader's cluster time continues from the last applied batch (safety rule 14).
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 
 
 class LeaderTracker:
-    """Of one replica."""
+    """One replica's view of the leader."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self.status = replica.engine.status()  # as this node acts on it
-        self._pending_status: Status | None = None  # not yet acted on
-        self._announced_leader = NO_NODE  # what services know
-        self._term_cluster_ms = 0  # the cell's clock when this node's term as leader began
+        self.status = replica.engine.status()  # the status that this node acts on
+        self._pending_status: Status | None = None  # reported by the engine and not yet acted on
+        self._announced_leader = NO_NODE  # the leader that the services were last notified of
+        self._term_cluster_ms = 0  # the cluster time when this node's term began
         self._term_began_s = 0.0
         self._has_led = False  # since the last interruption
 
     @property
     def leader(self) -> NodeId:
-        """Who leads and takes proposals; 0 while nobody known does, or hears what this node sends."""
+        """The leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
         status = self.status
         if not status.is_reachable or (status.leader == self._replica.node and not status.settled):
             return NO_NODE
@@ -38,22 +38,23 @@ class LeaderTracker:
 
     @property
     def cluster_ms(self) -> int:
+        """The cluster time: running on a settled leader, and that of the last applied batch on other nodes."""
         if self.status.settled:
             return self._term_cluster_ms + int(self.term_elapsed_s * 1000)
         return self._replica.registry.stamps.cluster_ms
 
     @property
     def term_elapsed_s(self) -> float:
-        """For how long it has led; means nothing of a follower."""
+        """The seconds since this node's term began. It is meaningful only on the leader."""
         return self._replica.env.clock.monotonic() - self._term_began_s
 
     def update(self, status: Status | None) -> None:
-        """What the engine says has changed, if anything."""
+        """Take the status of a Ready, which is None if it has not changed."""
         self._pending_status = status or self._pending_status
         self.apply_pending()
 
     def apply_pending(self) -> None:
-        """Act on the news, unless what was chosen before this node's term is not applied yet."""
+        """Act on the pending status, unless this node leads and has not yet applied what was chosen before its term."""
         status = self._pending_status
         if status is not None and not (status.settled and self._replica.registry.slot < status.chosen):
             self._pending_status = None
@@ -65,26 +66,27 @@ class LeaderTracker:
             self.begin_term()
         self.status = new
         if (old.leader, old.ballot) != (new.leader, new.ballot):
-            if new.leader != NO_NODE:  # until another leads, what is on its way may yet be applied, and where should clients go?
+            if new.leader != NO_NODE:  # without a leader, pending proposals may still be applied, and clients have no better node
                 self.interrupt()
             replica.log("leader", leader=new.leader, ballot=new.ballot, role=new.role.name.lower())
         if old.is_reachable and not new.is_reachable:
-            self.interrupt()  # what is on its way may never arrive
+            self.interrupt()  # pending proposals may never arrive
             replica.log("not heard by the leader", leader=new.leader)
         self._has_led = self._has_led or new.settled
         if self.leader != self._announced_leader:
             self._announced_leader = self.leader
-            replica.schedule()  # what waited for a leader goes on
+            replica.schedule()  # proposals that waited for a leader can continue
             replica.metrics.count("leader_changes")
             for listener in replica.registry.listeners.values():
                 listener.leader_changed(self._announced_leader, self._announced_leader == replica.node)
 
     def begin_term(self) -> None:
+        """Continue the cluster time from the last applied batch."""
         self._term_cluster_ms = self._replica.registry.stamps.cluster_ms
         self._term_began_s = self._replica.env.clock.monotonic()
 
     def interrupt(self) -> None:
-        """What this node waits for may never be seen applied."""
+        """Give up on the pending proposals, and notify the services that their outcome is unknown."""
         has_led, self._has_led = self._has_led, self.status.settled
         if self._replica.outbox.interrupt(has_led):
             self._replica.metrics.count("interruptions")

@@ -1,7 +1,7 @@
-"""Followers: what most of them have in common, and several of one machine told as one, as where a service of the cell's process
-follows it beside processes at the socket.
+"""Helpers for `LogListener`: a base class with empty callbacks, and a composite for several listeners of one state machine.
 
-Each is told everything, in the order in which they came. Whose command is being applied, `Outbox.proposer` says.
+A composite calls its listeners in the order in which they subscribed. `Outbox.proposer` identifies the proposer of the command
+that is being applied.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from loggos.base.interfaces import LogListener
 
 
 class BaseLogListener:
-    """A follower that waits for no replies, and is told of every command. Override what it is to hear."""
+    """A `LogListener` that wants no replies and is notified of every command. Override the callbacks that you need."""
 
     def wants_reply(self, command: bytes) -> bool:
         return False
@@ -42,19 +42,19 @@ class BaseLogListener:
 
 
 class CompositeListener:
-    """Implements Follower."""
+    """A `LogListener` that passes every call on to several listeners."""
 
     def __init__(self, listeners: tuple[LogListener, ...]) -> None:
         self.listeners = listeners
 
     def wants_reply(self, command: bytes) -> bool:
-        return True in [listener.wants_reply(command) for listener in self.listeners]  # each is asked
+        return True in [listener.wants_reply(command) for listener in self.listeners]  # a list, so that every listener is called
 
     def has_waiters(self) -> bool:
         return any(listener.has_waiters() for listener in self.listeners)
 
     def needs_every_command(self) -> bool:
-        for listener in self.listeners:  # noqa: SIM110 (asked for every write, so it spares a generator)
+        for listener in self.listeners:  # noqa: SIM110  # called for every write, so it avoids a generator
             if listener.needs_every_command():
                 return True
         return False
@@ -89,14 +89,14 @@ class CompositeListener:
 
 
 def combine_listeners(present: LogListener | None, listener: LogListener) -> LogListener:
-    """Both, in this order."""
+    """Return one listener that notifies `present`, if there is one, and then `listener`."""
     if present is None:
         return listener
     return CompositeListener((*flatten_listeners(present), listener))
 
 
 def flatten_listeners(listener: LogListener | None) -> tuple[LogListener, ...]:
-    """Those that are told as this one."""
+    """Return the individual listeners behind a listener that may be a composite or None."""
     if isinstance(listener, CompositeListener):
         return listener.listeners
     return () if listener is None else (listener,)

@@ -1,20 +1,21 @@
-"""One member of the cell, from its data directory to a running replica: recovery, first start, and coming back from
-loss.
+"""Starts one member of the cluster from its data directory: normal recovery, bootstrap, and rejoining after data loss.
 
-    identity          journal and snapshots      becomes
-    none              none                       a founding voter, if every other voter answers and none has begun; else a
-                                                 lost voter (rule 6)
-    sound             sound                      what it was
-    lost or damaged   sound, with a copy of it   what it was
-    begun             damaged, not a torn tail   set aside, then a lost voter; the only voter of its cell stops instead
-    lost or damaged   anything else              the same
-    of another cell, other voters, or a newer version    ConfigError, nothing touched
+    identity          journal and snapshots        the node starts as
+    none              none                         an initial voter, if all other voters respond and none has started;
+                                                   otherwise a lost voter (safety rule 6)
+    valid             valid                        what it was
+    lost or corrupt   valid, with a copy of it     what it was
+    has a journal     corrupt, not a torn tail     a lost voter, after quarantining its data; a sole voter stops instead
+    lost or corrupt   anything else                the same
 
-A lost voter takes a fresh incarnation, vouches for nothing, and follows until the log has taken it back
-(docs/internals/log.md). A founding voter does not campaign before it has seen that every voter has an identity. The lowest
-founding voter draws the cell's founding, and the others have it from there: by it a node knows the nodes of its cell from those
-of another with the same name. One that finds itself among a majority of strangers stops. A cell may also begin with what was left
-of an earlier one (disaster_recovery.py). Must not know any service.
+A directory of another cluster, other voters or a newer format raises ConfigError and is not modified.
+
+A lost voter takes a fresh incarnation, vouches for nothing, and follows the log until its Rejoin is chosen
+(docs/internals/log.md). An initial voter does not campaign until it has seen that every voter has an identity.
+
+The initial voter with the lowest id picks a random cluster id, and the others adopt it. The id distinguishes clusters that have
+the same name. A node stops if a majority of the voters has another cluster id. A cluster may also start from the remains of an
+earlier one (disaster_recovery.py).
 """
 
 from __future__ import annotations
@@ -64,8 +65,10 @@ NOTHING_TO_REJOIN = (
 
 @dataclass(frozen=True, slots=True)
 class MemberComponents:
-    """What a member is made of. Tests hand over subclasses that break one rule each. `replaying`: an engine that at a start only
-    delivers what lies in the journal."""
+    """The classes that a member is built from. Tests pass subclasses that each break one rule.
+
+    `replaying` is the engine that only delivers the journal's entries at startup.
+    """
 
     engine: Callable[..., Engine] = Paxos
     replaying: Callable[..., Engine] = Paxos
@@ -79,7 +82,7 @@ class MemberComponents:
 
 @dataclass(slots=True)
 class _DataDirectory:
-    """What the data directory holds."""
+    """The opened contents of the data directory."""
 
     identity: Identity
     recovered: RecoveredJournal
@@ -93,15 +96,16 @@ async def _load_identity(config: NodeConfig, disk: Disk) -> Identity | None:
 
 
 async def check_data_directory(config: NodeConfig, disk: Disk) -> None:
-    """ConfigError if the data directory is another's by its identity, or that is of a newer format. Nothing is written. A damaged
-    one passes: what to do about it is the member's to know."""
+    """Raise ConfigError if the data directory belongs to another node or cluster, or has a newer format.
+
+    Nothing is written. A damaged directory passes, because `ClusterMember.start` handles that case.
+    """
     with suppress(DamageError):
         await _load_identity(config, disk)
 
 
 class ClusterMember:
-    """`start` returns when the replica runs; it may still wait for its peers. `attach(replica)` gives services their place before
-    anything is applied."""
+    """One member of the cluster. It opens the data directory, connects to its peers and runs the replica."""
 
     def __init__(
         self,
@@ -116,23 +120,28 @@ class ClusterMember:
         self.config, self.env, self.log = config, env, log
         self.metrics = Metrics()
         self.replica: Replica | None = None
-        self.may_start_empty = True  # False: the directory holds replicas that only a recovered state accounts for
+        self.may_start_empty = True  # False if the directory holds blocks or partitions that only a recovered state accounts for
         self._components = components or MemberComponents()
         self._sizes = self._components.sizes
         self._make_machines = make_machines
         self._fatal = fatal
         self._voters = config.voter_ids
         self._hellos: dict[NodeId, Hello] = {}
-        self._foreign: set[NodeId] = set()  # peers' places taken by nodes of another cell
+        self._foreign: set[NodeId] = set()  # peers whose address is used by a node of another cluster
         self._hello_received = asyncio.Event()
-        self._answering: dict[NodeId, None] | None = None  # peers heard since nobody leads; None: somebody does
+        # peers that sent a frame since the last check; None while there is a leader
+        self._answering: dict[NodeId, None] | None = None
         hello, addresses = self._hello(BootstrapState.EMPTY, 0, NO_CLUSTER_ID), config.peer_addresses()
         self.mesh = PeerMesh(env, self, hello, addresses, log, self.metrics.count, handshakes_max)
 
     # --- start ---------------------------------------------------------------------------------------------------------------
 
     async def start(self, attach: Callable[[Replica], None]) -> None:
-        """ConfigError: the directory or the addresses cannot be used. DamageError: the only voter of its cell is damaged."""
+        """Open the data directory and start the replica, which may then still be waiting for its peers.
+
+        `attach(replica)` is called before the replica starts, so that services can subscribe. Raises ConfigError if the directory
+        or an address is not usable, and DamageError if the cluster's only voter has damaged data.
+        """
         self._sizes = fit_to_volume(self._sizes, await self.env.disk.volume_bytes(), self.config.data)
         identity = await self._load()
         if identity is None:
@@ -148,7 +157,7 @@ class ClusterMember:
         await self._run(found, attach)
 
     async def _load(self) -> Identity | None:
-        """The identity; None: there is none, or it is lost, and the other voters must say which cell this is."""
+        """Return the identity, or None if it is missing or lost and the other voters must supply the cluster id."""
         try:
             identity = await _load_identity(self.config, self.env.disk)
         except DamageError as damage:
@@ -168,7 +177,7 @@ class ClusterMember:
         return identity
 
     def _mark_lost(self) -> None:
-        """Whatever this directory's earlier lives promised, nobody knows any more."""
+        """Report in the hello that this node has lost the promises of its earlier incarnations."""
         self.mesh.hello = msgspec.structs.replace(self.mesh.hello, standing=BootstrapState.LOST)
 
     def _peer_port(self) -> int:
@@ -185,7 +194,7 @@ class ClusterMember:
         return self._hello(standing, found.identity.incarnation, found.identity.founding)
 
     def _is_fresh(self, found: _DataDirectory) -> bool:
-        """A founding voter that has promised and accepted nothing."""
+        """Return whether this is an initial voter that has not promised or accepted anything."""
         recovered, incarnation = found.recovered, found.identity.incarnation
         is_empty = not recovered.hard_state.promised and not recovered.entries
         return is_empty and (
@@ -214,15 +223,14 @@ class ClusterMember:
         return found
 
     def _check_no_gap(self, found: _DataDirectory) -> None:
-        """What was chosen here must be whole from the snapshot on, or this directory has lost something."""
+        """Raise DamageError if a chosen slot after the snapshot is missing from the journal."""
         held = found.recovered.entries
         for slot in range(found.recovered.deferred_upto + 1, found.recovered.hard_state.chosen + 1):
             if Slot(slot) not in held:
                 raise DamageError("journal", 0, f"slot {slot} was chosen here and is neither in the journal nor in a snapshot")
 
     async def _open_new(self, identity: Identity) -> _DataDirectory:
-        """Make an empty journal, and only then say that this identity has begun: a begun identity without a journal
-        has lost it."""
+        """Create an empty journal, and only then set `has_journal`. An identity with that flag and no journal has lost it."""
         await identities.write(self.env.disk, identity)
         found = await self._open(identity)
         found.identity = msgspec.structs.replace(identity, has_journal=True)
@@ -249,7 +257,7 @@ class ClusterMember:
         return found.recovered.is_fresh or found.identity.is_lost
 
     async def _quarantine(self, identity: Identity, error: DamageError) -> None:
-        """`quarantine_damaged` marks the identity as lost first, so no crash in between can pass for a sound voter."""
+        """Move damaged data aside. The identity is marked as lost first, so after a crash it cannot pass for an intact voter."""
         self.metrics.count("directories_set_aside")
         directory = await identities.quarantine_damaged(self.env.disk, identity)
         self.log("damaged data set aside", why=str(error), to=directory)
@@ -261,10 +269,10 @@ class ClusterMember:
         voters = [int(node) for node in self._voters]
         return Identity(cell=self.config.cell, node=self.config.node, incarnation=incarnation, voters=voters, founding=cluster_id)
 
-    # --- first start ---------------------------------------------------------------------------------------------------------
+    # --- bootstrap --------------------------------------------------------------------------------------------------------------
 
     async def _first_identity(self) -> Identity:
-        """An empty directory: wait until the other voters say what this node is to be."""
+        """For an empty directory, wait until the other voters' hellos determine this node's identity."""
         while (identity := self._identity_from_peers()) is None:
             self._hello_received.clear()
             try:
@@ -274,7 +282,7 @@ class ClusterMember:
         return identity
 
     def _bootstrap_status(self) -> dict[str, Any]:
-        """For people: whom this node waits for, and if all are here, what they do not agree on."""
+        """Return log fields that name the voters this node is waiting for, or what the voters disagree on."""
         missing = [int(n) for n in self._voters if n != self.config.node and n not in self._hellos]
         lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.standing == BootstrapState.LOST]
         awaited: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
@@ -286,7 +294,10 @@ class ClusterMember:
         return awaited
 
     def _identity_from_peers(self) -> Identity | None:
-        """Rule 6: a founding voter only if all initial voters are here and none has begun; None: not known yet."""
+        """Return this node's first identity, or None if it cannot be determined yet.
+
+        The node is an initial voter only if all other voters are connected and none has started (safety rule 6).
+        """
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
         connected = [hello for hello in others if hello is not None]
         named = Counter([hello.founding for hello in connected if hello.founding])
@@ -354,7 +365,7 @@ class ClusterMember:
             replica.peer_hello(node, self._hellos[node])
 
     async def _log_missing_leader(self, replica: Replica) -> None:
-        """For people: once it lasts, and again when the reason is another."""
+        """Log why there is no leader once that has lasted a while, and again whenever the reason changes."""
         logged: dict[str, Any] | None = None
         while True:
             await asyncio.sleep(NO_LEADER_LOG_MS / 1000)
@@ -366,8 +377,11 @@ class ClusterMember:
                 self.log("no leader", **reason)
 
     def _no_leader_fields(self, replica: Replica, answering: dict[NodeId, None]) -> dict[str, Any]:
-        """Which voters are missing, which are connected and say nothing, and which have lost their data and wait to be taken
-        back. One that has lost its own knows nobody else's life, and is told nothing."""
+        """Return log fields that name the voters which are missing, connected but silent, or waiting to rejoin after data loss.
+
+        A node that has lost its own data does not know the others' incarnations and gets no messages, so it reports only itself
+        and the missing voters.
+        """
         voters, mine = replica.engine.membership.voters, self.config.node
         incarnations = {node: hello.incarnation for node, hello in self._hellos.items() if self.mesh.is_up(node)}
         missing = [int(node) for node in voters if node != mine and node not in incarnations]
@@ -381,11 +395,11 @@ class ClusterMember:
         return found if missing or hanging else {"why": "all voters are here, and have not agreed yet: are their disks slow?"}
 
     def _on_established(self) -> None:
-        """Time passes for the engine: from now on this node may promise, so an empty peer must not take it for a virgin."""
+        """Announce that this node may make promises from here on, so that an empty peer does not bootstrap a cluster with it."""
         self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, standing=BootstrapState.ESTABLISHED))
 
     def _on_recovered(self) -> None:
-        """All that was chosen here before is applied: from now on the others may count on what this release knows (rule 15)."""
+        """Announce the supported feature levels, once everything chosen before the restart is applied (safety rule 15)."""
         levels = self._components.registry.levels
         self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, levels=(levels[0], levels[-1])))
 
@@ -394,7 +408,7 @@ class ClusterMember:
         return kind(self.config.node, restored, now_ms=now_ms, random=self.env.entropy.below)
 
     def _restored(self, found: _DataDirectory) -> RestoredState:
-        """What the engine begins with, once the snapshot is there."""
+        """Return the state that the engine starts from, given the snapshot and the journal."""
         membership = Membership(
             voters={node: Voter(INITIAL_INCARNATION, Slot(1)) for node in self._voters},
             learners={NodeId(int(name)): Incarnation(0) for name in sorted(self.config.learners, key=int)},
@@ -411,21 +425,22 @@ class ClusterMember:
         return RestoredState(HardState(promised, chosen), slot, membership, entries, incarnation, origin)
 
     def stop(self) -> None:
+        """Stop the replica and close all peer connections."""
         if self.replica is not None:
             self.replica.stop()
         self.mesh.close()
 
     def client_addresses(self) -> dict[NodeId, str]:
-        """Where clients reach each node of the cell, by its own word; "" where this one has not heard it."""
+        """Return each node's client address as reported in its hello, or "" if no hello has arrived."""
         heard = {node: hello.client for node, hello in self._hellos.items()}
         heard[self.config.node] = self.config.client_address
         return {node: heard.get(node, "") for node in self.config.peer_addresses()}
 
     def disconnected_peers(self) -> list[int]:
-        """The nodes that this one has no connection with."""
+        """Return the ids of the nodes that this one is not connected to."""
         return [int(node) for node in self.config.peer_addresses() if node != self.config.node and not self.mesh.is_up(node)]
 
-    # --- from the mesh -------------------------------------------------------------------------------------------------------
+    # --- MeshOwner --------------------------------------------------------------------------------------------------------------
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
         self._hellos[node] = hello
@@ -437,7 +452,7 @@ class ClusterMember:
             self.replica.peer_hello(node, hello)
 
     def peer_foreign(self, node: NodeId) -> None:
-        """A majority of strangers, and nobody of ours: it is this node that is in the wrong place."""
+        """Record a peer of another cluster. Stop if such peers are a majority and no peer of this cluster is connected."""
         self._foreign.add(node)
         if 2 * len(self._foreign.intersection(self._voters)) > len(self._voters) and not self.mesh.receiving:
             self._fatal(
@@ -456,6 +471,6 @@ class ClusterMember:
     def peer_lost(self, node: NodeId) -> None:
         hello = self._hellos.get(node)
         if hello is not None and (hello.standing not in HAVE_IDENTITIES or not self.mesh.hello.founding):
-            del self._hellos[node]  # it may come back as another: before this node has an identity only those count that are here
+            del self._hellos[node]  # it may return with another identity; during bootstrap only connected peers count
         if self.replica is not None:
             self.replica.peer_lost(node)

@@ -1,7 +1,7 @@
-"""Counters and histograms of a node, cheap enough for the hot path, rendered as OpenMetrics only when somebody asks.
+"""A node's counters, gauges and histograms. They are cheap to update, and are rendered as OpenMetrics only on request.
 
-A histogram is an array of counts with bounds that double, so observing is one bit_length and one addition. Names
-follow Prometheus: a unit at the end, `_total` on counters. Knows nothing of HTTP.
+A histogram is an array of counts whose bucket bounds double, so an observation costs one bit_length and one addition. Names
+follow Prometheus's conventions: the unit comes last, and counters end in `_total`. This module does not serve HTTP.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ BUCKETS: Final = 28  # upper bounds 1 us, 2 us, 4 us … about 134 s
 
 
 class Histogram:
-    """Durations in seconds; buckets double from one microsecond."""
+    """A histogram of durations in seconds. Its bucket bounds double, starting at one microsecond."""
 
     __slots__ = ("counts", "help", "maximum", "name", "total")
 
@@ -26,6 +26,7 @@ class Histogram:
         self.maximum = 0.0
 
     def observe(self, seconds: float) -> None:
+        """Record one duration."""
         bucket = int(seconds * 1e6).bit_length()
         self.counts[bucket if bucket < BUCKETS else BUCKETS - 1] += 1
         self.total += seconds
@@ -34,10 +35,11 @@ class Histogram:
 
     @property
     def count(self) -> int:
+        """The number of observations."""
         return sum(self.counts)
 
     def quantile(self, q: float) -> float:
-        """The upper bound of the bucket that holds the q-quantile, in seconds; 0 when empty."""
+        """Return the upper bound, in seconds, of the bucket that holds the q-quantile, or 0 if there are no observations."""
         wanted = q * self.count
         seen = 0
         for bucket, count in enumerate(self.counts):
@@ -48,7 +50,7 @@ class Histogram:
 
 
 class Metric(msgspec.Struct, frozen=True, array_like=True):
-    """One figure as it was read. `values`: by the label's value, if it has a label. `counts`: of a histogram, by bucket."""
+    """One reading of a metric. `values` is keyed by the label's value, or by "". `counts` holds a histogram's buckets."""
 
     kind: str  # counter, gauge or histogram
     name: str
@@ -59,7 +61,7 @@ class Metric(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MetricSet:
-    """Figures of one service, to be read when somebody asks. Their names begin with `loggos_` and `prefix`."""
+    """The metrics of one service, read on demand. Their names begin with `loggos_` and `prefix`."""
 
     def __init__(self, prefix: str = "") -> None:
         self._prefix = f"loggos_{prefix}"
@@ -70,25 +72,27 @@ class MetricSet:
         self._histograms: list[Callable[[], Histogram]] = []
 
     def count(self, name: str, by: int = 1) -> None:
+        """Increment a counter, creating it on first use."""
         self.counters[name] = self.counters.get(name, 0) + by
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None:
+        """Register a gauge whose value `read` returns."""
         self._gauges[name] = (help_text, read)
 
     def counter(self, name: str, help_text: str, read: Callable[[], float]) -> None:
-        """`name` without `_total`."""
+        """Register a counter whose value `read` returns. `name` omits the `_total` suffix."""
         self._counters[name] = (help_text, read)
 
     def counters_by(self, label: str, name: str, help_text: str, read: Callable[[], Mapping[str, float]]) -> None:
-        """One counter for each value of a label."""
+        """Register a counter with one label. `read` returns a value for each value of the label."""
         self._counters_by[name] = (label, help_text, read)
 
     def histogram(self, read: Callable[[], Histogram]) -> None:
-        """It has its whole name."""
+        """Register the histogram that `read` returns. Its name is used without the prefix."""
         self._histograms.append(read)
 
     def read(self) -> Iterator[Metric]:
-        """All of them, now."""
+        """Yield the current reading of every metric."""
         prefix = self._prefix
         for histogram in [read() for read in self._histograms]:
             yield Metric("histogram", histogram.name, histogram.help, {"": histogram.total}, counts=tuple(histogram.counts))
@@ -106,7 +110,7 @@ class MetricSet:
 
 
 class Metrics(MetricSet):
-    """All figures of one node. `further`: what its other processes have said."""
+    """All metrics of one node. `child_metrics` returns those that its child processes have reported."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -117,12 +121,12 @@ class Metrics(MetricSet):
         self.child_metrics: Callable[[], Iterable[Metric]] = tuple
 
     def collect(self) -> Iterator[Any]:
-        """Metric families, as prometheus_client's registries want them of a collector."""
+        """Yield the metric families, as prometheus_client expects from a collector."""
         yield from map(_family, self.read())
         yield from map(_family, self.child_metrics())
 
     def render(self, *others: Any, as_text: bool = False) -> bytes:
-        """The OpenMetrics text exposition, or Prometheus' older one, with what other collectors have to say."""
+        """Render these metrics and those of other collectors as OpenMetrics, or with `as_text` in Prometheus's text format."""
         from prometheus_client import CollectorRegistry, exposition
         from prometheus_client.openmetrics import exposition as openmetrics
 

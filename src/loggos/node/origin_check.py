@@ -1,7 +1,7 @@
-"""Keeps web pages away from a node's HTTP ports. A browser on the node's machine is on loopback, whosever page it shows.
+"""Protects a node's HTTP ports from web pages. A browser on the node's host can reach loopback, whichever site it shows.
 
-A page of another site gives itself away by Origin or Sec-Fetch-Site. One whose own name was pointed at this node (DNS rebinding)
-does by Host: so that must be an address, a name that no public DNS has, or one that the configuration knows.
+Cross-site requests are recognised by Origin or Sec-Fetch-Site. DNS rebinding, where a site points its own name at this node, is
+recognised by Host: it must be an IP address, a name that public DNS cannot serve, or a name from the configuration.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _PRIVATE: Final = (".localhost", ".local", ".internal")
 
 
 class OriginCheck:
-    """`objection(host, origin, site)`, of those three headers: why the request is refused; "" if it is not."""
+    """`rejection_reason(host, origin, site)` takes those three headers, and returns why the request is rejected, or ""."""
 
     def __init__(self, config: NodeConfig) -> None:
         names = (*config.http_names, config.host, *[host for host, _ in config.peer_addresses().values()])

@@ -1,10 +1,11 @@
-"""What this node has handed to the log and waits for: admission, epochs, and the fate of each run (rule 12).
+"""The commands that this node has proposed and not yet seen applied: admission control, priorities and epochs (safety rule 12).
 
-A run is *queued* (not yet with a leader) or *sent* (with the leader, or in a slot). When another node leads or the way to the
-leader breaks, the fate of what was sent is unknown: the epoch moves on, everything is dropped, what was queued meanwhile too,
-and services are told. While nobody leads, what was sent may yet be applied, and is waited for. Nothing is ever sent twice.
-Beside each own run it keeps who proposed it, for several may propose for one machine. What is urgent goes first, and is still
-taken when less urgent commands are refused. Pure bookkeeping: it sends nothing itself.
+A run is either *queued* (not yet handed to a leader) or *sent*. When another node becomes leader or the connection to the leader
+breaks, the outcome of the sent runs is unknown. The epoch then advances, all sent and queued runs are dropped, and the services
+are notified. While there is no leader at all, sent runs may still be applied, so they are kept. No run is ever sent twice.
+
+Each run remembers its proposer, because several may propose to one state machine. High-priority commands go first, and are still
+accepted when others are rejected. The outbox itself does no I/O.
 """
 
 from __future__ import annotations
@@ -19,30 +20,31 @@ from loggos.base.limits import PROPOSALS_BYTES_MAX
 from loggos.node.batch import EPOCHS, EXPIRING, RUN_HEADER, encode_expiring, encode_run
 
 OwnRun = tuple[int, object]  # size, proposer
-_MEMBERS, _OFFSETS = Priority.MEMBERS, Priority.OFFSETS  # compared for every write, and an enum's members are slow to look up
+_MEMBERS, _OFFSETS = Priority.MEMBERS, Priority.OFFSETS  # compared for every write, and enum lookups are slow
 
 
 class Outbox:
-    """`first_epoch` must differ between lives of a node, so that a late run of an old life is not taken for a new one."""
+    """The pending proposals of one process.
+
+    `first_epoch` must differ between runs of a node, so that a late run from before a restart is not mistaken for a current one.
+    """
 
     def __init__(self, node: NodeId, first_epoch: int, bytes_max: int = PROPOSALS_BYTES_MAX) -> None:
         self._node = node
         self.epoch = first_epoch % EPOCHS
-        self.queue: list[bytes] = []  # encoded runs, the most urgent first; on a leader, forwarded blobs of runs too
+        self.queue: list[bytes] = []  # encoded runs by priority; on the leader, also blocks of forwarded runs
         self.queue_bytes = 0
         self.queue_runs = 0
-        self._owners: list[OwnRun | None] = []  # of what is in the queue; None: others' runs
-        self._high_priority = self._low_priority = (
-            0  # so many at the front and at the end of the queue are of MEMBERS and OFFSETS
-        )
-        self._sent_own: deque[OwnRun] = deque()  # own runs that are out
+        self._owners: list[OwnRun | None] = []  # for each element of the queue; None for forwarded runs
+        self._high_priority = self._low_priority = 0  # counts of MEMBERS at the queue's front and of OFFSETS at its end
+        self._sent_own: deque[OwnRun] = deque()  # this node's sent runs
         self._own_bytes = 0
-        self._writable_waiters: list[tuple[int, Callable[[], None]]] = []  # below how many own bytes, and whom to tell
-        self.proposer: object = None  # of the run that `is_mine` last found; None: who proposed it did not say
+        self._writable_waiters: list[tuple[int, Callable[[], None]]] = []  # the byte threshold, and the callback
+        self.proposer: object = None  # of the run that `is_mine` last matched; None if none was given
         self.limit(bytes_max)
 
     def limit(self, bytes_max: int) -> None:
-        """From now on take no more than this of its own; of what is urgent a quarter more, of what is patient half."""
+        """Limit this node's pending bytes. High-priority commands may use a quarter more, and low-priority ones only half."""
         self._bytes_max = bytes_max
         self._bounds = (bytes_max + bytes_max // 4, bytes_max, bytes_max // 2)
 
@@ -54,7 +56,7 @@ class Outbox:
         priority: Priority = Priority.METADATA,
         until_ms: int = 0,
     ) -> None:
-        """Queue an own command. OverloadedError: nothing was taken."""
+        """Queue a command of this node. Raises OverloadedError, without queuing it, if too many bytes are pending."""
         if until_ms:
             machine, command = EXPIRING, encode_expiring(machine, until_ms, command)
         size = len(command) + RUN_HEADER.size
@@ -65,7 +67,7 @@ class Outbox:
         self._own_bytes += size
 
     def put_forwarded(self, runs: bytes, count: int) -> bool:
-        """Queue `count` runs of another node (leader only). False: the queue is full, nothing was taken."""
+        """On the leader, queue `count` runs of another node. Return False, without queuing them, if the queue is full."""
         if self.queue_bytes + len(runs) > 4 * self._bytes_max:
             return False
         self._insert(runs, None, Priority.METADATA)
@@ -86,7 +88,7 @@ class Outbox:
         self.queue_bytes += len(runs)
 
     def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
-        """Half of what it takes must be free again: who waits shall not be refused after the first command."""
+        """Call `callback` once half of this priority's limit is free, so that the caller is not rejected again at once."""
         self._writable_waiters.append((self._bounds[priority] // 2, callback))
 
     @property
@@ -95,7 +97,7 @@ class Outbox:
         return bool(self._writable_waiters)
 
     def notify_writable(self) -> None:
-        """Call those that waited and may go on. To be called now and then, outside of `apply`."""
+        """Call the waiting callbacks whose threshold is met. Call this regularly, but not while a batch is being applied."""
         if self._writable_waiters:
             waiting, self._writable_waiters = self._writable_waiters, []
             for bound, callback in waiting:
@@ -105,7 +107,7 @@ class Outbox:
                     self._writable_waiters.append((bound, callback))
 
     def take(self, bytes_max: int) -> list[bytes]:
-        """Runs from the front of the queue, at least one, up to `bytes_max` bytes; what is taken counts as sent."""
+        """Remove runs from the front of the queue, up to `bytes_max` bytes but at least one. They then count as sent."""
         if self.queue_bytes <= bytes_max:
             taken, owners = self.queue, self._owners
             self.queue, self._owners, self.queue_bytes, self.queue_runs = [], [], 0, 0
@@ -118,7 +120,7 @@ class Outbox:
             taken, self.queue = self.queue[:count], self.queue[count:]
             owners, self._owners = self._owners[:count], self._owners[count:]
             self.queue_bytes -= size
-            self.queue_runs = len(self.queue)  # at the least
+            self.queue_runs = len(self.queue)  # a lower bound
             self._high_priority, self._low_priority = (
                 max(0, self._high_priority - count),
                 min(self._low_priority, len(self.queue)),
@@ -127,7 +129,7 @@ class Outbox:
         return taken
 
     def is_mine(self, origin: NodeId, epoch: int) -> bool:
-        """Is an applied run one that this node waits for? Then `proposer` says whose. Called once for each, in log order."""
+        """Return whether this node is waiting for an applied run, and if so set `proposer`. Call it once per run, in log order."""
         if origin != self._node or epoch != self.epoch or not self._sent_own:
             return False
         size, self.proposer = self._sent_own.popleft()
@@ -135,16 +137,20 @@ class Outbox:
         return True
 
     def proposers(self) -> list[object]:
-        """Of all own runs that are out or wait, in order."""
+        """Return the proposers of all of this node's sent and queued runs, in order."""
         return [owner[1] for owner in (*self._sent_own, *self._owners) if owner is not None]
 
     @property
     def has_sent(self) -> bool:
+        """Whether any run of this node is sent and not yet applied."""
         return bool(self._sent_own)
 
     def interrupt(self, queued_too: bool = False) -> bool:
-        """Leadership changed. If anything was out: give up everything under a new epoch, and say True. `queued_too`: what was
-        queued as this node's own leader is no other's to take (an expiry that its own clock has judged, rule 13)."""
+        """Handle a leader change. If any run was sent, drop all runs, advance the epoch and return True.
+
+        With `queued_too`, queued runs alone have the same effect. Decisions that this node made as leader, such as a session
+        expiry by its own clock, must not reach another leader (safety rule 13).
+        """
         if not self._sent_own and not (queued_too and any(self._owners)):
             self._keep_only_own()
             return False
@@ -155,7 +161,7 @@ class Outbox:
         return True
 
     def _keep_only_own(self) -> None:
-        """Nothing of ours was out: ours may wait for the next leader; others' runs are theirs to give up."""
+        """Keep this node's queued runs for the next leader, and drop forwarded runs, which their own nodes give up on."""
         own = [(runs, owner) for runs, owner in zip(self.queue, self._owners, strict=True) if owner is not None]
         self.queue, self._owners = [runs for runs, _ in own], [owner for _, owner in own]
         self.queue_bytes, self.queue_runs = sum([len(runs) for runs in self.queue]), len(self.queue)

@@ -1,8 +1,8 @@
-"""The time in which this process ran: what consensus and the watch over the disk go by.
+"""A clock that counts only the time in which this process was running. Consensus and the disk watchdog use it.
 
-A process that stood still (paused, starved of the processor, one long turn) finds answers waiting that came in time. To count
-those seconds against whoever sent them would depose leaders, and accuse disks, for this node's own absence. So the time between
-two looks counts up to a bound. Safety hangs on no clock; others that waited meanwhile go by their own.
+After a pause (a stopped process, CPU starvation, one long callback), a process finds replies that arrived in time. Counting the
+pause against their senders would depose leaders and blame disks for this node's own absence. So the time between two readings
+counts only up to a limit. Safety does not depend on any clock, and the other nodes use their own.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from loggos.base.limits import PAUSE_COUNTED_MS_MAX
 
 
 class PauseAwareClock:
-    """ports.Clock. It moves on when `look` is called, every tick."""
+    """A `Clock` whose monotonic time moves only when `advance` is called, which the replica does at every tick."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -20,12 +20,15 @@ class PauseAwareClock:
         self._now_s = self._last_read_s
 
     def advance(self) -> None:
+        """Add the time since the last call, up to PAUSE_COUNTED_MS_MAX."""
         read_s = self._clock.monotonic()
         self._now_s += min(read_s - self._last_read_s, PAUSE_COUNTED_MS_MAX / 1000)
         self._last_read_s = read_s
 
     def monotonic(self) -> float:
+        """Return the running time in seconds, as of the last `advance`."""
         return self._now_s
 
     def wall_ms(self) -> int:
+        """Return the unmodified wall-clock time in milliseconds."""
         return self._clock.wall_ms()

@@ -1,14 +1,19 @@
-"""The mesh: one dialled connection to each peer for sending, one accepted from each for receiving.
+"""The connections between nodes. Each node dials every peer for sending, and accepts a connection from each for receiving.
 
-Sending is gathered per loop turn (`post`, then `flush`) and never waits: what a slow or lost peer cannot take is
-dropped, for consensus sends again what matters. A connection begins with the dialler's hello; both ends check cell
-and version. A peer whose way to us broke, or that dials anew though its old connection still stands here, was away:
-our own connection to it may be dead without a sign, or wait long before it sends again, so it is dialled anew as
-well. An attempt to dial has a deadline, and ends at once when the peer is heard: its first packet may have been lost,
-and the system would repeat it ever more seldom. A hello says whether its sender still needs the other's, and is
-repeated for as long as it does: where one side has counted the other as lost and the other has not noticed, nobody
-else would say anything. Connections that have said no hello are few and short-lived: the oldest makes room for the
-newest, since a peer says it at once. It must not know what frames mean beyond hello.
+Sending never blocks. Frames are collected with `post` and written with `flush`. Frames that a slow or disconnected peer cannot
+take are dropped, because consensus retransmits what matters.
+
+Handshake. A connection begins with the dialler's hello, in which the receiver checks the cluster and the version. A hello states
+whether its sender still needs the other side's hello, and is repeated until that arrives. Without this, a disconnect that only
+one side noticed would never be repaired. Connections without a hello are limited in number and time; at the limit the oldest is
+closed, since a real peer sends its hello at once.
+
+Reconnecting. If a peer's inbound connection breaks, or the peer dials again while its old connection is still open, the peer was
+away. The outbound connection may then be silently dead or in a long TCP backoff, so it is reopened too. A connection attempt has
+a deadline, and is restarted as soon as the peer dials in, because its SYN may have been lost and the kernel resends it ever more
+rarely.
+
+This module interprets no frame except the hello.
 """
 
 from __future__ import annotations
@@ -40,21 +45,24 @@ from loggos.node.wire import PROTOCOL, BootstrapState, FrameReader, FrameType, H
 
 
 class MeshOwner(Protocol):
-    """Whom the mesh tells."""
+    """The callbacks through which the mesh reports to its owner."""
 
-    def peer_hello(self, node: NodeId, hello: Hello) -> None: ...
+    def peer_hello(self, node: NodeId, hello: Hello) -> None:
+        """Called with each valid hello of a peer."""
 
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None: ...
+    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
+        """Called with each other frame of a peer. Raising PeerError closes the connection."""
 
-    def peer_lost(self, node: NodeId) -> None: ...
+    def peer_lost(self, node: NodeId) -> None:
+        """Called when a connection to or from the peer has broken."""
 
     def peer_foreign(self, node: NodeId) -> None:
-        """A node at a peer's place is of another cell with the same name. It is refused."""
+        """Called when a peer belongs to another cluster with the same name. Its connection is rejected."""
         ...
 
 
 class _Outbound(asyncio.Protocol):
-    """Our dialled connection to one peer: we write; the peer writes nothing."""
+    """The connection that this node dialled to a peer. Only this node writes to it."""
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
@@ -80,7 +88,7 @@ class _Outbound(asyncio.Protocol):
 
 
 class PeerLink:
-    """The way to one peer."""
+    """The outbound connection to one peer, which is redialled whenever it breaks."""
 
     def __init__(self, mesh: PeerMesh, node: NodeId, address: tuple[str, int]) -> None:
         self._mesh = mesh
@@ -90,30 +98,33 @@ class PeerLink:
         self._protocol: _Outbound | None = None
         self._outgoing: list[Buffer] = []
         self._opened_s = 0.0
-        self._attempt: asyncio.Timeout | None = None  # to connect, under way
+        self._attempt: asyncio.Timeout | None = None  # the connection attempt in progress
         self._attempted_s = 0.0  # when it began
-        self._peer_dialled_in = False  # the peer reached us meanwhile
-        self.knows_peer = False  # its hello has come since it last counted as lost
-        self.is_refused = False  # at the last attempt its machine answered, and nobody listened there
+        self._peer_dialled_in = False  # the peer has connected to this node during that attempt
+        self.knows_peer = False  # a hello has arrived since the peer was last lost
+        self.is_refused = False  # the last attempt was refused: the host is up, but the port is closed
         self.dropped = 0
         self.closed_event = asyncio.Event()
 
     def is_writable(self) -> bool:
+        """Return whether the connection is open and its send buffer is within the limit."""
         return self.transport is not None and self.transport.get_write_buffer_size() <= PEER_QUEUE_BYTES_MAX
 
     def post(self, buffers: list[Buffer]) -> None:
+        """Queue buffers for the next `flush`, or drop them if the link is not writable."""
         if self.is_writable():
             self._outgoing.extend(buffers)
         else:
             self.dropped += 1
 
     def flush(self) -> None:
+        """Write the queued buffers to the socket."""
         if self._outgoing and self.transport is not None:
             self.transport.writelines(self._outgoing)
             self._outgoing = []
 
     async def drained(self) -> bool:
-        """Wait until the peer takes more; False if the connection broke meanwhile, or the peer takes nothing for too long."""
+        """Wait until the send buffer has drained. Return False if the connection breaks or stalls first."""
         self.flush()
         protocol = self._protocol
         if protocol is None:
@@ -126,6 +137,7 @@ class PeerLink:
         return self._protocol is protocol
 
     def opened(self, transport: asyncio.WriteTransport, protocol: _Outbound) -> None:
+        """Take a connection into use, and send the hello."""
         self.transport, self._protocol = transport, protocol
         self._outgoing = []
         self.is_refused = False
@@ -133,14 +145,17 @@ class PeerLink:
         self.send_hello()
 
     def send_hello(self) -> None:
-        """And ask for the peer's, if that is not known."""
+        """Send this node's hello, and request the peer's if it is not known."""
         if self.transport is not None:
             hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, asks=True)
             self.post(frame(FrameType.HELLO, encode_hello(hello)))
             self.flush()
 
     def redial(self) -> bool:
-        """Give up the connection and dial anew, unless it is young; the peer counts as lost at once. True: it was done."""
+        """Abort the connection so that it is dialled again, and report the peer as lost. Return whether that was done.
+
+        A recently opened connection is kept.
+        """
         transport, protocol = self.transport, self._protocol
         if transport is None or protocol is None or self._mesh.closing or not self.may_be_stale():
             return False
@@ -150,10 +165,13 @@ class PeerLink:
         return True
 
     def may_be_stale(self) -> bool:
-        """Not a young connection: two ends that dial anew because of each other come to rest."""
+        """Return whether the connection is old enough to redial. The minimum age keeps two nodes from redialling each other
+        forever.
+        """
         return (self._mesh.env.clock.monotonic() - self._opened_s) * 1000 >= PEER_SUSPECT_MS
 
     def closed(self, protocol: _Outbound) -> None:
+        """Report the peer as lost if `protocol` is the current connection."""
         if self._protocol is protocol:
             self.transport, self._protocol = None, None
             self._outgoing = []
@@ -161,6 +179,7 @@ class PeerLink:
             self._mesh.lost(self.node)
 
     async def keep_dialling(self) -> None:
+        """Keep the connection open until the mesh closes."""
         while not self._mesh.closing:
             self.closed_event.clear()
             self._peer_dialled_in = False
@@ -171,7 +190,7 @@ class PeerLink:
                 await asyncio.sleep(PEER_RECONNECT_MS / 1000)
 
     async def _until_closed(self) -> None:
-        """While the connection stands, and ask for the peer's hello for as long as it is not known."""
+        """Wait until the connection closes, and meanwhile keep requesting the peer's hello while it is not known."""
         while not self.closed_event.is_set():
             try:
                 await asyncio.wait_for(self.closed_event.wait(), PEER_HELLO_RETRY_MS / 1000)
@@ -180,7 +199,7 @@ class PeerLink:
                     self.send_hello()
 
     async def _dial(self) -> bool:
-        """True: the connection stands, and `closed_event` will say when it does no more."""
+        """Try each address of the peer, and return whether a connection is open. `closed_event` signals its end."""
         network, (host, port) = self._mesh.env.network, self.address
         try:
             for address in await network.resolve(host):
@@ -188,7 +207,7 @@ class PeerLink:
                     return True
                 if self._peer_dialled_in:
                     break
-        except OSError:  # nobody knows the name now
+        except OSError:  # the name cannot be resolved at the moment
             pass
         return False
 
@@ -198,17 +217,19 @@ class PeerLink:
         try:
             async with asyncio.timeout(PEER_DIAL_MS / 1000) as self._attempt:
                 await self._mesh.env.network.connect(address, port, lambda: protocol)
-        except OSError as error:  # TimeoutError is one
+        except OSError as error:  # includes TimeoutError
             self.is_refused = isinstance(error, ConnectionRefusedError)
-            self.closed(protocol)  # given up just when it was made: not every loop says then that it is lost
+            self.closed(protocol)  # it may have timed out just as it connected, and not every loop reports that as lost
             return False
         finally:
             self._attempt = None
         return True
 
     def retry_dial_now(self) -> None:
-        """The peer has reached us, so it can be reached: an attempt begun before gives way to a new one, unless it has hardly
-        had the time to succeed."""
+        """Restart the connection attempt in progress, because the peer has dialled in and so is reachable.
+
+        An attempt that has only just begun gets PEER_RECONNECT_MS to succeed.
+        """
         attempt = self._attempt
         if self.transport is None and attempt is not None and not attempt.expired():
             self._peer_dialled_in = True
@@ -216,15 +237,15 @@ class PeerLink:
 
 
 class _Inbound(asyncio.Protocol):
-    """A connection that a peer dialled: it writes, we read."""
+    """A connection that a peer dialled. Only the peer writes to it."""
 
     def __init__(self, mesh: PeerMesh) -> None:
         self._mesh = mesh
         self._reader = FrameReader(self._frame)
         self.hello: Hello | None = None
-        self._early_bytes = 0  # sent before the hello was whole
+        self._early_bytes = 0  # bytes received before the hello was complete
         self._transport: asyncio.Transport | None = None
-        self._deadline: asyncio.TimerHandle | None = None  # of the hello
+        self._deadline: asyncio.TimerHandle | None = None  # for the hello
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -262,14 +283,14 @@ class _Inbound(asyncio.Protocol):
         if older is not None and older is not self:
             older.abort()
             if not link.redial():
-                link.send_hello()  # young, and perhaps dead all the same: where nobody knows it any more, a reset comes back
+                link.send_hello()  # the connection is recent but may still be dead; if so, this write provokes a reset
         elif hello.asks:
             link.send_hello()
         link.retry_dial_now()
         self._mesh.owner.peer_hello(node, hello)
 
     def _end_handshake(self) -> None:
-        """No newcomer any more: it has said who it is, or it is gone."""
+        """End the handshake, because the hello has arrived or the connection has closed."""
         self._mesh.handshakes.pop(self, None)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -288,11 +309,11 @@ class _Inbound(asyncio.Protocol):
             link = self._mesh.links[node]
             if not link.redial():
                 self._mesh.lost(node)
-                link.send_hello()  # it may not have noticed
+                link.send_hello()  # the peer may not have noticed the disconnect
 
 
 class PeerMesh:
-    """All connections of one node to its peers. `count(name)`: of the metrics."""
+    """All connections between this node and its peers. `count(name)` increments a metric."""
 
     def __init__(
         self,
@@ -307,34 +328,34 @@ class PeerMesh:
         self.env, self.owner, self.hello, self._log, self._count = env, owner, hello, log, count
         self.closing = False
         self.inbound: dict[_Inbound, None] = {}
-        self.handshakes: dict[_Inbound, None] = {}  # those of them that have said no hello, the oldest first
+        self.handshakes: dict[_Inbound, None] = {}  # inbound connections without a hello, oldest first
         self._handshakes_max = handshakes_max
         self.receiving: dict[NodeId, _Inbound] = {}
         self.links = {node: PeerLink(self, node, address) for node, address in addresses.items() if node != hello.node}
         self._server: Server | None = None
         self._posted: dict[NodeId, None] = {}
-        self._quiet_until_s: dict[str, float] = {}  # by what was said of a peer that was refused
+        self._quiet_until_s: dict[str, float] = {}  # until when each rejection reason is not logged again
 
     async def start(self, host: str, port: int) -> None:
-        """Listen and begin to dial. OSError: the port is taken."""
+        """Listen for peers and start dialling them. Raises OSError if the port is in use."""
         self._server = await self.env.network.listen(host, port, lambda: _Inbound(self))
         for link in self.links.values():
             self.env.spawner.spawn(link.keep_dialling(), f"dial-{link.node}")
 
     def add_inbound(self, inbound: _Inbound) -> None:
-        """Somebody has connected."""
+        """Track an accepted connection. At the handshake limit, the oldest connection without a hello is closed."""
         self.inbound[inbound] = self.handshakes[inbound] = None
         if len(self.handshakes) > self._handshakes_max:
             self.abort_handshake(next(iter(self.handshakes)))
 
     def abort_handshake(self, inbound: _Inbound) -> None:
-        """A connection that has said no hello, in time or before others needed its place."""
+        """Close a connection that has not sent its hello in time, or that must make way for a newer one."""
         self.handshakes.pop(inbound, None)
         self._count("peer_connections_refused")
         inbound.abort()
 
     def update_hello(self, hello: Hello) -> None:
-        """This node's identity has changed: tell everyone. Who was let in before this one knew its cell may be a stranger."""
+        """Send a changed hello to all peers, and disconnect any peer that turns out to belong to another cluster."""
         self.hello = hello
         for inbound in list(self.inbound):
             if inbound.hello is not None and self.is_foreign(inbound.hello):
@@ -344,34 +365,37 @@ class PeerMesh:
             link.send_hello()
 
     def post(self, node: NodeId, buffers: list[Buffer]) -> None:
+        """Queue buffers for a peer until the next `flush`. They are dropped if the peer's link is not writable."""
         link = self.links.get(node)
         if link is not None:
             link.post(buffers)
             self._posted[node] = None
 
     def flush(self) -> None:
+        """Write everything that was posted."""
         for node in self._posted:
             self.links[node].flush()
         self._posted.clear()
 
     def is_writable(self, node: NodeId) -> bool:
-        """Would bytes posted to this peer now be sent rather than dropped?"""
+        """Return whether buffers posted to this peer would be sent rather than dropped."""
         link = self.links.get(node)
         return link is not None and link.is_writable()
 
     def is_up(self, node: NodeId) -> bool:
-        """Both directions stand."""
+        """Return whether the connections to and from the peer are both open."""
         return node in self.receiving and self.links[node].transport is not None
 
     def is_process_down(self, node: NodeId) -> bool:
-        """Is its machine there, and its process not?"""
+        """Return whether the peer's host is up but refuses connections, which means that its process is not running."""
         return node in self.links and self.links[node].is_refused
 
     def is_foreign(self, hello: Hello) -> bool:
-        """Is it of another cell, as far as both are known?"""
+        """Return whether the hello has another cluster id. If either id is unknown, it does not."""
         return bool(hello.founding and self.hello.founding) and hello.founding != self.hello.founding
 
     def check_hello(self, hello: Hello) -> None:
+        """Raise PeerError if the peer is not a compatible member of this cluster."""
         mine = self.hello
         if hello.protocol != PROTOCOL:
             raise PeerError(f"node {hello.node} speaks peer protocol {hello.protocol}, this node {PROTOCOL}: run one version")
@@ -394,7 +418,7 @@ class PeerMesh:
             raise PeerError(f"node {hello.node} has unknown standing {hello.standing}")
 
     def log_rejected_peer(self, hello: Hello | None, error: PeerError) -> None:
-        """Said once in a while: whoever is refused dials again and again."""
+        """Log a rejected peer, at most once per PEER_REFUSAL_LOG_MS and reason, because such a peer keeps redialling."""
         reason, now_s = str(error), self.env.clock.monotonic()
         self._quiet_until_s = {message: until_s for message, until_s in self._quiet_until_s.items() if now_s < until_s}
         if reason not in self._quiet_until_s and len(self._quiet_until_s) < PEER_REFUSALS_KNOWN_MAX:
@@ -402,11 +426,13 @@ class PeerMesh:
             self._log("peer refused", peer=hello.node if hello else 0, why=reason)
 
     def lost(self, node: NodeId) -> None:
+        """Forget a peer's hello, and notify the owner that the peer is lost."""
         self.links[node].knows_peer = False
         if not self.closing:
             self.owner.peer_lost(node)
 
     def close(self) -> None:
+        """Stop listening and close all connections, after flushing the outbound ones."""
         self.closing = True
         if self._server is not None:
             self._server.close()

@@ -1,12 +1,12 @@
-"""Readys to the journal, one batch in flight (rule 7), in order; what waits for durability is released only when it
-is (rule 2).
+"""Writes Readys to the journal in order, one batch at a time (safety rule 7), and releases each once it is durable (safety rule
+2).
 
-While a batch is on its way to the disk, further Readys gather and leave together as the next one: that is the group
-commit, of a bounded size. A full disk is no failure: the batch is tried again until there is room.
+Readys that arrive during a write are merged into the next batch, up to a size limit. A full disk is not a failure: the batch is
+retried until there is space.
 
-What waits is bounded too: of a Ready only what persisting needs is kept, its owner is told when as much waits as may
-(no entries are taken then), and of Readys that persist nothing the latest stands for all: what the others had to say is
-said again by whoever needs it. Knows the engine's Ready and the journal, not what comes of either.
+The backlog is bounded. Only the parts of a Ready that persistence needs are kept, and the owner is notified at the limit so that
+it stops accepting entries. While the disk is stuck, consecutive Readys with nothing to write are replaced by the latest one; the
+protocol repeats their messages if they are still needed.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from loggos.base.limits import DISK_FULL_RETRY_MS, PERSIST_BATCH_BYTES_MAX, PERS
 from loggos.consensus.types import Entry, HardState, Outgoing, Ready
 from loggos.storage.journal import Journal
 
-ENTRY_OVERHEAD_BYTES = 200  # an entry's Python objects
+ENTRY_OVERHEAD_BYTES = 200  # the size of an entry's Python objects
 
 
 class PendingReady(NamedTuple):
-    """A Ready, as far as its durability is concerned."""
+    """The parts of a Ready that matter for its durability."""
 
     number: int
     hard_state: HardState | None
@@ -36,25 +36,31 @@ class PendingReady(NamedTuple):
 
     @property
     def writes(self) -> bool:
+        """Whether the Ready has anything to write."""
         return bool(self.entries) or self.hard_state is not None
 
 
 class PersisterOwner(Protocol):
-    """Whom the persister tells."""
+    """The callbacks through which the persister reports to its owner."""
 
-    def ready_durable(self, ready: PendingReady) -> None: ...
+    def ready_durable(self, ready: PendingReady) -> None:
+        """Called, in order, for each Ready that has become durable."""
 
-    def durable_done(self) -> None: ...
+    def durable_done(self) -> None:
+        """Called after a group of `ready_durable` calls."""
 
-    def disk_full(self, error: OutOfSpaceError) -> None: ...
+    def disk_full(self, error: OutOfSpaceError) -> None:
+        """Called each time a write finds the disk full. The write is retried."""
 
-    def on_backpressure(self, on: bool) -> None: ...
+    def on_backpressure(self, on: bool) -> None:
+        """Called when the backlog exceeds its limit, and again when it has fallen to half of it."""
 
-    def fatal(self, error: BaseException) -> None: ...
+    def fatal(self, error: BaseException) -> None:
+        """Called when the journal has failed."""
 
 
 class Persister:
-    """One per replica. `run` is its only task, spawned once."""
+    """Persists the Readys of one replica. Spawn `run` once."""
 
     def __init__(
         self,
@@ -69,15 +75,16 @@ class Persister:
         self._batch_bytes_max, self._pending_bytes_max = batch_bytes_max, pending_bytes_max
         self._pending: list[PendingReady] = []
         self._in_flight: list[PendingReady] = []
-        self.pending_bytes = 0  # in flight too
+        self.pending_bytes = 0  # includes the batch in flight
         self.has_backpressure = False
         self._write: Awaitable[None] | None = None
         self._started = asyncio.Event()
         self._since = 0.0
         self.batches = 0
-        self._is_disk_full = False  # for the next segment of the journal
+        self._is_disk_full = False  # there was no space for the journal's next segment
 
     def add(self, ready: Ready) -> None:
+        """Queue a Ready. `start_next_batch` starts the write."""
         entries = ready.entries
         size_bytes = sum([len(entry.payload) for entry in entries]) + ENTRY_OVERHEAD_BYTES * len(entries) if entries else 0
         waiting = PendingReady(ready.number, ready.hard_state, entries, ready.must_sync, ready.messages_after, size_bytes)
@@ -92,25 +99,28 @@ class Persister:
             self._owner.on_backpressure(True)
 
     def _is_stuck(self) -> bool:
-        """Is the batch in flight late? What waits behind it would be late news."""
+        """Return whether the batch in flight is so late that messages queued behind it would be outdated."""
         return self.has_backpressure or self.waits_for_space or self.busy_seconds() * 1000 > DISK_FULL_RETRY_MS
 
     @property
     def waits_for_space(self) -> bool:
-        """Is the disk full, as far as the batch in flight knows?"""
+        """Whether the batch in flight has found the disk full."""
         return self._is_disk_full or self._journal.waits_for_space
 
     def busy_seconds(self) -> float:
-        """How long the batch in flight has been with the disk; 0 if there is none."""
+        """Return how long the batch in flight has been waiting for the disk, or 0 if there is none."""
         return self._clock.monotonic() - self._since if self._in_flight else 0.0
 
     @property
     def idle(self) -> bool:
+        """Whether nothing is being written or waiting to be written."""
         return not self._in_flight and not self._pending
 
     def start_next_batch(self) -> bool:
-        """Start the next batch at once, unless one is in flight. True: something had nothing to write, and is released; the owner
-        is not told `durable_done` of it. StorageError: the journal has failed."""
+        """Start writing the next batch, unless one is in flight. Raises StorageError if the journal has failed.
+
+        Return True if Readys with nothing to write were released; `durable_done` is not called for them.
+        """
         has_released = False
         while self._pending and not self._in_flight:
             readys = self._take()
@@ -126,7 +136,7 @@ class Persister:
         return has_released
 
     def _take(self) -> list[PendingReady]:
-        """From the front of what waits: a batch of bounded size, at least one Ready."""
+        """Remove Readys for one batch from the front of the queue: up to the size limit, but at least one."""
         taken = self._pending
         size_bytes = 0
         for count, ready in enumerate(taken):
@@ -138,7 +148,7 @@ class Persister:
         return taken
 
     async def run(self) -> None:
-        """Await each batch and release what waited for it; for ever."""
+        """Await each batch and release its Readys. This runs until the journal fails."""
         while True:
             await self._started.wait()
             self._started.clear()
@@ -177,7 +187,7 @@ class Persister:
 
 
 def merge(readys: list[PendingReady]) -> tuple[HardState | None, list[Entry], bool]:
-    """Several Readys as one journal batch: the newest hard state, all entries in order, synced if any needs it."""
+    """Merge Readys into one journal batch: the latest hard state, all entries in order, and whether any needs a sync."""
     hard_state: HardState | None = None
     entries: list[Entry] = []
     sync = False

@@ -1,8 +1,8 @@
-"""Read barriers of one node: callers of a loop turn share one context, and each caller is answered once.
+"""Bookkeeping for a node's read barriers. Callers in one event loop iteration share a round, and each is answered once.
 
-    waiting (no leader yet) → asked (with the engine) → granted at a slot → met (that slot is applied here) → done(index)
+    waiting (no leader yet) → requested from the engine → granted at a slot → that slot is applied → done(index)
 
-A deadline ends any of them with done(None). Pure bookkeeping.
+If the deadline passes in any of these states, the caller gets done(None).
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ BarrierCallback = Callable[[Index | None], None]
 class _Round:
     deadline: float
     callers: list[BarrierCallback]
-    slot: int = -1  # granted at
+    slot: int = -1  # the slot at which it was granted
 
 
 class BarrierQueue:
+    """The pending read barriers of one process."""
+
     def __init__(self, timeout_s: float, first_context: int = 0) -> None:
-        """`first_context` must differ between lives of a node whose questions outlive it: a late answer to an earlier life proves
-        nothing to this one."""
+        """`first_context` must differ between runs of a node, because a late reply to an earlier run proves nothing."""
         self._timeout_s = timeout_s
         self._next = first_context
         self._waiting: list[BarrierCallback] = []
@@ -34,12 +35,14 @@ class BarrierQueue:
         self._granted: list[_Round] = []
 
     def add(self, done: BarrierCallback, now: float) -> None:
+        """Queue a caller for the next round."""
         if not self._waiting:
             self._waiting_since = now
         self._waiting.append(done)
 
     @property
     def has_waiting(self) -> bool:
+        """Whether any caller is waiting for a round to start."""
         return bool(self._waiting)
 
     @property
@@ -48,14 +51,14 @@ class BarrierQueue:
         return bool(self._waiting or self._requested or self._granted)
 
     def start(self) -> int:
-        """Everything that waits becomes one round, with the deadline of the oldest of it; its context for the engine."""
+        """Put all waiting callers in one round, with the oldest caller's deadline. Return its context for the engine."""
         self._next += 1
         self._requested[self._next] = _Round(self._waiting_since + self._timeout_s, self._waiting)
         self._waiting = []
         return self._next
 
     def granted(self, context: int, slot: Slot) -> None:
-        """The engine's answer; a negative slot is a refusal, and its callers ask again until their deadline."""
+        """Record the engine's answer. A negative slot is a rejection, and those callers retry until their deadline."""
         found = self._requested.pop(context, None)
         if found is None:
             return
@@ -68,13 +71,14 @@ class BarrierQueue:
         self._granted.append(found)
 
     def complete_applied(self, applied: Slot, index: Index) -> None:
-        """Answer every round whose slot is applied."""
+        """Complete every round whose slot has been applied."""
         if self._granted:
             ready = [r for r in self._granted if r.slot <= applied]
             self._granted = [r for r in self._granted if r.slot > applied]
             _answer(ready, index)
 
     def expire(self, now: float) -> None:
+        """Fail the callers whose deadline has passed."""
         late = [r for r in (*self._requested.values(), *self._granted) if r.deadline <= now]
         if late:
             self._requested = {context: r for context, r in self._requested.items() if r.deadline > now}
@@ -85,6 +89,7 @@ class BarrierQueue:
             _answer([_Round(now, callers)], None)
 
     def fail_all(self) -> None:
+        """Fail all callers."""
         rounds = [*self._requested.values(), *self._granted, _Round(0.0, self._waiting)]
         self._requested, self._granted, self._waiting = {}, [], []
         _answer(rounds, None)

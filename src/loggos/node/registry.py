@@ -1,13 +1,11 @@
-"""The machines of a node, fed by the log batch by batch: each command to its machine, each outcome to that machine's
-followers.
+"""Applies the log to a node's state machines: each command goes to its state machine, and each outcome to that one's listeners.
 
-It assigns indices (rule 9), keeps the log's clocks and its feature level (rule 15) as applied, hands the events of one
-machine to the others at the same index (rule 17) and keeps the rolling digest over entries and results (rule 18). It must
-not know how entries came to be chosen, nor what commands mean.
+The registry assigns indices (safety rule 9), tracks the applied stamps and feature level (safety rule 15), delivers events
+between state machines at the same index (safety rule 17), and keeps the rolling digest over entries and results (safety rule 18).
+It knows neither how entries are chosen nor what commands mean.
 
-A machine may have come with a feature level (`LEVEL`). It is shut until that is in force: nothing is proposed for it and it hears
-nothing, so it holds nothing; and what holds nothing is in no digest and no snapshot. So nodes of a release without it agree with
-those that have it.
+A state machine may require a feature level (`LEVEL`). Until that level is active it gets no commands and no events, so it stays
+empty. An empty state machine is in no digest and no snapshot, so nodes agree whether or not their release has it.
 """
 
 from __future__ import annotations
@@ -30,74 +28,90 @@ from loggos.node.batch import EXPIRING, EXPIRING_LEVEL, HEADER, decode_expiring,
 from loggos.node.feature_levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, check_level_known, level_not_active_error
 from loggos.node.log_listeners import combine_listeners, flatten_listeners
 
-SNAPSHOT_HEAD: Final = struct.Struct(">BqqqqI")  # level, slot, index, wall_ms, cell_ms, digest
-CHUNK_HEAD: Final = struct.Struct(">B")  # machine
-POSITION: Final = struct.Struct(">qqqqB")  # slot, index, wall_ms, cell_ms, level
-MACHINE_DIGEST: Final = struct.Struct(">BQ")  # machine
+SNAPSHOT_HEAD: Final = struct.Struct(">BqqqqI")  # level, slot, index, wall_ms, cluster_ms, digest
+CHUNK_HEAD: Final = struct.Struct(">B")  # state machine id
+POSITION: Final = struct.Struct(">qqqqB")  # slot, index, wall_ms, cluster_ms, level
+MACHINE_DIGEST: Final = struct.Struct(">BQ")  # state machine id, digest
 NO_MACHINE: Final = -1
 
 
 class AnyOutcome(Protocol):
-    codes: list[int]  # one per operation; 0: done
-    marks: list[int]  # what nodes compare of it: a number per operation, made of what it left
+    """What the registry needs from a command's outcome."""
+
+    codes: list[int]  # one per operation; 0 means success
+    marks: list[int]  # one per operation, derived from its effect; nodes compare these
 
 
 class StateMachine(Protocol):
-    """Deterministic state. No clock, no randomness, no I/O; bounded work per command. `LEVEL`, if it has one: the feature level
-    that it came with."""
+    """A deterministic state machine: no clock, no randomness, no I/O, and bounded work per command.
+
+    An optional `LEVEL` attribute gives the feature level that it requires.
+    """
 
     @property
-    def ID(self) -> int: ...
+    def ID(self) -> int:
+        """The state machine's permanent id on the log."""
 
-    def apply(self, first_index: Index, stamps: Any, command: bytes, answer: bool) -> Any: ...
+    def apply(self, first_index: Index, stamps: Any, command: bytes, answer: bool) -> Any:
+        """Apply a command whose operations take the indices from `first_index` on, and return an `AnyOutcome`.
 
-    def snapshot(self) -> Iterator[bytes]: ...
+        With `answer`, the outcome also holds the replies for the client.
+        """
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yield the state, as of the first chunk, in chunks of bounded size."""
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
-        """Make a snapshot's state beside the present one, step by step; what it gives at last puts it in its place. The chunks
-        come as they are read: take one, and pause before the next. None at all: it held nothing."""
+        """Build the state from a snapshot's chunks, in steps, and return a function that makes it the current state.
+
+        Chunks arrive as they are read, so consume at most one per step. No chunks at all mean an empty state.
+        """
         ...
 
     def digest(self) -> int:
-        """64 bits over the whole state, now."""
+        """Return a 64-bit digest of the whole state."""
         ...
 
     def digest_steps(self) -> DigestSteps:
-        """The same of the state as it is at the first step, which does nothing else, in bounded steps between which batches may
-        be applied. None instead of it: a snapshot is under way, or was begun meanwhile; that one is not disturbed."""
+        """Compute `digest` in bounded steps, between which batches may be applied. The first step only fixes the state.
+
+        Return None if a snapshot is in progress or starts meanwhile; the snapshot is not disturbed.
+        """
         ...
 
     def item_count(self) -> int:
-        """How many items `digesting` walks over. 0: it holds nothing, as when it was made."""
+        """Return the number of items that `digest_steps` visits. It is 0 exactly when the state is as it was at creation."""
         ...
 
 
 @runtime_checkable
 class Discardable(Protocol):
-    """A machine whose state is too large to be there twice."""
+    """A state machine whose state is too large to be in memory twice during a restore."""
 
     def discard_steps(self) -> Iterator[None]:
-        """Give the state up, and its memory, in bounded steps. What is left is as good as new."""
+        """Discard the state and free its memory, in bounded steps. Afterwards the state is as it was at creation."""
         ...
 
 
 @runtime_checkable
 class DiscardListener(Protocol):
-    """A follower that can do without its machine's state for a while."""
+    """A listener that can do without its state machine's state for a while."""
 
     def on_discarded(self) -> None:
-        """From now on it is given up; `restored` is called when there is one again. Until then nothing is applied."""
+        """Called before the state is discarded. Nothing is applied until `restored` is called."""
         ...
 
 
 @runtime_checkable
 class HasFastPath(Protocol):
-    """A machine that knows a plainest kind of command, and a short way for it."""
+    """A state machine with a fast path for its most common command."""
 
     def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Any) -> tuple[Any, ...] | None:
-        """Apply the command batch[at:end] if it is one operation of the plainest kind that succeeds: it takes `index` and code 0,
-        as `apply` would say, and makes no events for other machines. Gives first its mark, then what its follower is told with
-        it; None, and has done nothing, where it is anything else."""
+        """Apply batch[at:end] on the fast path, if it is a single operation of the supported kind and succeeds.
+
+        It takes `index`, has code 0 as it would in `apply`, and emits no events. Return a tuple of its mark and the values for
+        `LogListener.applied_fast`. For any other command, change nothing and return None.
+        """
         ...
 
 
@@ -105,29 +119,37 @@ FastPath = Callable[[bytes, int, int, Index, Stamps], tuple[Any, ...] | None]
 
 
 class EventSource(Protocol):
-    """A machine of which others may hear."""
+    """A state machine that emits events."""
 
     @property
-    def MAKES(self) -> Collection[EventType]: ...
+    def MAKES(self) -> Collection[EventType]:
+        """The event types that it emits."""
 
     def events(self, outcome: Any, kinds: Collection[EventType]) -> Iterable[Event]:
-        """What a command that had this outcome makes of these kinds, in order. Asked only where somebody hears one of them."""
+        """Return, in order, the events of these types that a command with this outcome emits.
+
+        This is called only if another state machine consumes one of the types.
+        """
         ...
 
 
 class EventConsumer(Protocol):
-    """A machine that reacts to what happens in others, at the same index."""
+    """A state machine that consumes the events of others, at the index of the command that emitted them."""
 
     @property
-    def HEARS(self) -> Collection[EventType]: ...
+    def HEARS(self) -> Collection[EventType]:
+        """The event types that it consumes."""
 
     def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
-        """Did it change anything? An event cannot be refused."""
+        """Apply an event, and return whether it changed the state. An event cannot be rejected."""
         ...
 
 
 class StateMachineRegistry:
-    """Applies batches. `mine(origin, epoch)` says whether this node waits for a run's outcome. `levels`: those it knows."""
+    """The state machines of one node. `mine(origin, epoch)` returns whether this node is waiting for a run's outcome.
+
+    `levels` are the feature levels that it supports.
+    """
 
     levels = KNOWN_LEVELS
 
@@ -136,45 +158,39 @@ class StateMachineRegistry:
             machine.ID: machine for machine in sorted(machines, key=lambda machine: machine.ID)
         }
         self.listeners: dict[int, LogListener] = {}
-        self._event_listeners: dict[
-            int, list[EventListener]
-        ] = {}  # those of its followers that want to hear what a machine heard
+        self._event_listeners: dict[int, list[EventListener]] = {}  # the listeners of each state machine that want its events
         self._fast_paths = {m.ID: m.apply_fast for m in self.machines.values() if isinstance(m, HasFastPath)}
         self.is_mine = mine
         self.slot = Slot(0)
         self.index = Index(0)
         self.stamps = Stamps(0, 0, NO_LEVEL)
-        self.level_has_risen = (
-            False  # has a batch of an older level than the one in force been applied here, after the last restore?
-        )
+        self.level_has_risen = False  # whether the level has risen since the start or the last restore
         self.rolling_digest = 0
-        self.has_state = True  # False: a state was given up, and the next one is not there yet
+        self.has_state = True  # False between discarding a state and restoring the next
         self.restores = 0
-        self.walks = dict.fromkeys(self.machines, 0)  # snapshots begun of each: beginning one ends the one before
-        self.active: frozenset[int] = frozenset()  # machines that may be proposed for
-        self.inactive: dict[int, int] = {}  # the others, each with the feature level that it waits for
-        self._consumers: dict[EventType, list[EventConsumer]] = {}  # by the ids of the machines: the order is fixed
-        self._consumed_types: dict[
-            int, list[EventType]
-        ] = {}  # what others hear of a machine; of whom nobody hears anything, nothing
+        self.walks = dict.fromkeys(self.machines, 0)  # snapshots started per state machine; starting one ends the previous
+        self.active: frozenset[int] = frozenset()  # the state machines that accept proposals
+        self.inactive: dict[int, int] = {}  # the others, each with the feature level that it needs
+        self._consumers: dict[EventType, list[EventConsumer]] = {}  # in the order of their ids, which is the same on every node
+        self._consumed_types: dict[int, list[EventType]] = {}  # for each emitting state machine, the types that others consume
         self._activate_machines(NO_LEVEL)
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
-        """Tell `follower` of this machine, after those that follow it already."""
+        """Add a listener for a state machine. It is called after the existing ones."""
         assert machine in self.machines, machine
         if isinstance(listener, EventListener):
             self._event_listeners.setdefault(machine, []).append(listener)
         self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
 
     def check_active(self, machine: int, until_ms: int = 0) -> None:
-        """NotReadyError: the feature level is not in force that brought the machine, or commands with an end."""
+        """Raise NotReadyError if the state machine, or a command with a deadline, needs a feature level that is not active."""
         if machine in self.inactive:
             raise level_not_active_error(f"machine {machine}", self.inactive[machine], self.stamps.level)
         if until_ms and self.stamps.level < EXPIRING_LEVEL:
             raise level_not_active_error("a command with an end", EXPIRING_LEVEL, self.stamps.level)
 
     def _activate_machines(self, level: int) -> None:
-        """This level is in force: who may be proposed for, and who hears what."""
+        """Work out which state machines are active at this level, and which events they consume."""
         levels = {machine_id: getattr(machine, "LEVEL", OLDEST_LEVEL) for machine_id, machine in self.machines.items()}
         self.inactive = {machine_id: needed for machine_id, needed in levels.items() if needed > max(level, OLDEST_LEVEL)}
         self.active = frozenset(levels.keys() - self.inactive.keys())
@@ -188,8 +204,10 @@ class StateMachineRegistry:
                 self._consumed_types[machine_id] = kinds
 
     def apply(self, slot: Slot, payload: bytes) -> None:
-        """Apply the batch chosen in `slot`; an empty payload is a no-op. Slots come in order, each once. ConfigError: it is of a
-        feature level that this release does not know."""
+        """Apply the batch that was chosen in `slot`. An empty payload is a no-op. Slots must come in order, each once.
+
+        Raises ConfigError if this release does not support the batch's feature level.
+        """
         assert slot == self.slot + 1, (slot, self.slot)
         if payload:
             self.stamps = self._stamps_of(slot, payload)
@@ -204,7 +222,7 @@ class StateMachineRegistry:
         self.rolling_digest = digest
 
     def _stamps_of(self, slot: Slot, payload: bytes) -> Stamps:
-        """What is in force from this batch on: neither the cell's clock nor the level goes back."""
+        """Return the stamps that hold from this batch on. Neither the cluster time nor the level ever decreases."""
         before, (wall_ms, cluster_ms, level) = self.stamps, decode_stamps(payload)
         if level > before.level or before.level == NO_LEVEL:
             check_level_known(level, self.levels, f"the entry in slot {slot}")
@@ -213,7 +231,7 @@ class StateMachineRegistry:
         return Stamps(wall_ms, max(cluster_ms, before.cluster_ms), max(level, before.level))
 
     def _apply_runs(self, payload: bytes) -> list[int]:
-        """Each run of a batch to its machine. Gives the marks of all operations: one loop, for it is the hottest there is."""
+        """Apply each run of a batch, and return the marks of all operations. It is one loop because it is the hottest path."""
         is_mine, stamps = self.is_mine, self.stamps
         batch_marks: list[int] = []
         known_id, fast_path = NO_MACHINE, None
@@ -222,7 +240,7 @@ class StateMachineRegistry:
                 known_id, fast_path = machine_id, self.fast_path(machine_id)
             mine = is_mine(origin, epoch)
             if fast_path is not None:
-                index: Index = self.index + 1  # type: ignore[assignment]  # to say Index(…) costs a call
+                index: Index = self.index + 1  # type: ignore[assignment]  # Index(…) would cost a call
                 result = fast_path(payload, at, end, index, stamps)
                 if result is not None:
                     self.index = index
@@ -230,33 +248,33 @@ class StateMachineRegistry:
                     if not mine:
                         continue
                     self.notify_fast_outcome(machine_id, index, result)
-                    known_id = NO_MACHINE  # who was told may have to hear more from now on
+                    known_id = NO_MACHINE  # after a callback, the listener may need every command
                     continue
             batch_marks += self._apply_run(machine_id, payload[at:end], mine)
             known_id = NO_MACHINE
         return batch_marks
 
     def fast_path(self, machine_id: int) -> FastPath | None:
-        """The machine's short way, while nobody must be told what it does: no watch could fire."""
+        """Return the state machine's fast path, or None if it has none or a listener needs every command (for watches, say)."""
         listener = self.listeners.get(machine_id)
         if listener is not None and listener.needs_every_command():
             return None
         return self._fast_paths.get(machine_id)
 
     def notify_fast_outcome(self, machine_id: int, index: Index, result: object) -> None:
-        """Tell the follower what the short way did with a command of this node's own."""
+        """Notify the listener of a command of this node that took the fast path."""
         listener = self.listeners.get(machine_id)
         if listener is not None:
             listener.applied_fast(index, result)
 
     def _apply_run(self, machine_id: int, command: bytes, mine: bool) -> list[int]:
-        """One command, and whoever listens is told. Gives the marks of its operations."""
+        """Apply one command, notify its listeners, and return the marks of its operations."""
         machine, listener = self.machines.get(machine_id), self.listeners.get(machine_id)
         if machine is None:
             if machine_id == EXPIRING and self.stamps.level >= EXPIRING_LEVEL:
                 return self._apply_expiring(command, mine)
             raise InternalError(f"the log holds a command for machine {machine_id}, unknown here: upgrade this node")
-        first: Index = self.index + 1  # type: ignore[assignment]  # to say Index(…) costs a call
+        first: Index = self.index + 1  # type: ignore[assignment]  # Index(…) would cost a call
         answer = mine and listener is not None and listener.wants_reply(command)
         outcome = machine.apply(first, self.stamps, command, answer)
         self.index += len(outcome.codes)  # type: ignore[assignment]
@@ -265,7 +283,7 @@ class StateMachineRegistry:
         return marks
 
     def _apply_expiring(self, command: bytes, mine: bool) -> list[int]:
-        """A command with an end: the other machine's, while that has not passed."""
+        """Apply a command with a deadline, or notify its proposer if the deadline has passed."""
         machine_id, until_ms, command = decode_expiring(command)
         if self.stamps.cluster_ms <= until_ms:
             return self._apply_run(machine_id, command, mine)
@@ -275,8 +293,7 @@ class StateMachineRegistry:
         return []
 
     def notify_outcome(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
-        """Tell other machines, then the followers, what a command did; its operations took the indices from `first` to
-        `self.index`."""
+        """Deliver a command's events, then notify its listeners. Its operations took the indices from `first` to `self.index`."""
         if machine_id in self._consumed_types:
             self._dispatch_events(machine_id, outcome)
         listener = self.listeners.get(machine_id)
@@ -284,7 +301,7 @@ class StateMachineRegistry:
             listener.applied(self.index, command, outcome)
 
     def _dispatch_events(self, machine_id: int, outcome: Any) -> None:
-        """Rule 17: events in the order in which they were made, each to every machine that hears its kind."""
+        """Deliver events in the order of emission, each to every other state machine that consumes its type (safety rule 17)."""
         source: Any = self.machines[machine_id]
         for event in source.events(outcome, self._consumed_types[machine_id]):
             for consumer in self._consumers[type(event)]:
@@ -295,40 +312,46 @@ class StateMachineRegistry:
     # --- snapshots -----------------------------------------------------------------------------------------------------------
 
     def slices(self, machine_ids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
-        """Slices of the state of these machines as it is now, each with its machine's id; none of one that holds nothing. Take no
-        further one once `walks` of any of them has moved on."""
+        """Return (state machine id, slice) pairs of the current state of these state machines. Empty ones have no slices.
+
+        Stop iterating once `walks` has changed for any of them.
+        """
         parts = []
         for machine_id in machine_ids:
             self.walks[machine_id] += 1
             machine = self.machines[machine_id]
             if machine.item_count():
                 part = machine.snapshot()
-                first = next(part, None)  # its start is fixed now
+                first = next(part, None)  # taking the first slice fixes the state
                 assert first is not None, f"machine {machine_id} counts items and has no state"
                 parts.append((machine_id, first, part))
         return ((machine_id, piece) for machine_id, first, part in parts for piece in chain((first,), part))
 
     def snapshot(self) -> Iterator[bytes]:
-        """Chunks of the state as it is when the first one is taken: a head, then each machine's slices behind its id."""
+        """Yield the state as of the first chunk: a header, then each state machine's slices, prefixed with its id."""
         head, slices = self.snapshot_head(), self.slices(self.machines)
         yield head
         for machine_id, piece in slices:
             yield CHUNK_HEAD.pack(machine_id) + piece
 
     def snapshot_head(self) -> bytes:
+        """Return the first chunk of a snapshot, which holds the log position, the stamps and the rolling digest."""
         wall_ms, cluster_ms, level = self.stamps
         return SNAPSHOT_HEAD.pack(level, self.slot, self.index, wall_ms, cluster_ms, self.rolling_digest)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace everything by a snapshot's state; followers are told."""
+        """Replace the whole state with a snapshot's, and notify the listeners."""
         run_steps(self.restore_steps(chunks))()
 
     def restore_steps(self, chunks: Iterable[bytes], *, discard_first: bool = False) -> Steps:
-        """The same in steps of about a millisecond, between which batches may be applied to the present state; what it gives at
-        last replaces that. DamageError, InternalError, ConfigError (its feature level is not known): nothing has changed.
+        """Restore in steps of about a millisecond, and return a function that makes the result the current state.
 
-        `forget`: the snapshot is whole and durable, so a large state is given up before the next one is made (Forgets), and
-        nothing may be applied from the second step on."""
+        Batches may be applied between steps. DamageError, InternalError, or ConfigError (for an unsupported feature level) leave
+        the current state unchanged.
+
+        Pass `discard_first` only for a complete and durable snapshot. A `Discardable` state is then freed before its replacement
+        is built, and nothing may be applied from the second step on.
+        """
         iterator = iter(chunks)
         head = next(iterator, b"")
         if len(head) != SNAPSHOT_HEAD.size:
@@ -357,7 +380,7 @@ class StateMachineRegistry:
 
     def _discard_steps(self) -> Iterator[None]:
         self.has_state = False
-        self.restores += 1  # whoever walks over the state takes no further step
+        self.restores += 1  # ends every walk over the state
         for machine_id, machine in self.machines.items():
             listeners = flatten_listeners(self.listeners.get(machine_id))
             tolerant = [each for each in listeners if isinstance(each, DiscardListener)]
@@ -369,19 +392,19 @@ class StateMachineRegistry:
     # --- digests of the whole state ------------------------------------------------------------------------------------------
 
     def full_digest(self) -> int:
-        """64 bits over the whole state of every machine that holds anything, now; takes time in proportion to it."""
+        """Return a 64-bit digest of all non-empty state machines. This takes time in proportion to the state."""
         return _full_digest(self._position(), [(machine.ID, machine.digest()) for machine in self._non_empty()])
 
     def _non_empty(self) -> list[StateMachine]:
         return [machine for machine in self.machines.values() if machine.item_count()]
 
     def digest_steps(self) -> DigestSteps:
-        """The same in bounded steps, as machines have it (Machine.digesting)."""
+        """Compute `full_digest` in bounded steps, like `StateMachine.digest_steps`."""
         if not self.has_state:
             return None
         position, digests = self._position(), []
         walks = [(machine.ID, machine.digest_steps()) for machine in self._non_empty()]
-        for _, walk in walks:  # every machine fixes its start now
+        for _, walk in walks:  # fix the state of every state machine in the same step
             try:
                 next(walk)
             except StopIteration:
@@ -395,6 +418,7 @@ class StateMachineRegistry:
         return _full_digest(position, digests)
 
     def item_count(self) -> int:
+        """Return the number of items in all state machines."""
         return sum(machine.item_count() for machine in self.machines.values())
 
     def _position(self) -> bytes:
@@ -404,7 +428,7 @@ class StateMachineRegistry:
 def _restore_machines(
     chunks: Iterator[bytes], machines: dict[int, StateMachine]
 ) -> Generator[None, None, list[Callable[[], None]]]:
-    """The states of all machines, made of chunks that come machine after machine: what puts each in its place."""
+    """Restore all state machines from chunks that are grouped by state machine. Return the functions that install them."""
     made: dict[int, Callable[[], None]] = {}
     for machine_id, part in groupby(chunks, lambda chunk: chunk[0] if chunk else NO_MACHINE):
         if machine_id not in machines:

@@ -1,7 +1,7 @@
-"""From the data directory to the state: the newest snapshot, then what the journal holds after it.
+"""Rebuilds the state at startup from the newest snapshot and the journal entries after it.
 
-Both are taken as they are read, a piece at a time, so that a start needs no more memory than the state has. Of the journal's
-chosen entries the newest are left to the engine, which answers peers that lag a little with them.
+Both are processed in pieces as they are read, so a start needs little more memory than the state itself. The newest chosen
+entries are left to the engine, which serves them to peers that lag slightly.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from loggos.storage.snapshots import SnapshotReader
 
 
 class ReplayEngine(Protocol):
-    """What is asked of an engine here: which entries count, and what consensus knows after them."""
+    """The part of the engine that replay uses: it decides which entries take effect, and tracks the membership."""
 
     def ready(self) -> Ready | None: ...
     def applied(self, slot: Slot) -> None: ...
@@ -30,7 +30,7 @@ class ReplayEngine(Protocol):
 
 
 async def restore(registry: StateMachineRegistry, reader: SnapshotReader) -> None:
-    """The snapshot's state becomes the registry's. DamageError, InternalError, ConfigError: it cannot be used."""
+    """Load a snapshot into the registry. Raises DamageError, InternalError or ConfigError if it is not usable."""
     replace_state = await run_steps_on_chunks(registry.restore_steps, reader.chunks(), lambda: asyncio.sleep(0))
     replace_state()
 
@@ -41,15 +41,17 @@ async def replay(
     recovered: RecoveredJournal,
     make_engine: Callable[[RestoredState], ReplayEngine],
 ) -> RestoredState:
-    """Apply the entries that the journal has left in its files. Gives what remains to begin with: as after a snapshot at the last
-    of them."""
+    """Apply the entries that recovery left on disk.
+
+    Return the engine's start state, as if a snapshot had been taken at the last of these entries.
+    """
     if recovered.deferred_upto == start.snapshot_slot:
         return start
     async with aclosing(recovered.replay()) as pieces:
         async for entries in pieces:
             if entries:
                 start = await _replay_piece(registry, start, entries, make_engine)
-                entries.clear()  # before the next ones are read
+                entries.clear()  # free them before the next ones are read
             if start.snapshot_slot == recovered.deferred_upto:
                 break
     return start
@@ -72,7 +74,7 @@ async def _replay_piece(
 
 
 async def _apply(registry: StateMachineRegistry, committed: tuple[Entry, ...]) -> None:
-    """In turns of bounded length: peers are heard meanwhile, and signals."""
+    """Apply entries, yielding to the event loop every TURN_MS_MAX so that peers and signals are handled."""
     now = asyncio.get_running_loop().time
     began = now()
     for entry in committed:

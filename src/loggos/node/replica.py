@@ -1,11 +1,11 @@
-"""The replica: the only place that runs the Ready loop. It implements the Log port for this node's services.
+"""The replica: it drives the consensus engine and implements the `Log` interface for the services of the control process.
 
-A turn of the loop: hand what services proposed to the engine (leader) or forward it (follower), then carry out every
-Ready: send, persist, apply, answer barriers. Everything that arrives only schedules a turn, so work is per turn, not
-per message. It must not know what a command means, nor how bytes reach a peer or a disk.
+Each *turn* first hands the queued proposals to the engine (on the leader) or forwards them (on a follower). It then handles every
+Ready: persist, send, apply, and complete read barriers. Incoming events only schedule a turn, so the work is done per turn and
+not per message.
 
-Rules it keeps: 2 and 7 (persister.py), 8 (read_barriers.py), 10 (step down when the others' disks are faster), 12 (outbox.py), 14
-(leader_tracker.py), 15 (feature_levels.py), 18 (consistency_check.py).
+The safety rules are kept by its components: 2 and 7 by persister.py, 8 by read_barriers.py, 10 by `check_disk`, 12 by outbox.py,
+14 by leader_tracker.py, 15 by feature_levels.py and 18 by consistency_check.py.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ Logger = Callable[..., None]
 
 
 class Engine(Protocol):
-    """The consensus seam as the replica drives it (loggos/consensus/__init__.py)."""
+    """The consensus engine as the replica uses it. loggos/consensus/__init__.py documents each method."""
 
     def step(self, sender: NodeId, incarnation: Incarnation, message: Any) -> None: ...
     def tick(self, now_ms: int) -> None: ...
@@ -92,7 +92,10 @@ class Engine(Protocol):
 
 
 class Replica:
-    """Runs one member of the cell. `fatal(error)` is told once if this node can no longer be trusted."""
+    """Runs one member's copy of the log. `fatal(error)` is called once if this node can no longer be trusted.
+
+    The `make_*` methods create its components, so that tests can substitute faulty ones.
+    """
 
     def __init__(
         self,
@@ -127,9 +130,9 @@ class Replica:
         self.tail = LogTail(sizes.log_tail_bytes)
         self.snapshots = self.make_snapshot_manager(journal, snapshots, sizes.snapshot_journal_bytes)
         self.leader_tracker = LeaderTracker(self)
-        self._found_chosen = self.leader_tracker.status.chosen  # before this life
-        self._has_recovered = False  # that much is applied
-        self._level = NO_LEVEL  # in force, as people have been told
+        self._found_chosen = self.leader_tracker.status.chosen  # the chosen prefix that was found on disk
+        self._has_recovered = False  # whether that prefix has been applied
+        self._level = NO_LEVEL  # the feature level that was last logged
         self._ticking = self._turn_scheduled = False
         self._alarm = Alarm(env.loop, self._tick)
         self._is_idle = False  # the next tick is more than TICK_MS away, so the engine's clock may be behind
@@ -164,11 +167,10 @@ class Replica:
     def make_snapshot_manager(self, journal: Journal, snapshots: SnapshotStore, journal_bytes: int) -> SnapshotManager:
         return SnapshotManager(self, journal, snapshots, journal_bytes)
 
-    # --- life ----------------------------------------------------------------------------------------------------------------
+    # --- starting and stopping --------------------------------------------------------------------------------------------------
 
     def start(self, *, campaign: bool) -> None:
-        """Begin. Without `campaign` time does not pass for the engine until a peer's message arrives or
-        `allow_campaign` is called."""
+        """Start the replica. Without `campaign`, the engine's timers wait for a peer's message or for `allow_campaign`."""
         if campaign:
             self.allow_campaign()
         self.log_level_change()
@@ -178,22 +180,24 @@ class Replica:
         self._alarm.within(TICK_MS)
 
     def allow_campaign(self) -> None:
+        """Start the engine's timers, so that this node may campaign."""
         if not self._ticking:
             self._ticking = True
             self._on_established()
 
     def stop(self) -> None:
-        """Leave at once: no more turns. What was acknowledged is durable."""
+        """Stop at once, without further turns. Everything that was acknowledged is already durable."""
         self.stopped = True
         self.barriers.fail_all()
         self.snapshots.stop()
 
     def resign(self, reason: str) -> None:
-        """Give up leadership before a planned stop, so that the others need not wait."""
+        """Give up leadership, for example before a planned stop, so that the others need not wait for a timeout."""
         self.engine.step_down(reason)
         self.schedule()
 
     def fatal(self, error: BaseException) -> None:
+        """Stop the replica and report the error, unless it has already stopped."""
         if not self.stopped:
             self.stopped = True
             self.log("node stops", error=f"{type(error).__name__}: {error}")
@@ -215,7 +219,8 @@ class Replica:
             self._has_recovered = True
             self._on_recovered()
         if self.log_level_change() and self.registry.level_has_risen:
-            self.snapshots.creator.request()  # a later release that does not know the level before can start from it
+            # so that a later release, which may not support the previous level, can start from it
+            self.snapshots.creator.request()
         if self.registry.inactive:
             self.activator.tick()
         self._turn()
@@ -224,7 +229,7 @@ class Replica:
         self._alarm.within(max(idle_ms, TICK_MS))
 
     def _idle_ms(self) -> int:
-        """How long this node needs no tick. An idle node ticks once per heartbeat, a busy one every TICK_MS."""
+        """Return how long this node needs no tick. An idle node ticks once per heartbeat, a busy one every TICK_MS."""
         is_busy = not self.persister.idle or self.barriers.has_waiting or not self._has_recovered
         return 0 if is_busy else self.engine.idle_ms()
 
@@ -234,7 +239,7 @@ class Replica:
             self.engine.tick(int(self.running_clock.monotonic() * 1000))
 
     def log_level_change(self) -> bool:
-        """Has the feature level in force changed since people were told? Now they are."""
+        """Log the feature level if it has changed, and return whether it has."""
         level = self.registry.stamps.level
         if level == self._level:
             return False
@@ -243,7 +248,7 @@ class Replica:
         return True
 
     def check_disk(self) -> None:
-        """Rule 10: a leader gives up where the disks of others do without it; a node whose disk never answers stops."""
+        """Step down if this leader's disk lags behind the quorum, and stop the node if its disk hangs (safety rule 10)."""
         busy_ms = self.persister.busy_seconds() * 1000
         if busy_ms > DISK_HANG_STOP_MS and not self.persister.waits_for_space:
             self.fatal(InternalError(f"the disk has not answered for {busy_ms / 1000:.0f} s: check it, then restart this node"))
@@ -254,12 +259,12 @@ class Replica:
             self.metrics.count("step_downs_by_disk")
             self.engine.step_down("the disks of the others answer sooner")
 
-    # --- the Log port --------------------------------------------------------------------------------------------------------
+    # --- the Log interface ------------------------------------------------------------------------------------------------------
 
     def propose(
         self, machine: int, command: bytes, proposer: object = None, *, priority: Priority = Priority.METADATA, until_ms: int = 0
     ) -> None:
-        """`proposer`: what `outbox.proposer` is when it is applied here."""
+        """Propose a command, as `Log.propose` does. `outbox.proposer` is set to `proposer` while the command is applied."""
         self.registry.check_active(machine, until_ms)
         self.outbox.put(machine, command, proposer, priority, until_ms)
         self.schedule()
@@ -300,7 +305,7 @@ class Replica:
 
     @property
     def write_rejection_reason(self) -> str:
-        """Why writes of clients would wait for somebody's help: for people. Empty while they are taken."""
+        """A message that explains why client writes are rejected until an operator acts, or "" while they are accepted."""
         if self.writes_stopped:
             return f"{self.writes_stopped}: see docs/reference/guarantees.md, rule 18"
         if self.space.is_cluster_full():
@@ -309,12 +314,13 @@ class Replica:
 
     @property
     def status(self) -> Status:
-        """As it is now; what services were told of it changes at the next turn."""
+        """The engine's current status. The services learn of a change only at the next turn."""
         return self.engine.status()
 
     # --- from peers ----------------------------------------------------------------------------------------------------------
 
     def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
+        """Dispatch a peer's frame. Raises PeerError if it is malformed; any other error stops the node."""
         if self.stopped:
             return
         handler = self._handlers.get(kind)
@@ -327,13 +333,14 @@ class Replica:
             if kind is not FrameType.MESSAGE or self.engine.has_ready():
                 self.schedule()
         except PeerError:
-            raise  # theirs: the mesh closes the connection
+            raise  # the peer's fault: the mesh closes the connection
         except struct.error as error:
             raise PeerError(f"a {kind.name} frame of {len(body)} bytes is too short: {error}") from None
-        except Exception as error:  # supervision: ours, and half a step may have been taken; a transport would only log it
+        except Exception as error:  # supervision: the state may be half updated, and a transport would only log this
             self.fatal(error)
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
+        """Record a peer's incarnation, feature levels and disk space."""
         if self.stopped:
             return
         if hello.standing in HAVE_IDENTITIES:
@@ -344,6 +351,7 @@ class Replica:
         self.schedule()
 
     def peer_lost(self, node: NodeId) -> None:
+        """Handle a broken peer connection. If the peer was the leader, pending proposals are interrupted."""
         if self.stopped:
             return
         if self._is_idle:
@@ -367,7 +375,7 @@ class Replica:
             self.mesh.post(node, frame(FrameType.REFUSED, body[: EPOCH.size]))
 
     def _accept_forwarded(self, runs: bytes) -> bool:
-        count = count_valid_runs(runs, self.registry.machines)  # a follower may know first that one is open
+        count = count_valid_runs(runs, self.registry.machines)  # all of them, since a follower may learn first that one is active
         return count >= 0 and self.outbox.put_forwarded(runs, count)
 
     def _on_refused(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
@@ -382,6 +390,7 @@ class Replica:
     # --- the turn ------------------------------------------------------------------------------------------------------------
 
     def schedule(self) -> None:
+        """Schedule a turn, unless one is already scheduled."""
         if not self._turn_scheduled and not self.stopped:
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
@@ -398,7 +407,7 @@ class Replica:
             while (ready := self.engine.ready()) is not None:
                 self._handle_ready(ready)
                 if self.env.clock.monotonic() - started > TURN_MS_MAX / 1000 and self.engine.has_ready():
-                    self.schedule()  # a long log after a start, say: peers and clients are heard meanwhile
+                    self.schedule()  # a long backlog, as after a start: serve peers and clients in between
                     break
             self.outbox.notify_writable()
             self.mesh.flush()
@@ -410,7 +419,7 @@ class Replica:
         self.metrics.loop_turn.observe(self.env.clock.monotonic() - started)
 
     def _submit(self) -> None:
-        """Queued runs and barriers to the engine, or to the leader."""
+        """Pass the queued runs and barriers to the engine, or forward the runs to the leader."""
         leader = self.leader
         if leader == NO_NODE:
             return
@@ -425,21 +434,18 @@ class Replica:
                 taken = self.engine.propose(encode_batch(self.stamp(), self.outbox.take(BATCH_BYTES_MAX)))
                 assert taken, "the engine refused what it said it would take"
         elif self.mesh.is_writable(leader):
-            self.engine.set_has_waiters(
-                True
-            )  # before the next tick asks: a heartbeat's answer behind this must not say otherwise
+            self.engine.set_has_waiters(True)  # at once, so that a heartbeat reply after this frame does not report the opposite
             while self.outbox.queue:
                 runs = self.outbox.take(BATCH_BYTES_MAX)
                 self.mesh.post(leader, frame(FrameType.FORWARD, EPOCH.pack(self.outbox.epoch), *runs))
 
     def stamp(self) -> Stamps:
-        """Rule 14: the cell's clock is the previous value plus this leader's monotonic elapsed time. Rule 15: a level that
-        every node knows."""
+        """Return the stamps for the next batch: the cluster time (safety rule 14) and a level that all nodes support (rule 15)."""
         return Stamps(self.env.clock.wall_ms(), self.cluster_ms, self.levels.next(self.registry.stamps.level))
 
     def _handle_ready(self, ready: Ready) -> None:
         self.persister.add(ready)
-        self.persister.start_next_batch()  # the disk first: it works while the rest of this turn goes on
+        self.persister.start_next_batch()  # first, so that the disk works during the rest of this turn
         self._send(ready.messages)
         self.mesh.flush()
         self.leader_tracker.update(ready.status)
@@ -453,11 +459,12 @@ class Replica:
             self.snapshots.sender.send(node)
 
     def ready_durable(self, ready: PendingReady) -> None:
+        """Report a durable Ready to the engine, and send the messages that waited for it."""
         self.engine.persisted(ready.number)
         self._send(ready.messages_after)
 
     def _send(self, messages: tuple[Outgoing, ...]) -> None:
-        """Post each message; one that goes to several peers in a row is encoded once."""
+        """Post each message. A message that goes to several peers in a row is encoded only once."""
         encoded: object = None
         buffers: list[Buffer] = []
         for to, message in messages:
@@ -466,19 +473,20 @@ class Replica:
             self.mesh.post(to, buffers)
 
     def disk_full(self, error: OutOfSpaceError) -> None:
+        """Count and log a write that found the disk full."""
         self.metrics.count("disk_full")
         self.log("disk full", why=str(error))
 
     def on_backpressure(self, on: bool) -> None:
-        """As much waits for the disk as memory may hold: what others send is not taken; or it is again."""
+        """Stop accepting entries while the disk's backlog is at its limit, and resume afterwards."""
         self.engine.set_backpressure(on)
         self.metrics.count("disk_pressed" if on else "disk_relieved")
         self.log("waits for the disk" if on else "takes entries again")
         if not on:
-            self.schedule()  # what could not be proposed can be now, though the engine has no news
+            self.schedule()  # queued runs can be proposed again, although the engine has no Ready
 
     def space_changed(self, is_low: bool, free_bytes: int) -> None:
-        """While there is too little room, this node leads only if no other can that has some."""
+        """Announce this node's disk space. While it is low, the node leads only if no voter with space can."""
         self.engine.prefer_others(is_low)
         self.metrics.count("disk_low" if is_low else "disk_room_again")
         reason = {"why": self.space.shortage} if is_low else {}
@@ -487,17 +495,20 @@ class Replica:
         self.schedule()
 
     def last_write_found_no_space(self) -> bool:
+        """Return whether the journal is waiting for free space."""
         return self.persister.waits_for_space
 
     def reclaim_space(self) -> None:
+        """Take a snapshot if that lets the journal shrink."""
         self.snapshots.creator.reclaim_space()
 
     def yield_leadership(self) -> None:
+        """Resign because the disk is nearly full, if this node leads and there are other voters."""
         if self.leader_tracker.status.role is Role.LEADER and len(self.engine.membership.voters) > 1:
             self.resign("the disk is nearly full")
 
     def durable_done(self) -> None:
-        """A batch's Readys are all released: let the engine go on, if it can."""
+        """Flush the messages of the Readys that were just released, and schedule a turn if the engine has more work."""
         self.mesh.flush()
         if self.engine.has_ready():
             self.schedule()
@@ -517,7 +528,7 @@ class Replica:
             self.engine.compact(compactable)
 
     def stop_writes(self, reason: str) -> None:
-        """For good, until an operator has found out which node is right."""
+        """Reject all writes until this node is restarted, so that an operator can determine which replica is correct."""
         if not self.writes_stopped:
             self.writes_stopped = reason
             self.log("writes stop", why=reason)

@@ -1,4 +1,4 @@
-"""How much of its volume a node uses before it tidies up: less on a small one (a container's tmpfs, a memory card)."""
+"""The sizes of a node's journal and reserves, scaled down on a small volume such as a container's tmpfs or a memory card."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from loggos.base.limits import (
 
 @dataclass(frozen=True, slots=True)
 class StorageSizes:
-    """When the journal turns over, a snapshot is made, and applied entries leave memory; simulation makes them small."""
+    """The thresholds for starting a segment, taking a snapshot and compacting the log in memory, and the disk reserve.
+
+    The simulator uses small values.
+    """
 
     segment_bytes: int = SEGMENT_BYTES
     snapshot_journal_bytes: int = SNAPSHOT_JOURNAL_BYTES
@@ -29,7 +32,7 @@ class StorageSizes:
 
 
 def fit_to_volume(sizes: StorageSizes, volume_bytes: int, data: str) -> StorageSizes:
-    """Sizes for a volume of so many bytes in all. ConfigError: it is too small for any."""
+    """Return the sizes scaled to a volume of `volume_bytes`. Raises ConfigError if the volume is too small for a node."""
     if volume_bytes < VOLUME_BYTES_MIN:
         detail = f"{volume_bytes >> 20} MiB, and a node needs {VOLUME_BYTES_MIN >> 20} MiB"
         raise ConfigError(f"the data directory {data} lies on a volume of {detail}: make it larger, or name another one")
@@ -42,7 +45,7 @@ def fit_to_volume(sizes: StorageSizes, volume_bytes: int, data: str) -> StorageS
 
 
 def check_free_space(free_bytes: int, data: str) -> None:
-    """OutOfSpaceError where a new node could not even begin: the others would wait for it at a first start."""
+    """Raise OutOfSpaceError if a new node lacks the space to start. Otherwise the others would wait for it during bootstrap."""
     if free_bytes < NEW_NODE_BYTES_MIN:
         free, needed = f"{free_bytes >> 20} MiB", f"{NEW_NODE_BYTES_MIN >> 20} MiB"
         raise OutOfSpaceError(

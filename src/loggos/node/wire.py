@@ -1,20 +1,20 @@
-"""The peer protocol: frames between the nodes of a cell. Sans-IO.
+"""The peer protocol: the frames that the nodes of a cluster exchange. This module does no I/O.
 
     frame   length u32 (of what follows), crc32c u32 (over type and body), type u8, body
 
-    HELLO            JSON; first on each connection, from the dialler, and again when it changes
+    HELLO            JSON; sent first on each connection by the dialler, and again when it changes
     MESSAGE          a consensus message (consensus/codec.py)
     FORWARD          epoch u16, then runs (batch.py) for the leader to propose
-    REFUSED          epoch u16: runs forwarded under it were not taken
-    NOTE             machine u8, then bytes from one service to its twin
+    REFUSED          epoch u16: the runs forwarded in this epoch were rejected
+    PEER_MESSAGE     machine u8, then bytes from a service to the same service on the receiver
     DIGEST           slot i64, rolling digest u32
     FULL_DIGEST      slot i64, digest u64 of the whole state
-    SNAPSHOT_BEGIN   slot i64, then the snapshot's meta
+    SNAPSHOT_BEGIN   slot i64, then the snapshot's metadata
     SNAPSHOT_CHUNK   slot i64, number u32, then a chunk
     SNAPSHOT_END     slot i64, chunks u32
-    SNAPSHOT_ACK     slot i64, chunks taken u32; the last one says that it is installed; SNAPSHOT_REFUSED: it is not wanted now
+    SNAPSHOT_ACK     slot i64, chunks stored u32; chunks + 1 means installed, and SNAPSHOT_REFUSED means rejected
 
-A length over PEER_FRAME_BYTES_MAX, a wrong checksum or an unknown type is a PeerError: the connection is closed, and that is all.
+A length over PEER_FRAME_BYTES_MAX, a wrong checksum or an unknown type raises PeerError, which only closes the connection.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ EPOCH: Final = struct.Struct(">H")
 
 
 class FrameType(IntEnum):
+    """The frame types that the module docstring describes."""
+
     HELLO = 1
     MESSAGE = 2
     FORWARD = 3
@@ -56,20 +58,20 @@ class FrameType(IntEnum):
 
 
 class BootstrapState(IntEnum):
-    """How far a node's data directory has come (first start, docs/internals/log.md)."""
+    """The state of a node's data directory during bootstrap (docs/internals/log.md)."""
 
-    EMPTY = 0  # no identity: never started, or lost
-    FRESH = 1  # an identity, and nothing promised or accepted yet
+    EMPTY = 0  # no identity: never started, or wiped
+    FRESH = 1  # has an identity, but has not promised or accepted anything
     ESTABLISHED = 2
-    LOST = 3  # no identity, and it had one: not empty, so nobody may begin a cell over it
-    RECOVERED = 4  # like VIRGIN, and holds what its cell begins with (disaster_recovery.py)
+    LOST = 3  # has lost its identity; it is not empty, so no cluster may be bootstrapped with it
+    RECOVERED = 4  # like FRESH, and holds the state that the cluster starts from (disaster_recovery.py)
 
 
 HAVE_IDENTITIES: Final = (BootstrapState.FRESH, BootstrapState.RECOVERED, BootstrapState.ESTABLISHED)
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """Who dials. Sent first, and again whenever it changes."""
+    """The dialler's identity, sent first and again whenever it changes. The field names are JSON keys and must not change."""
 
     protocol: int
     cell: str
@@ -77,14 +79,15 @@ class Hello(msgspec.Struct, frozen=True):
     incarnation: int  # 0 while EMPTY
     standing: int
     voters: list[int]
-    founding: int  # of the cell (storage/identity.py); 0 while EMPTY or LOST
-    client: str = ""  # where clients reach it, for who asks after the whole cell; "": it does not say
-    levels: tuple[int, int] = (0, 0)  # feature levels that it knows, both included (feature_levels.py); zeros until it runs
-    asks: bool = False  # it does not know the other's: say it
-    has_room: bool = True  # its disk has more free than the reserve (disk_space.py)
+    founding: int  # the cluster id (storage/identity.py); 0 while EMPTY or LOST
+    client: str = ""  # its address for ZooKeeper clients, for cluster status; "" if unknown
+    levels: tuple[int, int] = (0, 0)  # its oldest and newest feature level; zeros until it has recovered
+    asks: bool = False  # it lacks the receiver's hello, and requests it
+    has_room: bool = True  # its disk has more free space than the reserve (disk_space.py)
 
     @property
     def known_levels(self) -> range:
+        """The feature levels that the sender supports; empty if it has not announced them yet."""
         oldest, newest = self.levels
         return range(oldest, newest + 1) if oldest else NO_LEVELS
 
@@ -94,7 +97,7 @@ _hello_decoder = msgspec.json.Decoder(Hello)
 
 
 def frame(kind: IntEnum, *body: Buffer) -> list[Buffer]:
-    """One frame as buffers to be written in order."""
+    """Return one frame as buffers to be written in order."""
     crc = crc32c(bytes((kind,)))
     size = 1 + 4
     for part in body:
@@ -104,10 +107,12 @@ def frame(kind: IntEnum, *body: Buffer) -> list[Buffer]:
 
 
 def encode_hello(hello: Hello) -> bytes:
+    """Encode a hello as JSON."""
     return msgspec.json.encode(hello)
 
 
 def decode_hello(body: Buffer) -> Hello:
+    """Decode a hello. Raises PeerError if it is malformed."""
     try:
         return _hello_decoder.decode(body)
     except msgspec.MsgspecError as error:
@@ -115,8 +120,10 @@ def decode_hello(body: Buffer) -> Hello:
 
 
 class FrameReader:
-    """Bytes in any pieces → whole, verified frames, handed to `sink(kind, body)`; the body is its own bytes object. `types`: the
-    frames of the protocol."""
+    """Reassembles frames from a byte stream, and calls `sink(kind, body)` for each verified frame.
+
+    `types` are the protocol's frame types. Each body is a separate bytes object.
+    """
 
     def __init__(self, sink: Callable[[Any, bytes], None], types: type[IntEnum] = FrameType) -> None:
         self._sink = sink
@@ -126,7 +133,7 @@ class FrameReader:
         self._wanted = HEAD.size
 
     def feed(self, data: bytes) -> None:
-        """Linear in the bytes fed: pieces are joined only when a frame is whole."""
+        """Process received bytes, in linear time: pieces are joined only when a frame is complete. Raises PeerError."""
         self._pieces.append(data)
         self._held += len(data)
         if self._held < self._wanted:

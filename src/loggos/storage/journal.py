@@ -429,8 +429,7 @@ class Journal:
                 await asyncio.wait((self._write_lock,))
 
     async def close(self) -> None:
-        """Write a final marker and close the file. The marker keeps corruption of the last batch from looking like a torn tail.
-        """
+        """Write a final marker and close the file. The marker keeps corruption of the last batch from looking like a torn tail."""
         self._may_wait = False
         while self._write_lock is not None:
             await asyncio.wait((self._write_lock,))

@@ -103,8 +103,7 @@ class JournalRecovery:
         }
 
     def limit_memory(self, covered: Slot, kept_bytes_max: int) -> None:
-        """Before a scan: skip the slots up to `covered`, and keep at most `kept_bytes_max` of the later chosen entries in memory.
-        """
+        """Before a scan: skip the slots up to `covered`, and keep at most `kept_bytes_max` of the later chosen entries in memory."""
         self.found.deferred_upto = covered
         self._kept_bytes_max = kept_bytes_max
 

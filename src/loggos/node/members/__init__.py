@@ -1,1 +1,1 @@
-"""Who is there: the parts of a cell (data processes), their epochs and their leases."""
+"""The registrations of the cluster's data processes, with their epochs, leases and failure detection."""

@@ -1,13 +1,13 @@
-"""Who judges the parts: the cell's process, on every node.
+"""The failure detector for registered processes. It runs in the control process of every node.
 
-- Where it leads, it hears the touches of all parts, confirms them, and fences a part whose lease ran out (base/leases.py).
-  A node that stood still may take itself for the leader while another judges already, so it confirms what it heard once a
-  quorum has said, after that, that it still leads: whoever leads next begins all leases later.
-- It is told when a process of its own node has ended, and fences that part at once. Where it leads, it does so with the parts
-  of a node whose own process has ended: they end with it.
+- On the leader, it receives all heartbeats, acknowledges them, and fences a registration whose lease has expired
+  (base/leases.py). A node that was paused may wrongly believe that it still leads. So it acknowledges a heartbeat only after a
+  later read barrier has confirmed its leadership; any later leader starts its leases after that.
+- On every node, it fences a local process as soon as it exits. The leader also fences the registrations of a node whose control
+  process has exited, because child processes exit with it.
 
-Both are looked at again until the log says that it is so. Safety rests on epochs, never on this: a part that is fenced though it
-lives registers anew. While there are no parts it does nothing.
+A fence is proposed repeatedly until it is applied. Safety depends on epochs, never on this detector: a live process that is
+fenced simply registers again. Without registrations, the detector is idle.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from loggos.node.members.state_machine import MEMBERS, Fence, FenceReason, Membe
 
 
 class FailureDetector(BaseLogListener):
-    """Implements Follower. Make it where services are attached."""
+    """A `LogListener` that fences dead and silent processes. Create it while the services are being attached."""
 
     def __init__(
         self,
@@ -40,36 +40,35 @@ class FailureDetector(BaseLogListener):
         self._env, self._log, self._machine, self._node, self._has_ended = env, log, machine, node, has_ended
         self._clock = LeaseClock(log)
         self._leases: Leases[RegistrationKey] = Leases()
-        self._exited: dict[str, int] = {}  # the last process of this node that has ended, by kind
-        self._exits_recorded = asyncio.Event()  # is the end of all of them
+        self._exited: dict[str, int] = {}  # the incarnation of the last local process that exited, by kind
+        self._exits_recorded = asyncio.Event()  # set when the log has recorded all those exits
         self._unconfirmed: dict[
             RegistrationKey, tuple[NodeId, LeaseHeartbeat]
-        ] = {}  # the newest touch of each part, not confirmed yet, and from where
-        self._proposed_fences: dict[
-            tuple[RegistrationKey, int], int
-        ] = {}  # epochs whose end was proposed, and when to propose it again
+        ] = {}  # each registration's latest heartbeat, and its sender
+        self._proposed_fences: dict[tuple[RegistrationKey, int], int] = {}  # when to repeat the fence for each epoch
         self._changed = machine.registrations.watch()
         self._is_leader = self._ticking = self._stopped = False
         log.subscribe(MEMBERS, self)
 
     def stop(self) -> None:
+        """Stop scheduling ticks."""
         self._stopped = True
 
     def process_exited(self, kind: str, incarnation: int) -> None:
-        """A process of this node is gone for sure, whether the log knows it already or not."""
+        """Fence a process of this node that has exited, whether or not its registration has been applied yet."""
         self._exited[kind] = incarnation
         self._fence_exited()
         self._schedule_tick()
 
     async def wait_until_recorded(self) -> None:
-        """Wait until the log says so. Bounded: there may be nobody to say it."""
+        """Wait until the log has recorded all local exits, but at most DEREGISTER_WAIT_MS, because there may be no leader."""
         self._exits_recorded.clear()
         if self._exited_registrations():
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._exits_recorded.wait(), DEREGISTER_WAIT_MS / 1000)
 
     def is_fenced(self, kind: str, incarnation: int) -> bool:
-        """Does the cell say so of a process that runs here?"""
+        """Return whether this incarnation of a local process is fenced, and the cluster has a leader."""
         registration = self._machine.registrations.get((self._node, kind))
         return (
             registration is not None
@@ -78,7 +77,7 @@ class FailureDetector(BaseLogListener):
             and self._log.leader != NO_NODE
         )
 
-    # --- Follower ------------------------------------------------------------------------------------------------------------
+    # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def batch_done(self, index: Index) -> None:
         if self._changed:
@@ -89,7 +88,7 @@ class FailureDetector(BaseLogListener):
                 if registration is None or registration.is_fenced:
                     self._leases.drop(key)
                 elif self._is_leader:
-                    self._leases.grant(key, registration.timeout_ms, now_ms)  # it has just spoken
+                    self._leases.grant(key, registration.timeout_ms, now_ms)  # its command counts as a heartbeat
             self._schedule_tick()
             if not self._exited_registrations():
                 self._exits_recorded.set()
@@ -106,7 +105,7 @@ class FailureDetector(BaseLogListener):
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
         became_leader, self._is_leader = is_self and not self._is_leader, is_self
         if became_leader:
-            self._clock = LeaseClock(self._log)  # a follower does not tick, and that pause is no stall
+            self._clock = LeaseClock(self._log)  # a follower does not tick, and that gap is not a stall
             self._clock.tick(int(self._env.clock.monotonic() * 1000))
             self._begin_leases()
             self._schedule_tick()
@@ -120,10 +119,10 @@ class FailureDetector(BaseLogListener):
             self._leases.grant(registration.key, registration.timeout_ms, self._clock.now_ms())
             self._unconfirmed[registration.key] = sender, heartbeat
 
-    # --- judging -------------------------------------------------------------------------------------------------------------
+    # --- detecting failures -----------------------------------------------------------------------------------------------------
 
     def _begin_leases(self) -> None:
-        """A full one for everybody: what the former leader had heard is not known here."""
+        """Grant every registration a full lease, because this node does not know the previous leader's deadlines."""
         self._leases.grant_all(
             {registration.key: registration for registration in self._machine.registrations if not registration.is_fenced},
             self._clock.now_ms(),
@@ -159,7 +158,7 @@ class FailureDetector(BaseLogListener):
             )
 
     def _exited_registrations(self) -> list[Registration]:
-        """Of this node, whose end the log does not know."""
+        """Return the registrations of local processes that have exited and are not fenced yet."""
         registrations = [self._machine.registrations.get((self._node, kind)) for kind in self._exited]
         return [
             registration
@@ -195,6 +194,6 @@ class FailureDetector(BaseLogListener):
                 priority=Priority.MEMBERS,
             )
         except (OverloadedError, NotReadyError):
-            return  # at the next tick
+            return  # retried later
         self._proposed_fences = {asked: retry_ms for asked, retry_ms in self._proposed_fences.items() if retry_ms > now_ms}
         self._proposed_fences[registration.key, registration.epoch] = now_ms + REGISTRATION_RETRY_MS

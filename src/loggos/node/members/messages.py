@@ -1,4 +1,4 @@
-"""What parts say outside the log, and the leading node's judge to them. Any of it may be lost."""
+"""The peer messages between registered processes and control processes. They bypass the log and may be lost."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):
     node: int
     kind: str
     epoch: int
-    sent_ms: int  # by the part's own clock, which means nothing to others
+    sent_ms: int  # on the registered process's clock, which means nothing to other processes
 
     @property
     def key(self) -> RegistrationKey:
@@ -22,15 +22,15 @@ class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
 
 class LeaseHeartbeat(_Note, frozen=True, tag="Touch"):
-    """A part lives."""
+    """Renews the lease of a registration."""
 
 
 class LeaseAck(_Note, frozen=True, tag="Confirmation"):
-    """The judge has heard that touch, and will not fence the part before its lease has passed."""
+    """The leader has received this heartbeat, and will not fence the process for silence until a full lease has passed."""
 
 
 class MetricsReport(_Note, frozen=True, tag="Measured"):
-    """What a part measures, for the console of its own node."""
+    """A process's metrics, sent to its own node's control process for the console."""
 
     metrics: tuple[Metric, ...]
 
@@ -40,11 +40,12 @@ _DECODER: Final[Any] = msgspec.msgpack.Decoder(MemberMessage)
 
 
 def encode(message: MemberMessage) -> bytes:
+    """Encode a message as MessagePack."""
     return msgspec.msgpack.encode(message)
 
 
 def decode(message: bytes) -> MemberMessage | None:
-    """None: it is none of these, as a later release may say something else."""
+    """Decode a message. Return None if it is not one of these, because a later release may send other types."""
     try:
         decoded: MemberMessage = _DECODER.decode(message)
     except msgspec.MsgspecError:

@@ -1,9 +1,11 @@
-"""A part's own side: it registers, keeps its lease, and knows whether it may still act. Lives in the process that serves.
+"""The side of a registration that runs in the serving process: it registers, sends heartbeats, and tracks its lease.
 
-It looks at what the log says of it, and proposes what is missing, until that is so: a part that was fenced registers anew and has
-another epoch. Work that names its epoch on the log is safe by that alone. Whatever no epoch guards must stop when `is_confirmed`
-ends: two thirds of the lease after the last touch *was sent* that the judge has confirmed, so before it can fence this part for
-its silence.
+It compares its registration on the log with the desired state, and proposes commands until they match. A process that was fenced
+registers again and gets another epoch.
+
+Work that carries its epoch on the log is safe by that alone. Any other work must stop when `is_confirmed` turns False. That
+happens two thirds of a lease after the last acknowledged heartbeat *was sent*, and so before the failure detector can fence the
+process for silence.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ from loggos.node.members.state_machine import (
 
 
 class RegistrationManager(BaseLogListener):
-    """`life`: as this node numbers its processes. `directory`: of its data. `moved` is called when `epoch` has changed."""
+    """Keeps this process registered. `on_epoch_change` is called whenever `epoch` changes.
+
+    `incarnation` is the number that the node gave this process, and `directory` the id of its data directory.
+    """
 
     def __init__(
         self,
@@ -53,32 +58,33 @@ class RegistrationManager(BaseLogListener):
         self._lease_ms, self._on_epoch_change = lease_ms, on_epoch_change
         self._addresses: tuple[Address, ...] = ()
         self._wanted = RegistrationState.STARTING
-        self._proposed_ms = -REGISTRATION_RETRY_MS  # when something was last proposed that the log does not show yet
+        self._proposed_ms = -REGISTRATION_RETRY_MS  # when the last command was proposed that is not applied yet
         self._confirmed_ms = self._heartbeat_sent_ms = -lease_ms
         self._stopped = False
         self._alarm = Alarm(env.loop, self._tick)
-        self.epoch = 0  # 0: none, for the log does not know this process, or counts it as gone
+        self.epoch = 0  # 0 while this process is not registered or is fenced
         log.subscribe(MEMBERS, self)
         self._tick()
 
     def is_confirmed(self) -> bool:
-        """May it do what no epoch guards?"""
+        """Return whether the lease is certainly valid, so that the process may do work that no epoch guards."""
         return bool(self.epoch) and self._now_ms() - self._confirmed_ms < 2 * self._lease_ms // 3
 
     def serve(self, addresses: tuple[Address, ...]) -> None:
-        """All doors are open: tell everybody where they are."""
+        """Mark the registration as LIVE and publish its addresses. Call this once all listeners are open."""
         self._addresses, self._wanted = addresses, RegistrationState.LIVE
         self._reconcile()
 
     def drain(self) -> None:
-        """It is about to leave."""
+        """Mark the registration as DRAINING, because the process is about to leave."""
         self._wanted = RegistrationState.DRAINING
         self._reconcile()
 
     def stop(self) -> None:
+        """Stop sending heartbeats."""
         self._stopped = True
 
-    # --- Follower ------------------------------------------------------------------------------------------------------------
+    # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def has_waiters(self) -> bool:
         return True
@@ -100,7 +106,7 @@ class RegistrationManager(BaseLogListener):
         if isinstance(confirmed, LeaseAck) and confirmed.key == (self._node, self._kind) and confirmed.epoch == self.epoch:
             self._confirmed_ms = max(self._confirmed_ms, confirmed.sent_ms)
 
-    # --- keeping it so -------------------------------------------------------------------------------------------------------
+    # --- reconciling ------------------------------------------------------------------------------------------------------------
 
     def _now_ms(self) -> int:
         return int(self._env.clock.monotonic() * 1000)
@@ -119,7 +125,7 @@ class RegistrationManager(BaseLogListener):
             self._log.send_to_peer(leader, MEMBERS, encode(LeaseHeartbeat(self._node, self._kind, self.epoch, now_ms)))
 
     def _reconcile(self) -> None:
-        """What the log says of this process, and what it should say."""
+        """Update `epoch` from the log, and propose the next command if the registration differs from the desired state."""
         registration = self._machine.registrations.get((self._node, self._kind))
         is_known = registration is not None and registration.life == self._incarnation and not registration.is_fenced
         epoch = registration.epoch if registration is not None and is_known else 0
@@ -148,5 +154,5 @@ class RegistrationManager(BaseLogListener):
         try:
             self._log.propose(MEMBERS, command.encoded(), priority=Priority.MEMBERS)
         except (OverloadedError, NotReadyError):
-            return  # at the next tick
+            return  # retried at the next tick
         self._proposed_ms = self._now_ms()

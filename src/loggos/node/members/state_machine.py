@@ -1,8 +1,8 @@
-"""Who is there: one machine on the log for all services. A *part* is a process that serves something on a node.
+"""The state machine that records which processes serve on which nodes. All services share it.
 
-A part registers itself, and is given an epoch: the entry's index. Whatever it does on the log names that epoch, and whoever takes
-it over is told that it is fenced (base/events.py), so nothing that it says late is taken for new. Registering anew ends the epoch
-before. Who may fence a part, and when, failure_detector.py knows. Clients find all end points here.
+A process registers itself and receives an epoch, which is the index of that entry. Each of its later commands carries the epoch.
+When the registration is fenced, other state machines are notified by an event (base/events.py), so they reject its late commands.
+Registering again fences the previous epoch. failure_detector.py decides when to fence. Clients find all service addresses here.
 """
 
 from __future__ import annotations
@@ -18,36 +18,38 @@ from loggos.base.limits import REGISTRATION_ADDRESSES_MAX
 from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 
-MEMBERS: Final = 2  # the machine's id
+MEMBERS: Final = 2  # the state machine's id
 LEVEL: Final = 4
 
 RegistrationKey = tuple[int, str]  # node, kind
 
 
 class RegistrationState(IntEnum):
-    STARTING = 0  # it has its epoch, and serves nothing yet
+    """The life cycle of a registration."""
+
+    STARTING = 0  # it has an epoch, but does not serve yet
     LIVE = 1
     DRAINING = 2  # it is about to leave
     FENCED = 3
 
 
 class FenceReason(IntEnum):
-    """Why a part is fenced."""
+    """Why a registration was fenced."""
 
     NOT = 0
-    ENDED = 1  # its process has ended
-    SILENT = 2  # its lease ran out
+    ENDED = 1  # its process exited
+    SILENT = 2  # its lease expired
 
 
 class Address(Record, frozen=True):
-    """An end point of a part, by the protocol that is spoken there."""
+    """The address at which a process serves one protocol."""
 
     protocol: str
     at: str  # "host:port"
 
 
 class Location(Record, frozen=True):
-    """Where a part stands: what fails together, and what is near."""
+    """The failure domains of a node, which also indicate how close two nodes are."""
 
     rack: str = ""
     zone: str = ""
@@ -55,7 +57,11 @@ class Location(Record, frozen=True):
 
 
 class Registration(Record, frozen=True):
-    """`life`: the process, as its node numbers them. `directory`: of its data, a number drawn when that was made."""
+    """One registered process.
+
+    `life` is its incarnation, a random number from its node. `directory` is a random id that its data directory got at creation.
+    The field names are stored in snapshots, so they must not change.
+    """
 
     node: int
     kind: str
@@ -67,20 +73,25 @@ class Registration(Record, frozen=True):
     directory: int = 0
     addresses: tuple[Address, ...] = ()
     place: Location | None = None
-    levels: tuple[int, ...] = ()  # the oldest and the newest feature level that it knows
+    levels: tuple[int, ...] = ()  # the oldest and the newest feature level that it supports
 
     @property
     def key(self) -> RegistrationKey:
+        """The primary key: the node and the kind of process."""
         return self.node, self.kind
 
     @property
     def is_fenced(self) -> bool:
+        """Whether the registration is fenced."""
         return self.state is RegistrationState.FENCED
 
 
 class Register(Command, frozen=True, tag=1):
-    """Gives the part's epoch as its mark. `former`: the epoch that this one replaces, 0 for none; refused if that is another by
-    now, so a late one does nothing."""
+    """Registers a process, and returns its epoch as the mark.
+
+    `former` is the epoch that it replaces, or 0. The command is rejected if that is not the current epoch, so a late one has no
+    effect.
+    """
 
     node: int
     kind: str
@@ -93,7 +104,7 @@ class Register(Command, frozen=True, tag=1):
 
 
 class ChangeState(Command, frozen=True, tag=2):
-    """A part says what it is now, LIVE or DRAINING, and where it serves."""
+    """Moves a registration to LIVE or DRAINING, and sets its addresses."""
 
     node: int
     kind: str
@@ -103,6 +114,8 @@ class ChangeState(Command, frozen=True, tag=2):
 
 
 class Fence(Command, frozen=True, tag=3):
+    """Fences the registration that has this epoch."""
+
     node: int
     kind: str
     epoch: int
@@ -110,7 +123,7 @@ class Fence(Command, frozen=True, tag=3):
 
 
 class MembersStateMachine(TableStateMachine):
-    """`parts`: by node and kind. A fenced one stays, so that its node is known to have had it."""
+    """The registrations, by node and kind. A fenced one is kept, to record that its node had such a process."""
 
     ID = MEMBERS
     LEVEL = LEVEL
@@ -121,7 +134,7 @@ class MembersStateMachine(TableStateMachine):
         super().__init__((self.registrations,), {Register: self._register, ChangeState: self._change, Fence: self._fence})
 
     def current(self, node: int, kind: str, epoch: int) -> Registration | None:
-        """The part, if this is its epoch and it is not fenced."""
+        """Return the registration if it has this epoch and is not fenced, otherwise None."""
         registration = self.registrations.get((node, kind))
         return registration if registration is not None and registration.epoch == epoch and not registration.is_fenced else None
 

@@ -1,6 +1,6 @@
-"""Runs one further process of this node, and starts it again whenever it ends: later each time, until one has run for long.
+"""Runs one child process of this node and restarts it whenever it exits, with a backoff that a steady run resets.
 
-One that hangs is ended: the cell has counted it as gone, and it does not come back to say that it is there.
+A process that stays fenced without registering again is considered hung, and is killed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from loggos.node.members.failure_detector import FailureDetector
 
 
 class ProcessSupervisor:
-    """`program` is given what `given(life)` says, and has `kind` as its directory. The judge is told when one has ended."""
+    """Supervises `program`, which gets `arguments(incarnation)` and the data directory `kind`.
+
+    Every exit is reported to the failure detector.
+    """
 
     def __init__(
         self,
@@ -45,11 +48,11 @@ class ProcessSupervisor:
         self._stopping = False
         self._began_s = 0.0
         self._exits = 0  # since the last steady run
-        self._reason = ""  # the last one ended
-        self.starts = self.incarnation = 0  # how many there were, and the number of the last one
+        self._reason = ""  # how the last process exited
+        self.starts = self.incarnation = 0  # the number of starts, and the incarnation of the last one
 
     async def run(self) -> None:
-        """To the end of this process, or until `stop`."""
+        """Run and restart the process until `stop` is called."""
         delay_ms = PROCESS_RESTART_MS_MIN
         while not self._stopping:
             self._began_s = self._env.clock.monotonic()
@@ -65,7 +68,7 @@ class ProcessSupervisor:
             delay_ms = min(2 * delay_ms, PROCESS_RESTART_MS_MAX)
 
     async def _run_once(self) -> str:
-        """One life. Gives why it ended."""
+        """Run the process once, and return a description of how it exited."""
         incarnation = self.incarnation = 1 + self._env.entropy.below(1 << 48)
         self.starts += 1
         try:
@@ -99,12 +102,12 @@ class ProcessSupervisor:
         return self._exits >= PROCESS_CRASH_LOOP_EXITS and not has_recovered
 
     def status(self) -> dict[str, Any]:
-        """For people. `why`: the last one ended, until one has run for long."""
+        """Return the process's status. Its `why` describes the last exit, until the process has run steadily."""
         runs = self._child is not None
         return {"runs": runs, "starts": self.starts, "why": "" if runs and self._is_steady() else self._reason}
 
     async def stop(self, grace_s: float) -> None:
-        """Ask it to end, and wait for that; then it is ended."""
+        """Ask the process to exit, and kill it if it has not done so within `grace_s` seconds."""
         self._stopping = True
         child = self._child
         if child is not None:

@@ -1,1 +1,1 @@
-"""The Log port over a local socket: `server.py` in the cell's process, `client.py` (`RemoteLog`) in another one."""
+"""The `Log` interface over a local socket: `server.py` runs in the control process, and `client.py` in a subscriber process."""

@@ -1,14 +1,16 @@
-"""`RemoteLog`: the Log port in a process of its own, over a local socket to the cell's process of this node (server.py).
+"""`RemoteLog`: the `Log` interface for a child process, over a local socket to its node's control process (server.py).
 
-One connection carries all machines that the process follows, so its copies stand at one index. As in one process, with these
-differences:
-- Replies are asked for once and for all (`Followed.replies`), not by `LogListener.wants`.
-- While the cell cannot be reached no leader is known, commands and barriers wait here, and notes are lost. What was sent when the
-  connection broke has an unknown fate: `interrupted()`. After it stands again the state comes anew, is made beside the old one,
-  and takes its place: `restored()`. It is never older than what was told before.
-- A note to this node reaches every process that follows this machine here, the sender too.
+One connection carries all state machines that the process subscribes to, so its mirrors are always at the same index. It behaves
+like the log in the control process, with these differences:
 
-Nothing is sent before the state is whole, and what follows the state waits for it. It must not know what commands mean.
+- Replies are requested once for all commands (`FollowedMachine.replies`), not through `LogListener.wants_reply`.
+- While the control process is unreachable, there is no leader, commands and barriers wait, and peer messages are lost. Commands
+  that were in flight when the connection broke have an unknown outcome, which `interrupted()` reports.
+- After reconnecting, the state is transferred again, built next to the old one and swapped in, which `restored()` reports. It is
+  never older than the state before.
+- A peer message to this node reaches every local process that mirrors the state machine, including the sender.
+
+Nothing is sent until the state is complete, and frames that follow the state are buffered until then.
 """
 
 from __future__ import annotations
@@ -59,20 +61,22 @@ from loggos.node.remote.mirror import FollowedMachine
 from loggos.node.remote.mirror_set import ChunkBuffer, MirrorSet
 from loggos.node.wire import FrameReader, frame
 
-OutcomeCallback = Callable[[Any], None]  # told what became of one command
+OutcomeCallback = Callable[[Any], None]  # called with the outcome of one command
 
 _AFTER_STATE = (
     RemoteFrameType.BATCH,
     RemoteFrameType.LEADER,
     RemoteFrameType.PEER_MESSAGE,
-)  # kept while the state is not whole yet
+)  # buffered until the state is complete
 
 
 class RemoteLog:
-    """Implements Log for `machines`, by their ids. `fatal(error)` is told once if this process's copies can no longer be trusted.
-    Make it inside a running loop, then `await start()`."""
+    """Implements `Log` for `machines`, keyed by their ids. Create it inside a running event loop, then `await start()`.
 
-    levels = KNOWN_LEVELS  # those that this process knows
+    `fatal(error)` is called once if this process's mirrors can no longer be trusted.
+    """
+
+    levels = KNOWN_LEVELS  # the feature levels that this process supports
     state_turn_ms = REMOTE_STATE_TURN_MS
 
     def __init__(
@@ -95,11 +99,11 @@ class RemoteLog:
         self._required_level = max(followed.level for followed in machines.values())
         self._outboxes = {priority: Outbox(node, 0, REMOTE_CREDIT_BYTES) for priority in Priority}
         self._barriers = BarrierQueue(BARRIER_TIMEOUT_MS / 1000)
-        self._barriers_in_flight: dict[int, None] = {}  # contexts on their way
+        self._barriers_in_flight: dict[int, None] = {}  # the contexts of those barriers
         self._leader, self._leader_cluster_ms, self._leader_updated_s = NO_NODE, 0, 0.0
         self._stream: _Stream | None = None
         self._connection = self._epoch = 0
-        self._sync_generation = 0  # begun or given up: work on an earlier one ends
+        self._sync_generation = 0  # incremented when a sync starts or is abandoned, which ends the previous one
         self._chunks: dict[int, ChunkBuffer] = {}
         self._position = Index(0), Stamps(0, 0, NO_LEVEL)
         self._backlog: deque[tuple[RemoteFrameType, bytes]] = deque()
@@ -107,8 +111,8 @@ class RemoteLog:
         self._flush_scheduled = self._stopped = False
         self._alarm = Alarm(env.loop, self._tick)  # set only while a barrier, or a wait for free space, is pending
         self._refused = ""
-        self.synced = False  # the state is whole and up to date with the stream
-        self._changed = asyncio.Event()  # synced, refused, stopped, or at another feature level
+        self.synced = False  # the state is complete and has caught up with the stream
+        self._changed = asyncio.Event()  # set when synced, rejected or stopped, or when the feature level changes
         self._lost = asyncio.Event()
         self._handlers: dict[RemoteFrameType, Callable[[bytes], None]] = {
             RemoteFrameType.WELCOME: self._on_welcome,
@@ -123,11 +127,13 @@ class RemoteLog:
             RemoteFrameType.REFUSED: self._on_refused,
         }
 
-    # --- life ----------------------------------------------------------------------------------------------------------------
+    # --- starting and stopping --------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Returns when the state is here and the cell has come to the feature level that brought the machines, however long that
-        takes. ConfigError: it will never take this process."""
+        """Connect, and wait without a time limit until the state has arrived and the required feature level is active.
+
+        Raises ConfigError if the control process rejects this process permanently.
+        """
         self.env.spawner.spawn(self._keep_connected(), "follow-log")
         while not self._stopped and not (self.synced and self._is_level_active(self._required_level)):
             await self._changed.wait()
@@ -137,7 +143,7 @@ class RemoteLog:
                 raise ConfigError(f"the cell at {self._path} does not take this process: {self._refused}")
 
     def stop(self) -> None:
-        """No more calls to the followers."""
+        """Disconnect, fail all barriers, and stop calling the listeners."""
         self._stopped = True
         self._sync_generation += 1
         self._mirrors.listeners = {}
@@ -154,7 +160,7 @@ class RemoteLog:
                 await self.env.network.connect_local(self._path, lambda: _Stream(self))
                 await self._lost.wait()
             except OSError:
-                pass  # not there yet, or no more
+                pass  # the control process is not listening yet, or has exited
             await asyncio.sleep(REMOTE_RECONNECT_MS / 1000)
 
     def _tick(self) -> None:
@@ -165,10 +171,10 @@ class RemoteLog:
             if self._barriers.has_pending or any(outbox.has_waiters for outbox in self._outboxes.values()):
                 self._alarm.within(HEARTBEAT_MS)
 
-    # --- the Log port --------------------------------------------------------------------------------------------------------
+    # --- the Log interface ------------------------------------------------------------------------------------------------------
 
     def _is_level_active(self, level: int) -> bool:
-        """May a machine that came with this feature level be proposed for?"""
+        """Return whether a state machine that requires this feature level accepts proposals."""
         return level <= max(self._mirrors.stamps.level, OLDEST_LEVEL)
 
     def propose(
@@ -180,8 +186,11 @@ class RemoteLog:
         priority: Priority = Priority.METADATA,
         until_ms: int = 0,
     ) -> None:
-        """As the port has it. `answer` is called once: with what the command did, when the followers here have been told of it
-        (its code is LAPSED if it came after its end), or with None, for its fate is unknown."""
+        """Propose a command, as `Log.propose` does.
+
+        `answer` is called once, after the listeners: with the outcome (whose code is EXPIRED if the deadline had passed), or with
+        None if the outcome is unknown.
+        """
         assert len(command) <= COMMAND_BYTES_MAX, len(command)
         level = self._mirrors.machines[machine].level
         if not self._is_level_active(level):
@@ -217,7 +226,7 @@ class RemoteLog:
 
     @property
     def cluster_ms(self) -> int:
-        """Where this node leads: the cell's own clock, late by what the news of it took to arrive."""
+        """The cluster time. If this node leads, it runs on locally, and lags by the delay of the last LEADER frame."""
         applied_ms = self._mirrors.stamps.cluster_ms
         if self._leader != self.node:
             return applied_ms
@@ -228,7 +237,7 @@ class RemoteLog:
         self._alarm.within(HEARTBEAT_MS)
         self._schedule()
 
-    # --- out -----------------------------------------------------------------------------------------------------------------
+    # --- sending ----------------------------------------------------------------------------------------------------------------
 
     def _schedule(self) -> None:
         if not self._flush_scheduled:
@@ -255,6 +264,7 @@ class RemoteLog:
     # --- the connection ------------------------------------------------------------------------------------------------------
 
     def connected(self, stream: _Stream) -> None:
+        """Send OPEN on a fresh connection."""
         self._stream = stream
         self._connection = self._epoch = 0
         stream.send(
@@ -262,6 +272,7 @@ class RemoteLog:
         )
 
     def disconnected(self, stream: _Stream) -> None:
+        """Handle a broken connection: interrupt pending proposals, retry barriers, and report that there is no leader."""
         if stream is not self._stream:
             return
         self._stream = None
@@ -276,6 +287,7 @@ class RemoteLog:
         self._lost.set()
 
     def received(self, kind: RemoteFrameType, body: bytes) -> None:
+        """Handle a frame, or buffer it until the state is complete. Raises PeerError if it violates the protocol."""
         handler = self._handlers.get(kind)
         if handler is None:
             raise PeerError(f"the cell sent {kind.name}")
@@ -287,6 +299,7 @@ class RemoteLog:
             handler(body)
 
     def failed(self, error: LoggosError) -> None:
+        """Stop, and report that the mirrors can no longer be trusted."""
         if isinstance(error, ConfigError):
             self._refused = str(error)
         self.stop()
@@ -307,7 +320,7 @@ class RemoteLog:
             self._refused = reason
             self._changed.set()
 
-    # --- state ---------------------------------------------------------------------------------------------------------------
+    # --- state transfer ---------------------------------------------------------------------------------------------------------
 
     def _add_to_backlog(self, kind: RemoteFrameType, body: bytes) -> None:
         self._backlog.append((kind, body))
@@ -322,7 +335,7 @@ class RemoteLog:
         self._mirrors.drop_pending_events()
 
     def _on_begin(self, body: bytes) -> None:
-        """The state comes anew: batches from before are in it, news stay."""
+        """Start a state transfer. Buffered batches are dropped because the state includes them; other frames are kept."""
         index, wall_ms, cluster_ms, level = unpack(POSITION, body)
         self._epoch += 1
         self._position = Index(index), self._checked(Stamps(wall_ms, cluster_ms, level))
@@ -332,7 +345,7 @@ class RemoteLog:
         self._interrupt()
 
     def _checked(self, stamps: Stamps) -> Stamps:
-        """Rule 15. ConfigError: what the cell applies now is of a feature level that this process does not know."""
+        """Return the stamps. Raises ConfigError if this process does not support their feature level (safety rule 15)."""
         if stamps.level not in (NO_LEVEL, self._mirrors.stamps.level):
             check_level_known(stamps.level, self.levels, "what the cell applies")
             self._changed.set()
@@ -348,7 +361,7 @@ class RemoteLog:
         self.env.spawner.spawn(self._install_state(self._stream, self._sync_generation), "restore-state")
 
     async def _install_state(self, stream: _Stream, state: int) -> None:
-        """As much in one turn of the loop as may hold up others."""
+        """Install the received state, yielding to the event loop every `state_turn_ms`."""
         clock, work = self.env.clock, self._install_steps()
         turn_s = clock.monotonic()
         while state == self._sync_generation and stream.attempt(lambda: next(work, None)) and not self.synced:
@@ -357,11 +370,11 @@ class RemoteLog:
                 turn_s = clock.monotonic()
 
     async def pause(self) -> None:
-        """Let others have their turn."""
+        """Yield to the event loop."""
         await asyncio.sleep(0)
 
     def _install_steps(self) -> Iterator[None]:
-        """Make the state beside the present one, put all of it in its place, then go through what came meanwhile."""
+        """Build the state next to the current one, swap it in, and then process the buffered frames."""
         yield from self._mirrors.restore_steps(self._position, self._chunks)
         while self._backlog:
             kind, body = self._backlog.popleft()
@@ -390,7 +403,7 @@ class RemoteLog:
             self._notify_writable()
 
     def _own_callback(self, item: BatchItem) -> OutcomeCallback | None:
-        """Who waits for a command of this process."""
+        """Return the callback that waits for a command of this process, if it has one."""
         outbox = self._outboxes.get(cast(Priority, item.priority))
         if outbox is None or not outbox.is_mine(self.node, outbox.epoch):
             raise PeerError(f"the cell says that this process proposed what took index {item.last}; it did not")
@@ -405,7 +418,7 @@ class RemoteLog:
         waiting = [answer for outbox in outboxes for answer in outbox.proposers() if answer is not None]
         if any(outbox.interrupt(queued_too=leads) for outbox in outboxes):
             for outbox in outboxes:
-                outbox.interrupt(queued_too=True)  # what waits behind what is lost is lost with it
+                outbox.interrupt(queued_too=True)  # commands queued behind an interrupted one are dropped with it
             for listener in self._mirrors.listeners.values():
                 listener.interrupted()
             for answer in waiting if not self._stopped else ():
@@ -418,7 +431,7 @@ class RemoteLog:
 
     def _set_leader(self, leader: NodeId) -> None:
         if self._leader == self.node != leader:
-            self._interrupt()  # what it judged as leader, and has not sent yet
+            self._interrupt()  # drop the unsent decisions that this process made while its node led
         changed, self._leader = leader != self._leader, leader
         if changed:
             for listener in self._mirrors.listeners.values():
@@ -432,10 +445,10 @@ class RemoteLog:
     # --- barriers ------------------------------------------------------------------------------------------------------------
 
     def _on_barrier_done(self, body: bytes) -> None:
-        """The cell's log had come to this index when it was asked: the barrier is met once the copies here have, too."""
+        """Record the index that the control process had reached. The barrier passes once the mirrors have reached it too."""
         context, index = unpack(GRANT, body)
         self._barriers_in_flight.pop(context, None)
-        self._barriers.granted(context, Slot(index))  # -1: its callers ask again, at a tick, until their deadline
+        self._barriers.granted(context, Slot(index))  # on -1 the callers retry at each tick until their deadline
         self._complete_barriers()
 
     def _complete_barriers(self) -> None:
@@ -443,7 +456,7 @@ class RemoteLog:
 
 
 class _Stream(asyncio.Protocol):
-    """One connection to the cell."""
+    """One connection to the control process."""
 
     def __init__(self, owner: RemoteLog) -> None:
         self._owner = owner
@@ -458,7 +471,7 @@ class _Stream(asyncio.Protocol):
         self.attempt(lambda: self._reader.feed(data))
 
     def attempt(self, work: Callable[[], object]) -> bool:
-        """Do what the cell's words ask for; False: they make no sense, or the copies here can no longer be trusted."""
+        """Run `work` and return True. On a protocol error or a diverged mirror, handle the error and return False."""
         try:
             work()
         except PeerError as error:

@@ -1,28 +1,28 @@
-"""What the cell's process and a process that follows its log say to each other. Sans-IO.
+"""The protocol between the control process and a process that subscribes to its log. This module does no I/O.
 
-Frames are those of the peer protocol (node/wire.py) with types of their own. The remote opens and asks:
+Frames have the format of the peer protocol (node/wire.py), with their own types. The subscriber sends:
 
-    OPEN       JSON; first, once: version, cell, name, which machines it follows and how, how far it has seen the log
-    PROPOSE    epoch u32 (BEGINs and INTERRUPTEDs seen on this connection), urgency u8 (base/interfaces.py), then runs (node/batch.py;
-               their origin and epoch do not count)
-    BARRIER    context u32
-    TELL       node u8, machine u8, then a note for the twins of this service there
+    OPEN          JSON, first and only once: version, cluster, name, subscriptions, and the last index that it has seen
+    PROPOSE       epoch u32 (the number of BEGINs and INTERRUPTEDs received on this connection), priority u8, then runs
+                  (node/batch.py), whose origin and epoch are ignored
+    BARRIER       context u32
+    SEND_TO_PEER  node u8, machine u8, then a message for the same service on that node
 
-The cell answers and tells, all in log order on one stream:
+The control process sends, in log order:
 
-    WELCOME    JSON: version, connection number, node, credit in bytes
-    BEGIN      index i64, wall_ms i64, cell_ms i64, level u8: the state of all its machines as of this index follows
-    CHUNK      machine u8, then a slice of its state; batches and news may come in between, and count only after END
-    END        -
-    BATCH      wall_ms i64, cell_ms i64, level u8, index i64, done u8, then items; without `done` more of the same batch follows
-    item       kind u8, owner u32 (the connection that proposed it, 0: another), its urgency u8, machine u8, index i64 (of its
-               last operation), operations u32, command length u32, outcome length u32, command, outcome. Kinds: a command; an
-               event that the machine heard (base/events.py), in the place of the outcome; a command that came after its end
-    INTERRUPTED  -
-    LEADER     leader u8, is this node u8, cell_ms i64
-    NOTE       machine u8, sender u8, then the note
-    BARRIER_DONE context u32, index i64: met once this process's own copy has come so far (-1: not learned in time)
-    REFUSED    is it final u8, then text: why the connection is closed
+    WELCOME       JSON: version, connection number, node, credit in bytes
+    BEGIN         index i64, wall_ms i64, cluster_ms i64, level u8; the state of all mirrored machines at this index follows
+    CHUNK         machine u8, then a slice of its state; other frames may be interleaved, and take effect only after END
+    END           empty
+    BATCH         wall_ms i64, cluster_ms i64, level u8, index i64, done u8, then items; without `done` the batch continues
+      item        kind u8, owner u32 (the proposing connection, or 0), priority u8, machine u8, index i64 (of its last
+                  operation), operations u32, command length u32, outcome length u32, command, outcome. It is a command, an
+                  expired command, or a consumed event (base/events.py) in place of the outcome
+    INTERRUPTED   empty
+    LEADER        leader u8, whether that is this node u8, cluster_ms i64
+    PEER_MESSAGE  machine u8, sender u8, then the message
+    BARRIER_DONE  context u32, index i64; the barrier passes when the mirror reaches the index, and -1 means a timeout
+    REFUSED       whether it is permanent u8, then the reason why the connection is closed
 """
 
 from __future__ import annotations
@@ -39,16 +39,18 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.interfaces import Buffer
 
 PROTOCOL: Final = 4
-PROPOSE: Final = struct.Struct(">IB")  # epoch, urgency
+PROPOSE: Final = struct.Struct(">IB")  # epoch, priority
 CONTEXT: Final = struct.Struct(">I")
-POSITION: Final = struct.Struct(">qqqB")  # index, wall_ms, cell_ms, level
-BATCH_HEAD: Final = struct.Struct(">qqBqB")  # wall_ms, cell_ms, level, index, done
-ITEM_HEAD: Final = struct.Struct(">BIBBqIII")  # kind, owner, urgency, machine, index, operations, command length, outcome length
+POSITION: Final = struct.Struct(">qqqB")  # index, wall_ms, cluster_ms, level
+BATCH_HEAD: Final = struct.Struct(">qqBqB")  # wall_ms, cluster_ms, level, index, done
+ITEM_HEAD: Final = struct.Struct(">BIBBqIII")  # kind, owner, priority, machine, index, operations, two lengths
 LEADER: Final = struct.Struct(">BBq")
 GRANT: Final = struct.Struct(">Iq")
 
 
 class RemoteFrameType(IntEnum):
+    """The frame types that the module docstring describes."""
+
     OPEN = 1
     PROPOSE = 2
     BARRIER = 3
@@ -66,62 +68,69 @@ class RemoteFrameType(IntEnum):
 
 
 class ItemKind(IntEnum):
+    """What an item of a BATCH frame holds."""
+
     COMMAND = 0
     EVENT = 1
     EXPIRED = 2
 
 
 class Subscription(msgspec.Struct, frozen=True):
-    """One machine that a process follows."""
+    """A process's subscription to one state machine."""
 
     machine: int
-    state: bool  # a snapshot of it first
-    replies: bool  # it encodes replies for what this process proposed
-    hears: tuple[str, ...]  # the kinds of events that the process's copy hears (base/events.py, `signature`), sorted
+    state: bool  # the process mirrors it, and needs a snapshot first
+    replies: bool  # the process wants replies for its own commands
+    hears: tuple[str, ...]  # the sorted signatures of the events that its mirror consumes (base/events.py)
 
 
 class OpenRequest(msgspec.Struct, frozen=True):
-    """Who follows, and what it wants."""
+    """The body of OPEN: the subscriber's identity and its subscriptions."""
 
     protocol: int
     cell: str
-    name: str  # for people
+    name: str  # for log lines
     machines: tuple[Subscription, ...]
-    seen: int  # the index that its copies have reached: nothing older is told
+    seen: int  # the index that its mirrors have reached; it is never sent an older state
 
 
 class Welcome(msgspec.Struct, frozen=True):
+    """The body of WELCOME."""
+
     protocol: int
     connection: int  # from 1
     node: int
-    credit_bytes: int  # what this process may have proposed and not yet seen applied
+    credit_bytes: int  # how many bytes this process may have proposed and not yet seen applied
 
 
 class OutcomeCodec(Protocol):
-    """How one machine's outcomes cross; given by its service. `decode(encode(x, True))` has x's codes, and what followers use;
-    without `replies` it has none, as if nobody had waited for them."""
+    """Encodes one state machine's outcomes for other processes. Each service supplies its own."""
 
-    def encode(self, outcome: Any, replies: bool) -> bytes: ...
+    def encode(self, outcome: Any, replies: bool) -> bytes:
+        """Encode an outcome's codes and what listeners use. Without `replies`, omit the replies, as if no client were waiting."""
 
-    def decode(self, data: bytes) -> Any: ...
+    def decode(self, data: bytes) -> Any:
+        """Decode an outcome that `encode` produced."""
 
 
 class BatchItem(NamedTuple):
-    """One applied command, or an event."""
+    """One applied command, expired command or event."""
 
     kind: int
     owner: int
     priority: int
     machine: int
-    last: Index  # of its operations
+    last: Index  # the index of its last operation
     operations: int
     command: bytes
     outcome: bytes
 
 
 class AppliedBatch(NamedTuple):
+    """A decoded BATCH frame. Unless `is_done`, the batch continues in the next frame."""
+
     stamps: Stamps
-    applied: Index  # as far as the log is, after it
+    applied: Index  # the log's index after these items
     is_done: bool
     items: list[BatchItem]
 
@@ -130,7 +139,7 @@ S = TypeVar("S", OpenRequest, Welcome)
 
 
 def decode_greeting(body: bytes, kind: type[S]) -> S:
-    """The JSON of an OPEN or WELCOME. PeerError: it cannot be read, or is of another version."""
+    """Decode the body of OPEN or WELCOME. Raises PeerError if it is malformed or has another protocol version."""
     try:
         greeting = msgspec.json.decode(body, type=kind)
     except msgspec.MsgspecError as error:
@@ -141,15 +150,18 @@ def decode_greeting(body: bytes, kind: type[S]) -> S:
 
 
 def encode_item(item: BatchItem) -> list[Buffer]:
+    """Return the buffers of one item of a BATCH frame."""
     head = ITEM_HEAD.pack(*item[:6], len(item.command), len(item.outcome))
     return [head, item.command, item.outcome]
 
 
 def encode_batch_head(stamps: Stamps, index: Index, is_done: bool) -> bytes:
+    """Return the header of a BATCH frame."""
     return BATCH_HEAD.pack(*stamps, index, is_done)
 
 
 def decode_batch(body: bytes) -> AppliedBatch:
+    """Decode a BATCH frame. Raises PeerError if it is truncated."""
     wall_ms, cluster_ms, level, index, done = unpack(BATCH_HEAD, body)
     return AppliedBatch(Stamps(wall_ms, cluster_ms, level), Index(index), bool(done), list(_items(body, BATCH_HEAD.size)))
 
@@ -168,11 +180,12 @@ def _items(body: bytes, offset: int) -> Iterator[BatchItem]:
 
 
 def unpack(form: struct.Struct, body: bytes, offset: int = 0) -> tuple[Any, ...]:
-    """PeerError where `struct` would raise its own."""
+    """Unpack like `struct`, but raise PeerError if the body is too short."""
     if len(body) - offset < form.size:
         raise PeerError(f"a frame of {len(body)} bytes ends inside a field at byte {offset}")
     return form.unpack_from(body, offset)
 
 
 def size_of(buffers: Iterable[Buffer]) -> int:
+    """Return the total length of the buffers."""
     return sum(len(buffer) for buffer in buffers)

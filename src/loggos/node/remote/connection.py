@@ -1,6 +1,6 @@
-"""One process that follows the log, as the cell sees it: its socket, what it has out, and what it may say (codec.py).
+"""The control process's side of one subscriber connection: its socket, its outstanding proposals and its frames (codec.py).
 
-What it says wrong closes its connection, with a word, and harms nobody else.
+A protocol violation closes only that connection, after a REFUSED frame with the reason.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ from loggos.node.wire import FrameReader, frame
 if TYPE_CHECKING:
     from loggos.node.remote.server import LogServer
 
-_WRITE_HIGH_BYTES: Final = 1 << 20  # a socket holds so much of a snapshot before the walk waits
+_WRITE_HIGH_BYTES: Final = 1 << 20  # a snapshot transfer pauses when this much is buffered
 
 
-RemoteCommand = tuple[int, int, bytes]  # machine, its end (0: none), command
+RemoteCommand = tuple[int, int, bytes]  # state machine id, deadline (0 for none), command
 
 
 class RemoteProposal(NamedTuple):
-    """A command that a connection has handed over; void once the connection's epoch moved on."""
+    """A command that a subscriber has proposed. It is void once the connection's epoch has advanced."""
 
     connection: RemoteConnection
     epoch: int
@@ -50,13 +50,14 @@ class RemoteProposal(NamedTuple):
 
     @property
     def is_live(self) -> bool:
+        """Whether the subscriber is still waiting for the outcome."""
         return not self.connection.closed and self.connection.epoch == self.epoch
 
 
 class RemoteConnection(asyncio.Protocol):
-    """One process."""
+    """The connection of one subscriber process."""
 
-    opened: OpenRequest  # what it said first
+    opened: OpenRequest  # its first frame
 
     def __init__(self, server: LogServer, number: int) -> None:
         self._server, self.number = server, number
@@ -67,14 +68,12 @@ class RemoteConnection(asyncio.Protocol):
         self._writable = asyncio.Event()
         self._writable.set()
         self._barriers = 0
-        self.machines: dict[int, Subscription] = {}  # that it follows; none before it has said which
-        self.mirrored: tuple[
-            int, ...
-        ] = ()  # of those the ones that it has a copy of; of others it hears what its own commands did
+        self.machines: dict[int, Subscription] = {}  # its subscriptions; empty before OPEN
+        self.mirrored: tuple[int, ...] = ()  # the state machines that it mirrors; of the others it sees only its own commands
         self.closed = False
         self.epoch = 0
-        self.outstanding_bytes = dict.fromkeys(Priority, 0)  # each urgency has a credit of its own
-        self.outstanding: dict[int, int] = {}  # how many commands, by machine
+        self.outstanding_bytes = dict.fromkeys(Priority, 0)  # each priority has its own credit
+        self.outstanding: dict[int, int] = {}  # the number of commands, by state machine
         self._handlers: dict[RemoteFrameType, Callable[[bytes], None]] = {
             RemoteFrameType.PROPOSE: self._on_propose,
             RemoteFrameType.BARRIER: self._on_barrier,
@@ -82,13 +81,16 @@ class RemoteConnection(asyncio.Protocol):
         }
 
     def mirrors(self, machine: int) -> bool:
+        """Return whether the subscriber mirrors this state machine."""
         return machine in self.mirrored
 
     def record_proposal(self, machine: int, priority: Priority, size: int) -> None:
+        """Charge a proposal to the subscriber's credit."""
         self.outstanding_bytes[priority] += size
         self.outstanding[machine] = self.outstanding.get(machine, 0) + 1
 
     def record_outcome(self, machine: int, priority: Priority, size: int) -> None:
+        """Return a finished proposal's bytes to the subscriber's credit."""
         self.outstanding_bytes[priority] -= size
         self.outstanding[machine] -= 1
 
@@ -121,10 +123,10 @@ class RemoteConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._writable.set()
 
-    # --- out -----------------------------------------------------------------------------------------------------------------
+    # --- sending ----------------------------------------------------------------------------------------------------------------
 
     def post(self, buffers: Iterable[Buffer]) -> None:
-        """Queue for the end of the turn."""
+        """Queue buffers for the end of this event loop iteration. A subscriber with too much unsent data is disconnected."""
         if self.closed or self._transport is None:
             return
         if not self._outgoing:
@@ -136,16 +138,17 @@ class RemoteConnection(asyncio.Protocol):
             self.disconnect("it does not read")
 
     def flush(self) -> None:
+        """Write the queued buffers to the socket."""
         if self._outgoing and self._transport is not None and not self.closed:
             self._transport.writelines(self._outgoing)
         self._outgoing, self._outgoing_bytes = [], 0
 
     def is_full(self) -> bool:
-        """Is as much of a snapshot on its way as the socket holds?"""
+        """Return whether so much is queued that a snapshot transfer should `drain` first."""
         return self._outgoing_bytes >= _WRITE_HIGH_BYTES // 2
 
     async def drain(self) -> bool:
-        """Wait until it takes more; False: it takes nothing. A broken connection has room for what goes nowhere."""
+        """Flush, and wait until the socket accepts more. Return False on a timeout; a closed connection returns True."""
         self.flush()
         if not self._writable.is_set():
             try:
@@ -157,7 +160,7 @@ class RemoteConnection(asyncio.Protocol):
         return True
 
     def refuse(self, reason: str, is_final: bool) -> None:
-        """Say why, then close. `is_final`: trying again will not help."""
+        """Send the reason and close the connection. `is_final` means that reconnecting will not help."""
         self.post(frame(RemoteFrameType.REFUSED, bytes((is_final,)), reason.encode()))
         self.flush()
         self._server.log("following process refused", connection=self.number, why=reason)
@@ -166,6 +169,7 @@ class RemoteConnection(asyncio.Protocol):
             self._transport.close()
 
     def disconnect(self, reason: str) -> None:
+        """Log the reason and abort the connection."""
         if not self.closed:
             self._server.log("following process cut off", connection=self.number, why=reason)
             self._close()
@@ -179,12 +183,12 @@ class RemoteConnection(asyncio.Protocol):
         self._server.closed(self)
 
     def interrupt(self) -> None:
-        """The fate of what it has out is unknown to it from now on."""
+        """Advance the epoch, which voids all outstanding proposals and restores the credit."""
         self.epoch += 1
         self.outstanding_bytes = dict.fromkeys(Priority, 0)
         self.outstanding.clear()
 
-    # --- in ------------------------------------------------------------------------------------------------------------------
+    # --- receiving --------------------------------------------------------------------------------------------------------------
 
     def _frame(self, kind: RemoteFrameType, body: bytes) -> None:
         if not self.machines:
@@ -213,7 +217,7 @@ class RemoteConnection(asyncio.Protocol):
         server.log("following process connected", connection=self.number, process=opened.name[:100], machines=[*self.machines])
 
     def _check(self, subscription: Subscription) -> None:
-        """Its copy of the machine must come to the same state as the cell's."""
+        """Raise PeerError unless this node serves the state machine and the subscriber's mirror consumes the same events."""
         event_signatures = self._server.event_signatures.get(subscription.machine)
         if event_signatures is None:
             raise PeerError(
@@ -271,7 +275,7 @@ class RemoteConnection(asyncio.Protocol):
 
 
 class RejectedConnection(asyncio.Protocol):
-    """One connection too many."""
+    """Closes a connection that exceeds the connection limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         cast(asyncio.Transport, transport).abort()

@@ -1,7 +1,7 @@
-"""A process's own copy of a machine, kept up with the log it follows.
+"""A mirror: a process's own copy of a state machine, kept current from the log.
 
-`StateMachineMirror` runs the same machine again, so a service reads it as it would in the cell's process; where the copy comes to
-another result than the cell, it is wrong and says so (rule 18). Pure.
+`StateMachineMirror` runs the same state machine again, so a service can read it as it would in the control process. If its result
+differs from the control process's, it raises InternalError (safety rule 18).
 """
 
 from __future__ import annotations
@@ -21,33 +21,33 @@ from loggos.node.remote.codec import OutcomeCodec, Subscription
 
 
 class StateMirror(Protocol):
-    """What RemoteLog keeps up to date before it tells its followers."""
+    """The state that `RemoteLog` updates before it notifies its listeners."""
 
     @property
     def level(self) -> int:
-        """The feature level that the machine came with."""
+        """The feature level that the state machine requires."""
         ...
 
     @property
     def event_signatures(self) -> tuple[str, ...]:
-        """Which events it takes (base/events.py, `signatures`)."""
+        """The signatures of the events that the state machine consumes (base/events.py)."""
         ...
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
-        """Become what a snapshot of the machine says, in steps; what it gives at last replaces the present state."""
+        """Build the state from a snapshot, in steps, and return a function that makes it the current state."""
         ...
 
     def apply(self, first: Index, stamps: Stamps, command: bytes, outcome: Any) -> None:
-        """A command was applied in the cell, with this outcome; its operations took the indices from `first` on."""
+        """Apply a command that had `outcome` in the control process. Its operations take the indices from `first` on."""
         ...
 
     def handle_event(self, index: Index, stamps: Stamps, event: bytes) -> Event:
-        """What the machine heard of another one, encoded (base/events.py)."""
+        """Decode and apply an event that the state machine consumed in the control process, and return it."""
         ...
 
 
 class StateMachineMirror:
-    """Applies to `machine` what the cell applied."""
+    """A `StateMirror` that applies every command to its own instance of the state machine."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
@@ -76,8 +76,11 @@ class StateMachineMirror:
 
 
 class FollowedMachine(NamedTuple):
-    """How a process follows one machine. `mirror`: its copy; None: it is told only what its own commands did. `replies`: the
-    machine makes them for what this process proposed."""
+    """How a process subscribes to one state machine.
+
+    With a `mirror`, it sees every command; with None, only its own. With `replies`, the outcomes of its own commands include the
+    replies for clients.
+    """
 
     codec: OutcomeCodec
     mirror: StateMirror | None
@@ -85,8 +88,10 @@ class FollowedMachine(NamedTuple):
 
     @property
     def level(self) -> int:
+        """The feature level that this subscription requires."""
         return self.mirror.level if self.mirror is not None else OLDEST_LEVEL
 
     def wanted(self, machine: int) -> Subscription:
+        """Return the subscription as it is sent in OPEN."""
         event_signatures = self.mirror.event_signatures if self.mirror is not None else ()
         return Subscription(machine, self.mirror is not None, self.replies, event_signatures)

@@ -1,7 +1,7 @@
-"""A process's copies of machines, all at one index, and who is told what happened to them.
+"""The mirrors of one process, which are all at the same index, and their listeners.
 
-A follower is told of a command when the copy has it, and of an event when all copies have come as far. It must not know how any
-of that reaches this process (client.py).
+A listener is notified of a command once its mirror has applied it, and of an event once all mirrors have reached that index.
+client.py handles the transport.
 """
 
 from __future__ import annotations
@@ -24,13 +24,17 @@ from loggos.node.remote.mirror import FollowedMachine
 
 
 class ChunkBuffer:
-    """Of one machine's state, until they are restored. Large ones wait in pages of their own, which go back to the system one
-    chunk at a time: the heap would keep their place for good, half as much again as the state."""
+    """The snapshot chunks of one state machine, until they are restored.
+
+    Large chunks are held in separate memory maps, which are returned to the system one by one. On the heap they would permanently
+    add half the size of the state.
+    """
 
     def __init__(self) -> None:
         self._waiting: deque[bytes | mmap.mmap] = deque()
 
     def append(self, chunk: bytes) -> None:
+        """Add the next chunk."""
         if len(chunk) < SNAPSHOT_SLICE_BYTES // 2:
             self._waiting.append(chunk)
             return
@@ -39,26 +43,28 @@ class ChunkBuffer:
         self._waiting.append(pages)
 
     def drain(self) -> Iterator[bytes]:
+        """Remove and yield the chunks in order."""
         while self._waiting:
             yield self._waiting.popleft()[:]
 
 
 class MirrorSet:
-    """`machines`: how each is followed, by its id."""
+    """The mirrors of one process. `machines` describes each subscription, by state machine id."""
 
     def __init__(self, machines: Mapping[int, FollowedMachine]) -> None:
         self.machines = dict(machines)
         self.index = Index(0)
         self.stamps = Stamps(0, 0, NO_LEVEL)
         self.listeners: dict[int, LogListener] = {}
-        self._pending_events: list[tuple[int, Index, Event]] = []  # by a copy, and not told yet: machine, index, event
+        self._pending_events: list[tuple[int, Index, Event]] = []  # (machine, index, event), consumed but not yet reported
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
+        """Add a listener for a state machine."""
         assert machine in self.machines, machine
         self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
 
     def restore_steps(self, position: tuple[Index, Stamps], chunks: Mapping[int, ChunkBuffer]) -> Iterator[None]:
-        """Make the state beside the present one in steps, then put all of it in its place. The chunks are used up."""
+        """Build the state from the chunks, in steps and next to the current one. Then swap it in and notify the listeners."""
         replacements = []
         for machine, followed in self.machines.items():
             if followed.mirror is not None:
@@ -70,13 +76,16 @@ class MirrorSet:
             listener.restored()
 
     def drop_pending_events(self) -> None:
-        """The state comes anew, and what was heard is in it."""
+        """Drop the unreported events, because the state is about to be replaced by one that includes them."""
         self._pending_events = []
 
     # --- the log -------------------------------------------------------------------------------------------------------------
 
     def apply_item(self, item: BatchItem, is_own: bool) -> Any:
-        """The next that the cell did; `is_own`: this process has proposed it. Gives the outcome, if it is a command."""
+        """Apply the next item from the control process. Return its outcome, or None if it is an event.
+
+        `is_own` is True if this process proposed it.
+        """
         if self._pending_events and self._pending_events[0][1] != item.last:
             self._notify_events()
         if item.kind == ItemKind.COMMAND:
@@ -88,7 +97,7 @@ class MirrorSet:
         return None
 
     def done(self, index: Index) -> None:
-        """That was the whole batch; the log is at `index`."""
+        """Finish a batch that ends at `index`, and notify the listeners."""
         self._notify_events()
         self.index = index
         for listener in self.listeners.values():

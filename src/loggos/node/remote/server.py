@@ -1,17 +1,18 @@
-"""The cell's end of the Log port over a local socket: what other processes of this node propose and follow.
+"""The control process's side of the `Log` interface over a local socket, through which child processes propose and subscribe.
 
-A hub for each machine is its follower in the cell. Each connected process gets the state of the machines that it follows, as of
-one index, then all that the hubs are told, in log order. Rules:
-- A process that does not read never holds back the cell: beyond a bound of unsent bytes it is cut off, and syncs again.
-- Whose command is being applied the node's outbox knows (`Outbox.proposer`): services of the cell's process may propose for the
-  same machine.
-- A BEGIN, like an INTERRUPTED, makes the fate of everything proposed before it on that connection unknown (rule 12).
-- Batches that hold nothing for any process, such as znode writes, only advance its index and clock. That progress is sent at most
-  once per heartbeat interval, and before the answer to a read barrier: a frame per batch would wake every process for each write.
-- A node's own snapshot goes first: it ends a walk for a connecting process, which then begins again.
-- A process that has seen more of the log than this node, which came back from an older snapshot, waits until that has caught up.
+One relay per state machine listens to the log. Each subscriber first gets the state of its mirrored state machines at one index,
+and then everything that the relays receive, in log order.
 
-It must not know what commands and outcomes mean.
+- A subscriber that does not read never blocks the log. Beyond a limit of unsent bytes it is disconnected, and syncs again.
+- `Outbox.proposer` identifies the proposer of an applied command, because services in the control process may propose to the same
+  state machine.
+- BEGIN, like INTERRUPTED, makes the outcome of all earlier proposals on that connection unknown (safety rule 12).
+- Batches that concern no subscriber, such as znode writes, only advance its index and clock. That progress is sent at most every
+  REMOTE_PROGRESS_MS, and before the answer to a read barrier. A frame per batch would wake every process for each write.
+- The node's own snapshot takes precedence: it aborts a state transfer, which then restarts.
+- A subscriber that is ahead of this node, because the node restarted from an older snapshot, waits until the node catches up.
+
+Commands and outcomes are opaque here.
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ from loggos.node.wire import frame
 
 
 class _Relay:
-    """One machine's Follower in the cell. What the log says to all followers alike, one hub hands on for all (`speaks`)."""
+    """The `LogListener` that relays one state machine to the subscribers.
+
+    Callbacks that are the same for all state machines are passed on only by the relay that `is_primary`.
+    """
 
     def __init__(self, server: LogServer, machine: int, is_primary: bool) -> None:
         self._server, self._machine, self._is_primary = server, machine, is_primary
@@ -63,7 +67,7 @@ class _Relay:
         return any(connection.mirrors(self._machine) for connection in self._server.subscribers.values())
 
     def _proposed(self) -> RemoteProposal | None:
-        """What this node's command that is being applied is to a process that waits for it."""
+        """Return the live proposal behind the local command that is being applied, and release its credit. Otherwise return None."""
         proposed = self._server.replica.outbox.proposer
         if not isinstance(proposed, RemoteProposal) or not proposed.is_live:
             return None
@@ -85,15 +89,15 @@ class _Relay:
         return any(self._machine in connection.machines for connection in self._server.subscribers.values())
 
     def needs_every_command(self) -> bool:
-        """Where a process has a copy of the machine, or waits for what its own command did."""
+        """Return whether a subscriber mirrors the state machine, or waits for the outcome of its own command."""
         machine = self._machine
-        for connection in self._server.subscribers.values():  # asked for every write, so it spares a generator
+        for connection in self._server.subscribers.values():  # called for every write, so it avoids a generator
             if machine in connection.mirrored or connection.outstanding.get(machine):
                 return True
         return False
 
     def applied_fast(self, index: Index, result: object) -> None:
-        """A command of another service of this node: no process waits for it."""
+        """Do nothing: the command came from another service of this node, so no subscriber waits for it."""
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
         proposed, self._applying = self._applying, None
@@ -130,19 +134,19 @@ class _Relay:
             self._server.restored()
 
     def on_discarded(self) -> None:
-        """The processes keep their copies until the next state comes."""
+        """Do nothing: the subscribers keep their mirrors until the next state arrives."""
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        """A process without a copy of the machine only proposes to it, so a note would wake it for nothing."""
+        """Pass a message on to the subscribers that mirror the state machine. The others would be woken for nothing."""
         for connection in list(self._server.subscribers.values()):
             if connection.mirrors(self._machine):
                 connection.post(frame(RemoteFrameType.PEER_MESSAGE, bytes((self._machine, sender)), message))
 
 
 class LogServer:
-    """One per node. Make it where services are attached, before anything is applied; then `await start(path)`.
+    """Serves the log of `machines` to this node's child processes. `codecs` encodes the outcomes of each state machine.
 
-    `machines`: whose log other processes follow. `codecs`: of these machines.
+    Create it while the services are being attached, before the replica starts, then `await start(path)`.
     """
 
     state_turn_ms = REMOTE_STATE_TURN_MS
@@ -161,20 +165,20 @@ class LogServer:
     ) -> None:
         self.env, self.replica, self.codecs, self.cluster, self.log = env, replica, dict(codecs), cluster, log
         self.credit_bytes, self.queue_bytes_max = credit_bytes, queue_bytes_max
-        self.event_signatures: dict[int, tuple[str, ...]] = {}  # which kinds of events the machines that are served hear
+        self.event_signatures: dict[int, tuple[str, ...]] = {}  # of the events that each served state machine consumes
         self.subscribers: dict[
             int, RemoteConnection
-        ] = {}  # by number: they hear everything, at least what comes after their state
-        # the log was full: tried again when something was applied
+        ] = {}  # by number: the connections whose state transfer has begun, which receive the log
+        # Proposals that found the log overloaded. They are retried after each applied batch.
         self.held: dict[Priority, deque[tuple[RemoteProposal, RemoteCommand]]] = {priority: deque() for priority in Priority}
-        self._sync_queue: deque[RemoteConnection] = deque()  # connections that need the state, in order
+        self._sync_queue: deque[RemoteConnection] = deque()  # the connections that need the state, in order
         self._sync_requested = asyncio.Event()
         self._connections: dict[RemoteConnection, None] = {}
         self._server: Server | None = None
         self._last_number = 0
-        self._was_leader = False  # by this node, as far as the processes were told
+        self._was_leader = False  # whether the subscribers were last notified that this node leads
         self._items: list[tuple[BatchItem, list[Buffer]]] = []  # of the batch that is being applied
-        self._own: dict[int, dict[int, list[Buffer]]] = {}  # connection → place in the batch → the item with its replies
+        self._own: dict[int, dict[int, list[Buffer]]] = {}  # connection → position in the batch → the item with its replies
         self._items_bytes = 0
         self._is_batch_open = False  # a part of the batch that is being applied has been sent
         self._sent_level = 0  # the feature level of the last batch that was sent
@@ -187,11 +191,12 @@ class LogServer:
             self.event_signatures[machine] = signatures(getattr(replica.registry.machines[machine], "HEARS", ()))
 
     async def start(self, path: str) -> None:
-        """Serve at `path`. OSError when another process does, or the path is too long."""
+        """Listen at `path`. Raises OSError if another process listens there, or if the path is too long."""
         self._server = await self.env.network.listen_local(path, self._accept)
         self.env.spawner.spawn(self._keep_syncing(), "serve-state")
 
     def stop(self) -> None:
+        """Stop listening and disconnect all subscribers."""
         if self._server is not None:
             self._server.close()
         for connection in list(self._connections):
@@ -207,16 +212,17 @@ class LogServer:
         return connection
 
     def closed(self, connection: RemoteConnection) -> None:
-        """It hears nothing any more."""
+        """Stop sending the log to a connection that is closing."""
         self.subscribers.pop(connection.number, None)
 
     def forget(self, connection: RemoteConnection) -> None:
+        """Stop counting a closed connection towards the connection limit."""
         self._connections.pop(connection, None)
 
-    # --- to the processes ----------------------------------------------------------------------------------------------------
+    # --- to the subscribers -----------------------------------------------------------------------------------------------------
 
     def add(self, item: BatchItem, own: BatchItem | None = None) -> None:
-        """One more of the batch that is being applied; its owner is told `own` instead."""
+        """Add an item of the batch that is being applied. Its proposer receives `own` instead, if that is given."""
         if own is not None:
             self._own.setdefault(own.owner, {})[len(self._items)] = encode_item(own)
         buffers = encode_item(item)
@@ -233,7 +239,7 @@ class LogServer:
         items, self._items, self._items_bytes = self._items, [], 0
         owned, self._own = self._own, {}
         head = encode_batch_head(registry.stamps, registry.index, is_done)
-        common: dict[tuple[int, ...], list[Buffer]] = {}  # by the machines that are copied
+        common: dict[tuple[int, ...], list[Buffer]] = {}  # by the set of mirrored state machines
         for connection in list(self.subscribers.values()):
             own, mirrored = owned.get(connection.number), connection.mirrored
             if own is None and mirrored in common:
@@ -250,6 +256,7 @@ class LogServer:
             connection.post(buffers)
 
     def batch_done(self) -> None:
+        """Send the finished batch, or schedule a progress update if it is empty. Then retry the held proposals."""
         if self._items or self._is_batch_open or self._sent_level != self.replica.level:
             self._emit(is_done=True)
         elif self.subscribers:
@@ -258,10 +265,10 @@ class LogServer:
                 self._end_progress_pause()
         self._retry_held()
         if self._sync_queue:
-            self._sync_requested.set()  # somebody may wait for this index
+            self._sync_requested.set()  # a subscriber may be waiting for this index
 
     def send_progress(self) -> None:
-        """Bring every process up to this node's index. Must not be called while a batch is being applied."""
+        """Bring every subscriber up to this node's index. Must not be called while a batch is being applied."""
         if self._has_unsent_progress and self.replica.registry.has_state:
             self._emit(is_done=True)
 
@@ -272,16 +279,19 @@ class LogServer:
             self._progress_alarm.within(REMOTE_PROGRESS_MS)
 
     def leader_changed(self, is_self: bool) -> None:
+        """Send the leader to all subscribers, and interrupt their proposals if this node has stopped leading."""
         self.send_progress()
         for connection in list(self.subscribers.values()):
             connection.post(self._leader_frame())
         if self._was_leader and not is_self:
-            self.end_epochs()  # behind the news: what a process proposes under the next epoch it does not judge as leader
+            self.end_epochs()  # after LEADER, so that a subscriber makes no decision as leader under the next epoch
         self._was_leader = is_self
 
     def end_epochs(self) -> None:
-        """What processes judged while this node led is no other leader's to take, nor what is still on its way here (rule 13).
-        What the log has, it may yet apply."""
+        """Interrupt the proposals of all subscribers. Those that are already in the log may still be applied.
+
+        Decisions made while this node led must not reach another leader, even if they are still in transit (safety rule 13).
+        """
         for held in self.held.values():
             held.clear()
         for connection in list(self.subscribers.values()):
@@ -289,7 +299,7 @@ class LogServer:
             connection.post(frame(RemoteFrameType.INTERRUPTED))
 
     def restored(self) -> None:
-        """The state was replaced: every process needs it anew."""
+        """Send the state to every subscriber again, because a snapshot has replaced it."""
         self._has_unsent_progress = False
         for connection in list(self.subscribers.values()):
             self.sync(connection)
@@ -298,10 +308,13 @@ class LogServer:
         replica = self.replica
         return frame(RemoteFrameType.LEADER, LEADER.pack(replica.leader, replica.leader == replica.node, replica.cluster_ms))
 
-    # --- from the processes --------------------------------------------------------------------------------------------------
+    # --- from the subscribers ---------------------------------------------------------------------------------------------------
 
     def propose(self, proposed: RemoteProposal, command: RemoteCommand) -> None:
-        """NotReadyError: its feature level is not in force."""
+        """Propose a subscriber's command, or hold it while the log is overloaded.
+
+        Raises NotReadyError if its feature level is not active.
+        """
         proposed.connection.record_proposal(command[0], proposed.priority, proposed.size)
         if self.held[proposed.priority] or not self._try_propose(proposed, command):
             self.held[proposed.priority].append((proposed, command))
@@ -319,17 +332,17 @@ class LogServer:
             while held and (not held[0][0].is_live or self._try_propose(*held[0])):
                 held.popleft()
 
-    # --- state ---------------------------------------------------------------------------------------------------------------
+    # --- state transfer ---------------------------------------------------------------------------------------------------------
 
     def sync(self, connection: RemoteConnection) -> None:
-        """It shall have the state; until then it hears nothing."""
+        """Queue a connection for a state transfer. It receives nothing from the log until the transfer begins."""
         self.subscribers.pop(connection.number, None)
         if connection not in self._sync_queue:
             self._sync_queue.append(connection)
         self._sync_requested.set()
 
     async def _keep_syncing(self) -> None:
-        """One connection after another: a machine's state is walked over by one at a time."""
+        """Run the state transfers one at a time, because a state machine allows only one snapshot walk at once."""
         while True:
             await self._sync_requested.wait()
             self._sync_requested.clear()
@@ -339,7 +352,7 @@ class LogServer:
                     self.sync(connection)
 
     def _next_to_sync(self) -> RemoteConnection | None:
-        """The first that needs the state and has not seen more than this node; none while this node has no state itself."""
+        """Return the first queued connection that is not ahead of this node, or None. While this node has no state, None."""
         registry = self.replica.registry
         for connection in self._sync_queue if registry.has_state else ():
             if connection.closed or connection.opened.seen <= registry.index:
@@ -348,8 +361,10 @@ class LogServer:
         return None
 
     async def _send_state(self, connection: RemoteConnection) -> bool:
-        """From BEGIN on the connection hears everything. False: the walk was ended, the state must be sent again. As much leaves
-        in one turn of the loop as may hold up others."""
+        """Send the state, yielding to the event loop every `state_turn_ms`. From BEGIN on, the connection receives the log.
+
+        Return False if the walk was aborted and the transfer must be repeated.
+        """
         registry, clock = self.replica.registry, self.env.clock
         if not registry.has_state:
             return False

@@ -1,10 +1,10 @@
-"""Snapshots of one node, a file for each job. All of it runs in tasks beside the log.
+"""Taking, sending and receiving a node's snapshots. All of this runs in background tasks while the log continues.
 
-- `making`: one is written when the journal has grown, and the journal behind it forgotten;
-- `sending`: a peer that lags beyond the log gets the newest one;
-- `receiving`: one that a peer sends is stored, and takes the place of this node's state;
-- `keeper`: the three together, as the replica holds them; `meta`: what consensus must know of a snapshot.
+- `creator` takes a snapshot when the journal has grown, and truncates the journal.
+- `sender` streams the newest snapshot to a peer that lags behind the log in memory.
+- `receiver` stores a peer's snapshot and installs it as this node's state.
+- `manager` holds those three for the replica, and `meta` defines the consensus state that a snapshot stores.
 
-A snapshot file's chunks are the registry's. On the wire: BEGIN, CHUNKs with at most SNAPSHOT_CHUNKS_AHEAD unacknowledged, END;
-the last ACK says that it is installed. A transfer that breaks leaves nothing behind.
+The chunks of a snapshot come from the registry. A transfer is BEGIN, then CHUNKs with at most SNAPSHOT_CHUNKS_AHEAD
+unacknowledged, then END; the last ACK confirms the installation. A broken transfer leaves no file behind.
 """

@@ -1,7 +1,7 @@
-"""Making snapshots: when the journal has grown, when the disk runs out of room, when somebody asks.
+"""Takes snapshots when the journal has grown, when the disk is nearly full, and on request.
 
-The state is fixed when its first chunk is taken, with what consensus knew at the same slot; the rest is walked while the log goes
-on. Only then may the journal forget what the older kept snapshot covers.
+The first chunk fixes the state, together with the consensus state at the same slot. The rest is written while the log continues.
+Afterwards the journal is truncated up to the oldest snapshot that is kept.
 """
 
 from __future__ import annotations
@@ -20,26 +20,32 @@ if TYPE_CHECKING:
 
 
 class SnapshotCreator:
-    """Makes one at a time. `journal_bytes`: after so much of it, or as much as the last snapshot had, the next one is due; or
-    somewhat earlier, as each node draws it anew. The journals of all nodes grow alike, and their disks should not be busy with
-    snapshots at the same time, nor one disk with those of all."""
+    """Takes one snapshot at a time.
+
+    A snapshot is due when the journal has grown by `journal_bytes` or by the last snapshot's size, whichever is larger, times a
+    random factor from 0.5 to 1. All journals grow alike, and without that jitter all nodes would load their disks, or one shared
+    disk, at the same time.
+    """
 
     def __init__(self, replica: Replica, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
         self._replica, self._journal, self._store, self._every_bytes = replica, journal, store, journal_bytes
         self._task: asyncio.Task[None] | None = None
-        self._mark = journal.bytes_written  # at the newest snapshot
-        self._last_bytes = 0  # of the newest snapshot
+        self._mark = journal.bytes_written  # the journal's byte count at the newest snapshot
+        self._last_bytes = 0  # the size of the newest snapshot
         self._due_share = self._draw_share()
-        self._is_wanted = False  # however little has been written since
+        self._is_wanted = False  # a snapshot was requested, however little was written
         self._stopped = False
 
     def resume(self, journal_bytes: int, snapshot_bytes: int) -> None:
-        """What was found at the start: the journal behind the newest snapshot, and that snapshot's size. A node that is restarted
-        often must not forget each time how much its journal has grown."""
+        """Account for the journal after the newest snapshot, and for that snapshot's size, as found at startup.
+
+        Otherwise a node that restarts often would never take a snapshot.
+        """
         self._mark -= journal_bytes
         self._last_bytes = snapshot_bytes
 
     def tick(self) -> None:
+        """Start a snapshot if one is due or was requested."""
         if self._task is None and (self._is_wanted or self._grown() > self._due_bytes()):
             self.begin()
 
@@ -47,15 +53,15 @@ class SnapshotCreator:
         return self._due_share * max(self._every_bytes, self._last_bytes)
 
     def _draw_share(self) -> float:
-        """At least half."""
+        """Return a random factor from 0.5 to 1."""
         return 1 - self._replica.env.entropy.below(SNAPSHOT_JITTER_STEPS) / (2 * SNAPSHOT_JITTER_STEPS)
 
     def request(self) -> None:
-        """One of the state as it is now, or later; soon."""
+        """Request a snapshot of the current or a later state. It starts at the next tick at which none is in progress."""
         self._is_wanted = True
 
     def reclaim_space(self) -> None:
-        """The disk is nearly full: a snapshot lets the journal shrink, if it has grown by enough since the last."""
+        """Take a snapshot early because the disk is nearly full, if the journal has grown enough for that to free space."""
         if self._task is None and not self._stopped and self._grown() > self._every_bytes // SNAPSHOT_LOW_DIVISOR:
             self.begin()
 
@@ -63,15 +69,16 @@ class SnapshotCreator:
         return self._journal.bytes_written - self._mark
 
     async def wait_until_idle(self) -> None:
-        """Return once no snapshot of this node is being made."""
+        """Wait until no snapshot is being taken."""
         while self._task is not None:
             await asyncio.wait([self._task])
 
     def stop(self) -> None:
+        """Make a snapshot in progress abort after its current chunk."""
         self._stopped = True
 
     def begin(self) -> asyncio.Task[None]:
-        """Make one now; the one under way, if there is one."""
+        """Start a snapshot, unless one is in progress, and return its task."""
         if self._task is None:
             self._is_wanted = False
             self._task = self._replica.env.spawner.spawn(self._make(), "snapshot")
@@ -87,7 +94,7 @@ class SnapshotCreator:
             self._task = None
 
     def make_meta(self) -> SnapshotMeta:
-        """Where this node stands now."""
+        """Return the metadata for a snapshot at the applied slot."""
         state = self._replica.engine.applied_state()
         registry = self._replica.registry
         return make_meta(registry.slot, registry.index, state.origin_applied, state.membership)
@@ -95,9 +102,9 @@ class SnapshotCreator:
     async def _write_snapshot(self) -> None:
         registry = self._replica.registry
         if not registry.has_state:
-            return  # one from a peer is the newest, and just being installed
+            return  # a peer's snapshot is the newest, and is being installed
         chunks = registry.snapshot()
-        head = next(chunks)  # the state is fixed here, with what consensus knew at the same slot
+        head = next(chunks)  # this fixes the state; the metadata below is taken at the same slot
         slot, meta = registry.slot, self.make_meta()
         restores, written = registry.restores, len(head)
         writer = await self._store.begin(slot)
@@ -105,7 +112,7 @@ class SnapshotCreator:
         for chunk in chunks:
             await writer.add(chunk)
             written += len(chunk)
-            if registry.restores != restores or self._stopped:  # the state was replaced under the walk
+            if registry.restores != restores or self._stopped:  # the state was replaced during the walk, or the node is stopping
                 await writer.abort()
                 return
         await writer.commit(meta.encode())
@@ -115,7 +122,7 @@ class SnapshotCreator:
         await self._truncate_journal()
 
     async def _truncate_journal(self) -> None:
-        """The journal from the older kept snapshot on stays, so that either can be started from."""
+        """Truncate the journal only up to the oldest kept snapshot, so that the node can start from any kept snapshot."""
         oldest = self._store.oldest_slot()
         if oldest is not None:
             await self._journal.remove_before(oldest)

@@ -1,4 +1,4 @@
-"""The snapshots of one replica: who makes, who sends, who receives them."""
+"""Holds one replica's snapshot creator, sender and receiver."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class SnapshotManager:
-    """One per replica."""
+    """Passes the replica's ticks and connection events to its snapshot creator, sender and receiver."""
 
     def __init__(self, replica: Replica, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
         self.creator = SnapshotCreator(replica, journal, store, journal_bytes)
@@ -24,18 +24,22 @@ class SnapshotManager:
         self.receiver = self.make_receiver(replica, store)
 
     def make_receiver(self, replica: Replica, store: SnapshotStore) -> SnapshotReceiver:
+        """Create the receiver. Tests override this to substitute a faulty one."""
         return SnapshotReceiver(replica, store)
 
     def tick(self) -> None:
+        """Run the timers of all three components."""
         self.creator.tick()
         self.sender.tick()
         self.receiver.tick()
 
     def peer_lost(self, node: NodeId) -> None:
+        """Abort any transfer to or from a disconnected peer."""
         self.sender.peer_lost(node)
         self.receiver.peer_lost(node)
 
     def stop(self) -> None:
+        """Make all snapshot work end at its next step."""
         self.creator.stop()
         self.sender.stop()
         self.receiver.stop()

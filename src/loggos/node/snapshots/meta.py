@@ -1,4 +1,4 @@
-"""What consensus must know of a snapshot: the JSON beside its chunks."""
+"""The consensus state that a snapshot stores as JSON in its footer."""
 
 from __future__ import annotations
 
@@ -12,25 +12,29 @@ from loggos.consensus.types import Membership
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
-    """Where the log stood, and who voted."""
+    """The log position and the membership at a snapshot."""
 
     slot: int
     index: int
     origin_applied: int
-    membership: str  # base64 of the consensus codec's bytes
+    membership: str  # encoded by consensus/codec.py, in base64
 
     def encode(self) -> bytes:
+        """Return the metadata as JSON."""
         return msgspec.json.encode(self)
 
     def decode_membership(self) -> Membership:
+        """Return the decoded membership."""
         return decode_membership(base64.b64decode(self.membership))
 
 
 def make_meta(slot: int, index: int, origin_applied: int, membership: Membership) -> SnapshotMeta:
+    """Build the metadata for a snapshot at `slot`."""
     return SnapshotMeta(slot, index, origin_applied, base64.b64encode(encode_membership(membership)).decode())
 
 
 def decode_meta(data: bytes) -> SnapshotMeta:
+    """Decode a snapshot's metadata. Raises PeerError if it is malformed."""
     try:
         return msgspec.json.decode(data, type=SnapshotMeta)
     except msgspec.MsgspecError as error:

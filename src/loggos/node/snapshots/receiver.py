@@ -1,8 +1,9 @@
-"""Receiving a snapshot: it is stored chunk by chunk as it comes, and once it is whole it takes the place of this node's state.
+"""Receives a snapshot from a peer: it is stored chunk by chunk, and then replaces this node's state.
 
-One is received at a time, and other senders are told so. A node that has room for its state has none for two: when the snapshot
-is whole and durable the present state is given up, and the next one is made from the file, in steps. Until it is there this node
-applies nothing, knows no leader, and so serves no client. Should the file fail it meanwhile, it stops, and starts from its disk.
+Only one snapshot is received at a time; other senders are rejected. A node may not have the memory for two states. So once the
+snapshot is complete and durable, the current state is discarded and the next one is built from the file, in steps. Meanwhile the
+node applies nothing and reports no leader, so it serves no clients. If the file turns out to be unreadable, the node stops, and
+recovers from its disk at the next start.
 """
 
 from __future__ import annotations
@@ -25,24 +26,27 @@ if TYPE_CHECKING:
 
 
 class IncomingSnapshot:
-    """A snapshot on its way to this node."""
+    """A snapshot that is being received."""
 
     def __init__(self, sender: NodeId, slot: Slot, meta: bytes, now: float) -> None:
         self.sender, self.slot, self.meta = sender, slot, meta
         self.last_chunk_s = now
-        self.is_complete = False  # all chunks are here: what remains is this node's own work
+        self.is_complete = False  # all chunks have arrived, so the sender can no longer stall it
         self.queue: asyncio.Queue[bytes | None] = asyncio.Queue()
         self.taken = 0
         self.broken = False
 
 
 class SnapshotReceiver:
+    """Receives and installs snapshots for one replica."""
+
     def __init__(self, replica: Replica, store: SnapshotStore) -> None:
         self._replica, self._store = replica, store
         self.incoming: IncomingSnapshot | None = None
         self._stopped = False
 
     def tick(self) -> None:
+        """Abandon a transfer that has stalled."""
         incoming = self.incoming
         if incoming is not None and self._has_stalled(incoming, self._now(), SNAPSHOT_TRANSFER_STALL_MS):
             self._replica.log("snapshot not received", peer=incoming.sender, slot=incoming.slot)
@@ -50,10 +54,12 @@ class SnapshotReceiver:
             self._refuse(incoming)
 
     def peer_lost(self, node: NodeId) -> None:
+        """Abandon the transfer if its sender has disconnected."""
         if self.incoming is not None and self.incoming.sender == node:
             self._drop()
 
     def stop(self) -> None:
+        """Prevent any further snapshot from being installed."""
         self._stopped = True
 
     def _now(self) -> float:
@@ -62,6 +68,7 @@ class SnapshotReceiver:
     # --- frames --------------------------------------------------------------------------------------------------------------
 
     def on_begin(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        """Start receiving a snapshot. Reject it if it would not advance this node, or if another transfer takes precedence."""
         (slot,) = SLOT.unpack_from(body)
         if decode_meta(body[SLOT.size :]).slot != slot:
             raise PeerError(f"a snapshot at slot {slot} whose meta is of another slot")
@@ -77,7 +84,10 @@ class SnapshotReceiver:
         self._replica.env.spawner.spawn(self._receive(self.incoming), f"receive-snapshot-{slot}")
 
     def _may_replace(self, incoming: IncomingSnapshot, node: NodeId) -> bool:
-        """May a transfer from `node` take the place of the one under way? A sender's own may; the leader's, if that one halts."""
+        """Return whether a transfer from `node` may replace the current one.
+
+        The same sender may always restart its transfer. The leader may replace a transfer that has stalled.
+        """
         if incoming.sender == node:
             return True
         return node == self._replica.leader and self._has_stalled(incoming, self._now(), SNAPSHOT_YIELD_MS)
@@ -86,6 +96,7 @@ class SnapshotReceiver:
         return not incoming.is_complete and now - incoming.last_chunk_s > bound_ms / 1000
 
     def on_chunk(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        """Queue a chunk for writing. A chunk out of sequence, or far beyond the window, aborts the transfer."""
         incoming = self.incoming
         slot, number = CHUNK.unpack_from(body)
         if incoming is None or incoming.sender != node or incoming.slot != slot:
@@ -99,6 +110,7 @@ class SnapshotReceiver:
         incoming.queue.put_nowait(body[CHUNK.size :])
 
     def on_end(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        """Finish the transfer, or abort it if chunks are missing."""
         incoming = self.incoming
         slot, count = CHUNK.unpack_from(body)
         if incoming is not None and incoming.sender == node and incoming.slot == slot:
@@ -113,7 +125,7 @@ class SnapshotReceiver:
         self._replica.mesh.flush()
 
     def _refuse(self, incoming: IncomingSnapshot) -> None:
-        """Give it up, and tell its sender."""
+        """Abandon the transfer and notify its sender."""
         assert incoming is self.incoming
         self._acknowledge(incoming.sender, incoming.slot, SNAPSHOT_REFUSED)
         self._drop()
@@ -124,7 +136,7 @@ class SnapshotReceiver:
             incoming.broken = True
             incoming.queue.put_nowait(None)
 
-    # --- to the disk ---------------------------------------------------------------------------------------------------------
+    # --- storing ----------------------------------------------------------------------------------------------------------------
 
     async def _receive(self, incoming: IncomingSnapshot) -> None:
         try:
@@ -154,20 +166,19 @@ class SnapshotReceiver:
             self._acknowledge(incoming.sender, incoming.slot, done)
         return not incoming.broken
 
-    # --- into its place ------------------------------------------------------------------------------------------------------
+    # --- installing -------------------------------------------------------------------------------------------------------------
 
     async def _install(self, incoming: IncomingSnapshot) -> None:
-        """The newest stored snapshot becomes this node's state, unless the log has brought it further already. Its sender keeps
-        what follows."""
+        """Install the newest stored snapshot, unless the log has already passed it. Its sender retains the later entries."""
         reader = await self._store.latest()
         if reader is None:
             return
         meta, replica = decode_meta(reader.meta), self._replica
         if self._stopped or replica.registry.slot >= meta.slot:
             return
-        replica.leader_tracker.interrupt()  # what this node waits for may lie among the entries that it skips
+        replica.leader_tracker.interrupt()  # this node's pending proposals may be among the entries that it skips
         replica.engine.pause_apply(True)
-        replica.schedule()  # services hear that they have no leader
+        replica.schedule()  # notifies the services that there is no leader
         restore_steps = partial(replica.registry.restore_steps, discard_first=True)
         replace = await run_steps_on_chunks(restore_steps, reader.chunks(), self._make_pause(incoming))
         if self._stopped:
@@ -183,8 +194,11 @@ class SnapshotReceiver:
         replica.schedule()
 
     def _make_pause(self, incoming: IncomingSnapshot) -> Callable[[], Awaitable[None]]:
-        """What is done between two steps. Nothing is asked for that the snapshot brings, and its sender hears now and then that
-        it is not in vain to keep what follows."""
+        """Return the function to await between restore steps.
+
+        It keeps the engine from fetching what the snapshot covers, and sends periodic acknowledgements so that the sender keeps
+        retaining the later entries.
+        """
         acknowledged_s = self._now()
 
         async def pause() -> None:
@@ -198,5 +212,5 @@ class SnapshotReceiver:
         return pause
 
     async def pause(self) -> None:
-        """Let the loop turn."""
+        """Yield to the event loop."""
         await asyncio.sleep(0)

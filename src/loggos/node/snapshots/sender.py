@@ -1,7 +1,7 @@
-"""Sending snapshots to peers that lag beyond the log in memory.
+"""Sends snapshots to peers that lag behind the log in memory.
 
-The log that a snapshot needs to be of use is kept from before it is made (LogTail's pins) until the receiver has caught up with
-what is kept anyway, or stands still: a receiver that finds the log gone would need the next snapshot, for ever.
+A snapshot is useful only together with the entries after it. So those are pinned in `LogTail` from before the snapshot is taken
+until the receiver has caught up or stalls. Otherwise the receiver could find the entries gone and need another snapshot, forever.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class _Transfer:
-    """One snapshot on its way to one peer."""
+    """A snapshot that is being sent to one peer."""
 
     def __init__(self) -> None:
         self.slot = Slot(0)
@@ -36,7 +36,7 @@ class _Transfer:
 
 
 class _CatchingUp:
-    """A peer that has got its snapshot, and fetches what came after it."""
+    """A peer that has installed its snapshot and is fetching the entries after it."""
 
     def __init__(self, now: float) -> None:
         self.chosen = Slot(0)
@@ -44,7 +44,7 @@ class _CatchingUp:
 
 
 class SnapshotSender:
-    """Sends to each peer one at a time."""
+    """Sends snapshots for one replica, at most one per peer at a time."""
 
     def __init__(self, replica: Replica, store: SnapshotStore, creator: SnapshotCreator) -> None:
         self._replica, self._store, self._creator = replica, store, creator
@@ -53,24 +53,29 @@ class SnapshotSender:
         self._stopped = False
 
     def send(self, node: NodeId) -> None:
+        """Start sending a snapshot to `node`, unless a transfer to it is in progress."""
         if node not in self._transfers and not self._stopped:
             self._transfers[node] = _Transfer()
             self._replica.env.spawner.spawn(self._send(node, self._transfers[node]), f"send-snapshot-{node}")
 
     def tick(self) -> None:
+        """Unpin the log for the peers that have caught up or stalled."""
         if self._catching_up:
             self._unpin_caught_up(self._now())
 
     def peer_lost(self, node: NodeId) -> None:
+        """Abort the transfer to a disconnected peer."""
         transfer = self._transfers.get(node)
         if transfer is not None:
             transfer.broken = True
             transfer.progressed.set()
 
     def stop(self) -> None:
+        """Start no further transfers, and make those in progress fail."""
         self._stopped = True
 
     def on_ack(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        """Record the receiver's progress, or its rejection."""
         transfer = self._transfers.get(node)
         slot, taken = CHUNK.unpack_from(body)
         if transfer is None or slot != transfer.slot:
@@ -106,8 +111,10 @@ class SnapshotSender:
                 self._replica.schedule()
 
     async def _usable_snapshot(self, node: NodeId) -> SnapshotReader | None:
-        """The newest snapshot, if the log in memory joins on to it, or else one that is made now; the log after it is kept for
-        `node`. None: there is no room, or more was written meanwhile than may be kept."""
+        """Return a snapshot that connects to the log in memory, taking one if necessary, and pin the log after it for `node`.
+
+        Return None if the disk is full, or if more was written meanwhile than may be pinned.
+        """
         self._pin_log(node)
         for tries in range(SNAPSHOT_TRIES_MAX + 1):
             reader = await self._store.latest()
@@ -116,7 +123,7 @@ class SnapshotSender:
                 return reader
             if self._stopped or tries == SNAPSHOT_TRIES_MAX:
                 break
-            await self._creator.begin()  # perhaps one that began before the log was kept
+            await self._creator.begin()  # this may be a snapshot that started before the log was pinned
         return None
 
     async def _stream(self, node: NodeId, transfer: _Transfer, reader: SnapshotReader) -> bool:
@@ -140,7 +147,7 @@ class SnapshotSender:
         return await self._replica.mesh.links[node].drained()
 
     async def _wait_for_acks(self, transfer: _Transfer, wanted: int) -> bool:
-        """Wait until the peer has acknowledged `wanted` chunks; False when it breaks or stalls."""
+        """Wait until the peer has acknowledged `wanted` chunks. Return False if the transfer breaks or stalls."""
         while transfer.acknowledged < wanted and not transfer.broken and not self._stopped:
             transfer.progressed.clear()
             try:
@@ -149,14 +156,14 @@ class SnapshotSender:
                 return False
         return not transfer.broken and not self._stopped
 
-    # --- the log behind it ---------------------------------------------------------------------------------------------------
+    # --- pinning the log --------------------------------------------------------------------------------------------------------
 
     def _pin_log(self, node: NodeId) -> None:
-        """Before the snapshot is made: from now on nothing after it goes."""
+        """Pin all entries that are in memory, before a snapshot is taken."""
         self._replica.tail.pin(node, Slot(self._replica.engine.status().first - 1))
 
     def _unpin_caught_up(self, now: float) -> None:
-        """What a peer has fetched need not be kept, and nothing once it is near or stands still."""
+        """Unpin the log for each peer that is close to its end, or has made no progress for LOG_PIN_IDLE_MS."""
         tail = self._replica.tail
         for node, peer in list(self._catching_up.items()):
             chosen = self._replica.engine.peer_chosen(node)
