@@ -51,7 +51,7 @@ def test_a_mirror_there_and_back_copies_only_what_differs(fs, top, tmp_path):
     fs(f"get {top} {tmp_path}/got")
     assert tree(tmp_path / "back") == tree(tmp_path / "got") == tree(here) and (tmp_path / "back/empty").is_dir()
     assert "No such file" in fs(f"mirror --delete {here}/absent loggos://{top}", 1)
-    with pytest.raises(ClientError, match="lies in the other"):
+    with pytest.raises(ClientError, match="is inside the other"):
         fs(f"mirror {here} {here}/empty")
 
 
@@ -61,7 +61,7 @@ def test_mirror_refuses_overlapping_folders_under_another_address(fs, cell, top,
     files.pipe(f"{top}/in/f", b"only copy")
     alias = f"loggos://{cell.hosts.replace('127.0.0.1', 'localhost')}"
     for source, target in (("/in", ""), ("", "/in"), ("", "/absent"), ("", "")):
-        with pytest.raises(ClientError, match="lies in the other"):
+        with pytest.raises(ClientError, match="is inside the other"):
             fs(f"mirror {flag} loggos://{top}{source} {alias}{top}{target}")
     assert files.find(top, withdirs=True) == [top, f"{top}/in", f"{top}/in/f"]
 

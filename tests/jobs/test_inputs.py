@@ -96,7 +96,7 @@ def test_an_encoding_that_is_named():
         (b"a,a\n1,2\n", "csv", "several columns"),
         (b"who,,what\nname,city,size\nAl,Rome,1\n", "csv", "one row of header"),
         (b"abcde", "records:2", "1 bytes of a record"),
-        (b"a,b\n1,2\n3,4\n", "parquet", "no Parquet file"),
+        (b"a,b\n1,2\n3,4\n", "parquet", "not a Parquet file"),
     ],
     ids=range(10),
 )

@@ -127,9 +127,9 @@ def test_an_empty_input_gives_an_empty_output():
         ({"map": lambda self, line: [(float("nan"), 1)], "combine": sum}, {}, "cannot be a key"),
         ({"map": lambda self, line: [(line or None, 1)], "combine": sum}, {}, "keys of one kind"),
         ({"map": lambda self, line: [(1, 1)], "partition": lambda *_: 9}, {}, "partition gave 9"),
-        ({"map": lambda self, line: self.write("../up", 1)}, {}, "cannot be an output"),
+        ({"map": lambda self, line: self.write("../up", 1)}, {}, "cannot create the output"),
         ({"map": lambda self, line: next(iter(()))}, {}, "StopIteration"),
-        ({"map": len}, {"output": "in"}, "replaces nothing"),
+        ({"map": len}, {"output": "in"}, "never overwrites"),
         ({"map": len}, {"input": "in/*.txt"}, "there is nothing at"),
         ({"map": len}, {"format": "xml"}, "no format"),
         ({"map": len}, {"colour": 1}, "unknown field `colour`"),
@@ -144,7 +144,7 @@ def test_mistakes_are_named(members, options, said):
 
 @pytest.mark.parametrize("typo", [{"input": "im"}, {"side_files": {"stop": "absent"}}])
 def test_a_job_that_cannot_begin_leaves_nothing_and_its_id_free(typo):
-    with pytest.raises(loggos.JobError, match="cannot begin"):
+    with pytest.raises(loggos.JobError, match="cannot start"):
         outcome(words, "out", id="nightly", **typo)
     assert not list(Path().glob("_loggos*")) and outcome(words, "out", id="nightly")[1]["words"]
 

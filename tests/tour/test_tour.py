@@ -133,7 +133,7 @@ def test_decisions_that_are_interrupted_end_with_one_line(tmp_path: Path, times:
 
 
 def test_a_chapter_that_does_not_exist_is_one_line() -> None:
-    with pytest.raises(ConfigError, match=r"no chapter 9: there is 1 \(a lock that survives\), 2 \(deciding well\)"):
+    with pytest.raises(ConfigError, match=r"no chapter 9: there is 1 \(a lock that survives\), 2 \(planning and balancing\)"):
         run(chapter=9)
 
 

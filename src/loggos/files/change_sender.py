@@ -24,9 +24,9 @@ from loggos.files.limits import BATCH_CHANGES_BYTES, BATCH_CHANGES_MAX, CHANGE_T
 from loggos.files.state_machine import FILES, ChangeResult
 from loggos.node.log_listeners import BaseLogListener
 
-NO_QUORUM: Final = "This node does not reach a majority of its cell"
-_NOT_SENT: Final[ChangeResult] = ErrorKind.RETRY, f"{NO_QUORUM}, and has changed nothing: try again, or another node"
-_UNKNOWN: Final[ChangeResult] = ErrorKind.UNKNOWN, f"{NO_QUORUM}, and the change may yet be made: look before you repeat it"
+NO_QUORUM: Final = "This node cannot reach a quorum of its cluster"
+_NOT_SENT: Final[ChangeResult] = ErrorKind.RETRY, f"{NO_QUORUM}, and nothing was changed: retry, or use another node"
+_UNKNOWN: Final[ChangeResult] = ErrorKind.UNKNOWN, f"{NO_QUORUM}, and the change may still be applied: check before you retry"
 
 
 class _PendingChange(NamedTuple):

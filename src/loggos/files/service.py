@@ -27,7 +27,7 @@ from loggos.files.store.small_files import SmallFilePacker
 
 
 def _no_quorum() -> FilesError:
-    return FilesError(ErrorKind.RETRY, f"{NO_QUORUM}: try again, or another node")
+    return FilesError(ErrorKind.RETRY, f"{NO_QUORUM}: retry, or use another node")
 
 
 class FileService:
@@ -129,5 +129,5 @@ class FileService:
             raise FilesError(ErrorKind.BLOCK_MISSING, f"{missing.reason} file={path}: {advice}")
         file = self.machine.snapshots.find(self.superuser, path)
         if not isinstance(file, File) or (file.id, file.truncations) != (was.id, was.truncations):
-            raise FilesError(ErrorKind.RETRY, f"{path} was replaced, cut or deleted while it was being read: open it again")
+            raise FilesError(ErrorKind.RETRY, f"{path} was replaced, truncated or deleted while it was being read: open it again")
         return file

@@ -3,6 +3,9 @@
 It is composed of managers that each contribute their tables and change handlers. It applies each batch from a data process once
 (see commands.py), and keeps the results of that process's last batch for the sender to read. A change that carries a fencing
 token applies only while that lock is held. docs/decisions/0017-blocks-that-only-grow.md explains the design.
+
+The messages of rejected changes are stored in receipts, so they are part of the replicated state. Rewording one would make the
+state digests of two releases differ.
 """
 
 from __future__ import annotations

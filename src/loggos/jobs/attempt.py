@@ -130,7 +130,9 @@ class Attempt:
         except (OSError, LoggosError) as error:
             self._unread = file
             if isinstance(error, FileNotFoundError):
-                raise JobError(f"{self.directory.path_of(file)} is gone: all workers must see the job's folder") from None
+                raise JobError(
+                    f"{self.directory.path_of(file)} is gone: all workers need access to the job's directory"
+                ) from None
             raise
 
     # --- the interface for steps ------------------------------------------------------------------------------------------------
@@ -166,8 +168,8 @@ class Attempt:
         """Add to a counter. Raises JobError if the name is invalid or there are too many counters."""
         if name not in self.counters:
             if not isinstance(name, str) or len(name) > NAME_CHARS_MAX or len(self.counters) >= COUNTERS_MAX:
-                limits = f"a task has at most {COUNTERS_MAX}, named by at most {NAME_CHARS_MAX} letters"
-                raise JobError(f"there cannot be a counter {name!r:.80}: {limits}; count many things by keys")
+                limits = f"a task has at most {COUNTERS_MAX}, with names of at most {NAME_CHARS_MAX} characters"
+                raise JobError(f"cannot create the counter {name!r:.80}: {limits}; use keys to count more things")
             self.counters[name] = 0
         self.counters[name] += index(by)
 
@@ -181,7 +183,7 @@ class Attempt:
         """Return the writer of a named output, or of the main output by default."""
         if output not in self._sinks:
             if output and (not _OUTPUT.fullmatch(output) or len(self._sinks) > OUTPUTS_MAX):
-                raise JobError(f"there cannot be an output {output!r:.80}: use up to {OUTPUTS_MAX}, of letters, digits and .=-_")
+                raise JobError(f"cannot create the output {output!r:.80}: use up to {OUTPUTS_MAX}, of letters, digits and .=-_")
             task = self.task
             name = f"{output}/part-{task.name}" if output else f"part-{task.number:05}" if task.is_last else ""
             self._sinks[output] = self._begin(str(len(self._sinks)), name)

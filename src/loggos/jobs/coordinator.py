@@ -104,7 +104,7 @@ def kill(ledger: Ledger) -> None:
 
     def check() -> None:
         if ledger.state.status in (JobStatus.PUBLISHING, JobStatus.SUCCEEDED):
-            raise JobError(f"the job {ledger.job} cannot be killed, for it has its result: {ledger.state.spec.output}")
+            raise JobError(f"the job {ledger.job} cannot be killed, because its result is complete: {ledger.state.spec.output}")
 
     ledger.append(StatusChanged(JobStatus.KILLED, _now_ms()), check)
 
@@ -132,13 +132,13 @@ class JobCoordinator:
     def check_not_killed(self) -> None:
         """Raise JobStopped if the job was killed."""
         if self._state.status is JobStatus.KILLED:
-            raise JobStopped(f"the job {self._spec.id} was killed, and has no output: run it anew, under another id")
+            raise JobStopped(f"the job {self._spec.id} was killed, and has no output: run it again with another id")
 
     def check(self) -> None:
         """Raise JobStopped if the job was killed, or if another coordinator has claimed it."""
         self.check_not_killed()
         if self._state.claim.nonce != self._claim.nonce:
-            raise JobStopped(f"the job {self._spec.id} was taken over by {self._state.claim.by}, which goes on with it")
+            raise JobStopped(f"the job {self._spec.id} was taken over by {self._state.claim.by}, which continues it")
 
     def record(self, entry: LedgerEntry) -> None:
         """Append an entry to the ledger, provided that this coordinator still owns the job."""
@@ -152,7 +152,9 @@ class JobCoordinator:
         except (LoggosError, OSError) as error:
             self.record(StatusChanged(JobStatus.FAILED, _now_ms(), escape_surrogates(str(error))))
             job = self._spec.id
-            raise JobError(f"the job {job} has failed: {error}\ngo on, with what is committed: loggos job retry {job}") from None
+            raise JobError(
+                f"the job {job} has failed: {error}\nresume from the committed tasks: loggos job retry {job}"
+            ) from None
 
     def publish(self, committer: OutputCommitter) -> None:
         """Commit the job's output. The PUBLISHING entry is the point after which the job cannot be killed."""
@@ -169,9 +171,7 @@ class JobCoordinator:
             self._planner.refresh_scripts(instance.step)
         planned, (done, total) = self._state.plans[instance.number], self._state.progress(instance.number)
         if planned.name != instance.step.name:
-            raise JobError(
-                f"step {instance.number + 1} was {planned.name}, and is {instance.step.name}: other steps are another job"
-            )
+            raise JobError(f"step {instance.number + 1} changed from {planned.name} to {instance.step.name}: use another job id")
         if done < total:
             is_whole = self._engine.shuffles and planned.reducers and planned.maps and not done
             if not is_whole or self._run_phase(instance, WHOLE) is not None:

@@ -42,7 +42,7 @@ def read_payloads(read: Callable[[int, int], bytes], start: int, end: int, what:
         got = read(start - size, min(start + _HEAD.size, end))
         payload, ahead = got[:size], got[size:]
         if not size or crc32c(payload) != crc:
-            raise JobError(f"{what} is damaged before byte {start}: check that disk, and run the job anew")
+            raise JobError(f"{what} is damaged before byte {start}: check that disk, and run the job again")
         yield payload
 
 
@@ -55,8 +55,8 @@ def verify(secret: bytes, data: bytes) -> memoryview:
     """Return signed data without its signature. Raises JobError if the signature is wrong."""
     body = memoryview(data)[SIGNATURE_BYTES:]
     if not hmac.compare_digest(data[:SIGNATURE_BYTES], hmac.digest(secret, body, "sha256")):
-        advice = "only who started it can go on with it; on another machine, copy job.key from $LOGGOS_JOBS there"
-        raise JobError(f"what this job has stored was not written with your key: {advice}")
+        advice = "only the user who started it can resume it; to use another machine, copy job.key from $LOGGOS_JOBS to it"
+        raise JobError(f"this job's stored data was not written with your key: {advice}")
     return body
 
 

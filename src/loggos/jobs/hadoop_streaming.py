@@ -15,7 +15,7 @@ from loggos.jobs.steps.commands import COMPRESS, CommandStep
 from loggos.jobs.steps.key_fields import field_key_function
 
 USAGE: Final = (
-    "-input PATH -output FOLDER -mapper COMMAND [-combiner COMMAND] [-reducer COMMAND] [-numReduceTasks N] "
+    "-input PATH -output DIR -mapper COMMAND [-combiner COMMAND] [-reducer COMMAND] [-numReduceTasks N] "
     "[-files A,B#NAME] [-archives A#NAME] [-cmdenv NAME=VALUE] [-D NAME=VALUE] [-partitioner CLASS]"
 )
 _ALIASES: Final = {"file": "files", "cacheFile": "files", "cacheArchive": "archives", "jobconf": "D"}
@@ -82,7 +82,7 @@ def _command(given: list[str]) -> str:
     if text.endswith((".IdentityMapper", ".IdentityReducer")):
         return ""
     if text == "aggregate" or text.startswith("org.apache."):
-        raise JobError(f"{text} is a Java class, and none is run here: give a command")
+        raise JobError(f"{text} is a Java class, and Loggos runs no Java: give a command")
     try:
         shlex.split(text)
     except ValueError as error:
@@ -104,7 +104,7 @@ def _conf(given: dict[str, list[str]]) -> dict[str, str]:
         if name in _CLASSES and not value.endswith(_CLASSES[name]):
             raise JobError(f"{value} is not supported as {name}: there is {' and '.join(_CLASSES[name])}")
         if name.endswith(_ONLY_TABS) and value != "\t":
-            raise JobError(f"{name} is not supported: a tab stands between key and value there")
+            raise JobError(f"{name} is not supported: key and value are always separated by a tab")
         if name.endswith("key.fields"):
             _number(conf, name, 1)
     if count := ["0"] if given["reducer"] == ["NONE"] else given["numReduceTasks"]:

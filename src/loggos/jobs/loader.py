@@ -20,7 +20,7 @@ def load_job(code: Sequence[str]) -> Job:
     imports.
     """
     if not code:
-        raise JobError("this job has no name at the top of a file: let its program call run(…, id=…) again")
+        raise JobError("this job is not a global variable of a file: resume it by calling run(…, id=…) in its program")
     if len(code) > 1:
         from loggos.jobs.hadoop_streaming import parse_streaming_args
 

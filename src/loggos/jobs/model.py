@@ -63,7 +63,7 @@ class Job:
         stopped job resumes after its last complete round.
         """
         if times < 1 or any(stage.times > 1 for stage in self.stages):
-            raise JobError("repeat takes 1 or more times, and a job that does not repeat itself")
+            raise JobError("repeat needs 1 or more times, and a job that is not repeated already")
         return Job((Stage(self._functions(), times, until),))
 
     @property
@@ -103,7 +103,7 @@ class Job:
 def job(kind: type) -> Job:
     """Make a job from a class with `map`, and optionally `combine`, `partition`, `sort` and `reduce` (docs/guides/jobs.md)."""
     if not isinstance(kind, type):
-        raise JobError("@loggos.job stands before a class with `def map(self, record)`")
+        raise JobError("@loggos.job must decorate a class with `def map(self, record)`")
     return Job.of(FunctionStep(kind))
 
 

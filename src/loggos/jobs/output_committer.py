@@ -20,7 +20,7 @@ OUT: Final = "out"
 def check_output_absent(output: FsDirectory) -> None:
     """Raise JobError if the output directory exists."""
     if output.exists():
-        raise JobError(f"the output {output.url} exists, and a job replaces nothing: remove it, or name another")
+        raise JobError(f"the output {output.url} exists, and a job never overwrites: remove it, or choose another")
 
 
 class OutputCommitter:
@@ -43,7 +43,7 @@ class OutputCommitter:
             check_output_absent(self._output)
             self._work.move(OUT, self._output, "")
         elif not self._output.exists(SUCCESS):
-            raise JobError(f"what was ready in {self._work.url} is gone: run the job anew")
+            raise JobError(f"the finished output in {self._work.url} is gone: run the job again")
 
     def _move_all(self, to: FsDirectory, prefix: str) -> None:
         for folder in sorted({posixpath.dirname(prefix + name) for name in (SUCCESS, *[made.name for made in self._made])}):

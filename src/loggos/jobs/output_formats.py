@@ -213,7 +213,7 @@ def _bytes(items: list[Any]) -> bytes:
         return b"".join(items)
     except TypeError:
         other = next(item for item in items if not isinstance(item, bytes | bytearray | memoryview))
-        raise JobError(f'the output is "bytes", and {other!r:.80} was given: yield bytes, or take another output') from None
+        raise JobError(f'the output is "bytes", and {other!r:.80} was given: yield bytes, or choose another output') from None
 
 
 ENCODERS: Final[dict[str, Callable[[Warn], Encoder]]] = {  # each makes the encoder of one file

@@ -40,7 +40,7 @@ class JobSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             if not getattr(self, name) >= least:
                 raise JobError(f"{name} is {getattr(self, name)}: give {least} or more")
         if not 0 <= self.reducers <= REDUCERS_MAX:
-            raise JobError(f"{self.reducers} reducers were asked for: give 1 to {REDUCERS_MAX}")
+            raise JobError(f"cannot run {self.reducers} reducers: use 1 to {REDUCERS_MAX}")
         for name in self.side_files:
             if "/" in name or name in ("", ".", ".."):
                 raise JobError(f"a side file cannot be called {name!r}: give it a plain file name")

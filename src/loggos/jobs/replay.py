@@ -17,16 +17,18 @@ def replay_task(ledger: Ledger, name: str, debugs: bool = False) -> AttemptFailu
     """Run a task of the job's current step, and return its failure or None. With `debugs`, a failure opens pdb."""
     state = ledger.state
     if state.status in (JobStatus.SUCCEEDED, JobStatus.KILLED) or not state.plans:
-        raise JobError(f"the job {ledger.job} has no folder with its tasks: only one that has failed or runs is replayed")
+        raise JobError(f"the job {ledger.job} has no stored tasks: only a failed or running job can be replayed")
     planner = TaskPlanner(ledger, replace(state.spec, settings=replace(state.spec.settings, skip=0)))
     instance = next(
         (each for each in step_instances(load_job(state.spec.code).whole, ledger) if each.number == max(state.plans)), None
     )
     tasks = {task.name: task for kind in (MAP, REDUCE) for task in planner.tasks(instance, kind)} if instance else {}
     if instance is None or name not in tasks:
-        raise JobError(f"the job's present step has no task {name}: `loggos job show {ledger.job}` names those that failed")
+        raise JobError(f"the job's current step has no task {name}: `loggos job show {ledger.job}` names those that failed")
     if tasks[name].kind == REDUCE and len(state.commits_of(instance.number, MAP)) < state.plans[instance.number].maps:
-        raise JobError(f"what task {name} reads is not stored, as with Dask's own shuffle: `loggos job retry {ledger.job}` first")
+        raise JobError(
+            f"the input of task {name} is not stored, as with Dask's own shuffle: `loggos job retry {ledger.job}` first"
+        )
     attempt = Attempt(replace(tasks[name], is_careful=True))
     try:
         attempt.work(instance.step)

@@ -82,12 +82,12 @@ def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], set
     except msgspec.ValidationError as error:
         raise JobError(f"{error}: the settings of a job are {', '.join(JobSettings.__struct_fields__)}") from None
     if not inputs or not (output := output.rstrip("/")):
-        raise JobError("a job needs an input, and a folder that does not exist for its output")
+        raise JobError("a job needs an input, and an output directory that does not exist yet")
     if ledger.length:
         spec = ledger.state.spec
         fixed = [each for each in settings if each not in CHANGEABLE and getattr(requested, each) != getattr(spec.settings, each)]
         if fixed or (spec.inputs, spec.output) != (tuple(inputs), output):
-            raise JobError(f"the job {spec.id} was begun with other {', '.join(fixed) or 'input or output'}: take another id")
+            raise JobError(f"the job {spec.id} was started with other {', '.join(fixed) or 'input or output'}: use another id")
         return replace(spec, code=code, settings=replace(spec.settings, **{each: getattr(requested, each) for each in settings}))
     check_output_absent(FsDirectory(output))
     beside = str(jobs_directory()) if output.startswith("memory://") else output.rpartition("/")[0] or "/"
@@ -133,7 +133,7 @@ def run(
             with suppress(OSError, LoggosError):  # A job with a mistyped path has nothing to resume, and must not use up its id.
                 clean_up(spec)
             backend.delete(job)
-            raise JobError(f"the job cannot begin: {ledger.state.why}") from None
+            raise JobError(f"the job cannot start: {ledger.state.why}") from None
     all = ledger.state.all_commits()
     files = sorted([made.name for done in all for made in done.made if made.name])
     return JobResult(job, spec.output, files, ledger.state.counters(), [failure for done in all for failure in done.skipped])

@@ -47,7 +47,7 @@ def pickle_step(step: Step) -> bytes:
     try:
         return pickle_by_value(step)
     except (TypeError, AttributeError, pickle.PicklingError) as error:
-        raise JobError(f"{step.name} uses what cannot be sent to a worker ({error}): make that in its setup()") from None
+        raise JobError(f"{step.name} uses an object that cannot be sent to a worker ({error}): create it in setup()") from None
 
 
 class TaskPlanner:
@@ -81,7 +81,7 @@ class TaskPlanner:
         try:
             self._work.make()
         except OSError as error:
-            raise JobError(f"no folder can be made beside {self._spec.output} ({error}): name an output where one can") from None
+            raise JobError(f"cannot create a directory next to {self._spec.output} ({error}): choose another output") from None
         for name, url in self._spec.settings.side_files.items():
             if not FsDirectory(url).exists():
                 raise JobError(f"there is no side file at {url}: correct its path")

@@ -103,7 +103,7 @@ class JobChapter:
         deadline = time.monotonic() + TOUR_WAIT_S
         while not condition():
             if time.monotonic() > deadline:
-                raise TourError(f"{what} did not come within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
+                raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
             time.sleep(0.05)
 
     def _of_nodes(self, name: str) -> int:
@@ -157,4 +157,4 @@ class JobChapter:
         if isinstance(entry, TaskCommitted) and not self._victim:
             self._victim = self.stores.leader()
             self.stores.kill(self._victim)
-            self._event(f"node {self._victim}, which leads the cell, is killed amid the second job", "red")
+            self._event(f"node {self._victim}, the cluster's leader, is killed during the second job", "red")

@@ -38,7 +38,7 @@ def prove(story: JobHistory) -> list[Proof]:
     """Check all claims of the chapter."""
     total = sum(map(int, story.counts[1].values()))
     counted = f"{story.words:,} words of {total:,}; attempts that failed: {story.failed}"
-    repaired = f"block {story.block} on node 1 {'has' if story.is_repaired else 'has not'} the bytes again that were written"
+    repaired = f"block {story.block} on node 1 {'has' if story.is_repaired else 'does not have'} its original bytes again"
     return [
         _equal("the word count equals that of sort | uniq -c", *story.counts),
         _equal("the index names the files of each word", *story.index),

@@ -155,7 +155,7 @@ class LockChapter:
             self.nodes.check_alive()
             self.workers.check()
             if time.monotonic() > deadline:
-                raise TourError(f"{what} did not come within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
+                raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
             self.workers.pump(TOUR_POLL_S)
         return found
 

@@ -59,7 +59,7 @@ def stale_writes_accepted(story: LockHistory) -> Iterator[str]:
         if stale.applied:
             yield f"the write of {who}, prepared before its pause, was accepted after it"
         if stale.counter_token <= stale.token:
-            yield f"nobody held the lock while {who} was paused: its write was not stale"
+            yield f"no other worker held the lock while {who} was paused: its write was not stale"
         if any(record.token == stale.token and record.at >= stale.at for record in story.increments):
             yield f"{who} made increments after its pause with its old token"
 
@@ -116,7 +116,7 @@ def final_values_wrong(story: LockHistory) -> Iterator[str]:
         if (replica.value, replica.version) != (story.total, story.total):
             yield f"node {replica.node} holds {replica.value} after {replica.version} writes, not {story.total} after as many"
     if not story.replicas:
-        yield "no node told its final value"
+        yield "no node reported its final value"
 
 
 def none_lost(story: LockHistory) -> Proof:
@@ -168,7 +168,7 @@ def replicas_equal(story: LockHistory) -> Proof:
     states = list(dict.fromkeys((r.slot, r.index, r.digest, r.token, r.full_slot, r.full_digest) for r in story.replicas))
     details = "; ".join(f"node {replica.node}: {describe_state(replica)}" for replica in story.replicas)
     if len(states) != 1 or len(story.replicas) != story.nodes:
-        return failed(title, [details or "no node told its state"], "node*/node.log")
+        return failed(title, [details or "no node reported its state"], "node*/node.log")
     first = story.replicas[0]
     if not first.full_slot:
         return failed(title, ["no node made a digest of its whole state: nothing is proven"], "node*/node.log")

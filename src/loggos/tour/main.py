@@ -114,10 +114,10 @@ def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> C
         code = EXIT_INTERRUPTED
         raise
     except LoggosError as error:
-        screen.event(f"the tour cannot go on: {error}", "red")
+        screen.event(f"the tour cannot continue: {error}", "red")
     finally:
         if code == EXIT_FAILED:
-            screen.line(f"  what was left is kept in {directory}", "red")
+            screen.line(f"  the data and logs are kept in {directory}", "red")
         else:
             shutil.rmtree(directory, ignore_errors=True)
     return ChapterResult(code, body)
@@ -132,7 +132,7 @@ def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourS
     except ModuleNotFoundError as error:
         if error.name not in ("numpy", "scipy"):
             raise
-        screen.line(f"  left out: it needs {error.name}; install it with: pip install 'loggos[plan]'", "yellow")
+        screen.line(f"  skipped: it needs {error.name}; install it with: pip install 'loggos[plan]'", "yellow")
         return ChapterResult(EXIT_OK, "")
     results, proofs = chapter.run(screen, sizes.load)
     return ChapterResult(EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED, planning_body(results, proofs))
@@ -146,7 +146,7 @@ def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSiz
     except ModuleNotFoundError as error:
         if error.name != "confluent_kafka":
             raise
-        screen.line("  left out: it needs a Kafka client; install it with: pip install 'loggos[streams]'", "yellow")
+        screen.line("  skipped: it needs a Kafka client; install it with: pip install 'loggos[streams]'", "yellow")
         return ChapterResult(EXIT_OK, "")
     from loggos.tour.sample_text import lines
     from loggos.tour.stream_checks import prove as prove_streams
@@ -231,7 +231,7 @@ def ms(seconds: float) -> str:
 
 CHAPTERS: Final[dict[int, tuple[str, Callable[[int, TourScreen, Facts, TourSizes], ChapterResult]]]] = {
     1: ("a lock that survives", lock_chapter),
-    2: ("deciding well", planning_chapter),
+    2: ("planning and balancing", planning_chapter),
     3: ("text through a topic", stream_chapter),
     4: ("files and jobs", job_chapter),
 }

@@ -155,7 +155,7 @@ def fits_theory(results: PlanningResults) -> Proof:
 
     means = ", ".join(f"{one.simulated:.2f} ({one.theory:.2f})" for one in results.compared)
     evidence = f"{THEORY_CHOICES} choices at load {THEORY_LOAD}: {means} service times on average, in brackets the theory's"
-    return verdict("choices do what theory says of them", evidence, problems(), "loggos/balance/simulation/supermarket.py")
+    return verdict("the power of d choices matches theory", evidence, problems(), "loggos/balance/simulation/supermarket.py")
 
 
 def keeps_objective(results: PlanningResults) -> Proof:
@@ -166,7 +166,7 @@ def keeps_objective(results: PlanningResults) -> Proof:
         if node.simulated_ms > objective.latency_ms:
             yield f"simulated, the {objective.words} is {node.simulated_ms:.1f} ms"
         if abs(node.simulated_ms / node.formula_ms - 1) > NODE_MARGIN:
-            yield f"the formula says {node.formula_ms:.1f} ms, the simulation {node.simulated_ms:.1f} ms"
+            yield f"the formula gives {node.formula_ms:.1f} ms, the simulation {node.simulated_ms:.1f} ms"
 
     evidence = (
         f"{objective.words} {node.simulated_ms:.1f} ms in a simulated node at {node.load_per_s:,.0f} requests/s "

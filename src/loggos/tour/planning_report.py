@@ -60,7 +60,7 @@ def planning_body(results: PlanningResults, proofs: Sequence[Proof]) -> str:
     side = results.sides[0]
     slow = [speed for speed in side.speeds if speed < max(side.speeds)]
     intro = (
-        "What a team asks before it builds: which parts, how many machines, who serves the next request. "
+        "What a team asks before it builds: which components, how many machines, and which server gets the next request. "
         f"{len(side.speeds)} HTTP servers on this machine, {len(slow)} of them at {min(side.speeds):g} of the others' speed, "
         "served one load under each policy in the same seconds."
     )
@@ -73,4 +73,4 @@ def planning_body(results: PlanningResults, proofs: Sequence[Proof]) -> str:
         reported(of_advice.report(results.advice)),
         reported(of_plan.report(results.plan)),
     ]  # fmt: skip
-    return f'<h1>Deciding well</h1><p class="soft">{escape(intro)}</p>' + "".join(parts)
+    return f'<h1>Planning and balancing</h1><p class="soft">{escape(intro)}</p>' + "".join(parts)

@@ -91,7 +91,7 @@ def fault_rows(story: LockHistory) -> list[tuple[str, ...]]:
     for number, gap in enumerate(lock_metrics.gaps(story), 1):
         fault: Fault = gap.fault
         stale = "accepted" if any(record.applied for record in story.stale) else "refused"
-        then = f"node {fault.leader_after} leads" if fault.leader_after else f"others go on; its stale write is {stale}"
+        then = f"node {fault.leader_after} leads" if fault.leader_after else f"the others continue; its stale write is {stale}"
         at, away = fault.at - story.began, fault.back - fault.at
         rows.append((f"{number}", WORDS[fault.kind], fault.target, f"{at:.1f} s", f"{away:.2f} s", then, seconds_ms(gap.seconds)))
     return rows
@@ -150,7 +150,7 @@ def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[s
     """
     closing = [
         section("The machine", "", facts_list(facts)),
-        section("Once more", "It takes well under two minutes.", "<pre>" + escape("\n".join(commands)) + "</pre>"),
+        section("Run it again", "It takes well under two minutes.", "<pre>" + escape("\n".join(commands)) + "</pre>"),
     ]
     return page("Loggos: the tour", "".join([*bodies, *closing]))
 
@@ -158,7 +158,7 @@ def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[s
 def proof_section(proofs: Sequence[Proof]) -> str:
     """Return the section that lists a chapter's checks."""
     good = all(proof.holds for proof in proofs)
-    verdict = "Every proof holds." if good else "A proof FAILED; it says where to look."
+    verdict = "Every proof holds." if good else "A proof FAILED; its entry names the files to inspect."
     return section("What was proven", verdict, proof_list(proofs))
 
 
@@ -171,16 +171,16 @@ def lock_body(story: LockHistory, proofs: Sequence[Proof]) -> str:
         "with a write ready."
     )
     seen = (
-        "Increments per second. A band lasts from the fault until what was struck was started again or resumed; "
+        "Increments per second. A band lasts from the fault until the process was restarted or resumed; "
         "the numbers are those of the table."
     )
     queueing = f"All workers queue all the time: the usual wait is {story.workers - 1} others' turns."
-    columns = ("", "fault", "struck", "at", "away", "what followed", "longest gap")
+    columns = ("", "fault", "target", "at", "downtime", "what followed", "longest gap")
     parts = [
         proof_section(proofs),
         section("Throughput and faults", seen, throughput_plot(story)),
         section("The faults", "", table(columns, fault_rows(story), (1, 2, 5))),
-        section("Gaps", "The longest silence from each fault until every worker worked again.", gap_plot(story)),
+        section("Gaps", "The longest time without an increment, from each fault until all workers had resumed.", gap_plot(story)),
         section("Waiting for the lock", queueing, wait_plot(story)),
         section("Percentiles", "", table(("", "p50", "p99", "max", "count"), spread_rows(story))),
         section("The workers", "", table(("", "increments", "holdings", "resolved", "refused", "sessions"), worker_rows(story))),

@@ -29,7 +29,7 @@ def files(source: Path | None) -> Iterator[Path]:
         return
     found = sorted(path for path in root.rglob("*" if source else "*.py") if path.is_file())
     if not found:
-        raise ConfigError(f"--input {root}: there is no file to read: name a text, or a folder of them")
+        raise ConfigError(f"--input {root}: there is no file to read: name a text file or a directory")
     yield from found
 
 

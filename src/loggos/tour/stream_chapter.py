@@ -113,7 +113,7 @@ class StreamChapter:
             if self._failures:
                 raise TourError(self._failures[0])
             if time.monotonic() > deadline:
-                raise TourError(f"{what} did not come within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
+                raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
             time.sleep(0.02)
 
     # --- topics --------------------------------------------------------------------------------------------------------------
@@ -174,7 +174,7 @@ class StreamChapter:
 
     def _delivered(self, error: Any, message: Any) -> None:
         if error is not None:
-            self._failures.append(f"a line was not taken: {error.str()}")
+            self._failures.append(f"a line was not delivered: {error.str()}")
         else:
             self._acked[message.partition()].append(time.monotonic())
             self.screen.advance(sum(map(len, self._acked.values())))
@@ -261,12 +261,12 @@ class StreamChapter:
                 self._copier.wait()
                 self.story.copier_kills += 1
                 self._start_copier()
-            self.screen.event(f"the copier was killed {self.story.copier_kills} times while it worked, and goes on", "red")
+            self.screen.event(f"the copier was killed {self.story.copier_kills} times while it worked, and was restarted", "red")
             self._wait(self._is_copied, "the last line of the copy")
         finally:
             self._is_over.set()
             reader.join(TOUR_STOP_DEADLINE_S)
-        self.screen.event("the copy is whole")
+        self.screen.event("the copy is complete")
 
     def _has_copied(self) -> bool:
         """Wait until the copier reports a transaction. Returns False if the copy is complete or the copier has exited."""

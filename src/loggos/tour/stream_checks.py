@@ -63,7 +63,7 @@ def in_order(numbers: Mapping[RecordPosition, int]) -> Iterator[str]:
 def prove(story: StreamHistory) -> list[Proof]:
     """Check all claims of the chapter."""
     struck = ", ".join(fault.what for fault in story.faults)
-    copied = f"{len(story.copied):,} lines, though the copier was killed {story.copier_kills} times amid a transaction"
+    copied = f"{len(story.copied):,} lines, though the copier was killed {story.copier_kills} times during a transaction"
     claims = [
         ("every line is there exactly once", once(story.read, story.total), f"{len(story.read):,} lines, through: {struck}"),
         ("each partition kept its order", in_order(story.read), f"{len({place[0] for place in story.read})} partitions"),

@@ -13,15 +13,15 @@ from loggos.tour.report import proof_section, seconds_ms, section, table
 from loggos.tour.stream_checks import StreamHistory
 
 STEP_S: Final = 0.25  # the time step of the throughput plot
-COLUMNS: Final = ("", "fault", "at", "away", "longest gap")
+COLUMNS: Final = ("", "fault", "at", "downtime", "longest gap")
 
 
 def stream_body(story: StreamHistory, proofs: Sequence[Proof]) -> str:
     """Return the chapter as HTML."""
     intro = (
-        f"{story.total:,} lines of text went through a topic whose partitions lie on three nodes of this machine, and were read "
+        f"{story.total:,} lines of text went through a topic that is stored on three nodes of this machine, and were read "
         "by a group of consumers. A second program copied them by transactions into another topic, and was killed "
-        f"{story.copier_kills} times amid its work."
+        f"{story.copier_kills} times while it worked."
     )
     marks = [
         charts.TimeSpan(str(number), fault.at_s, fault.back_s, "leader", fault.what)
@@ -34,7 +34,7 @@ def stream_body(story: StreamHistory, proofs: Sequence[Proof]) -> str:
     over_time = charts.timeline_chart(
         "lines acknowledged per second", lock_metrics.per_second(story.acked_s, STEP_S), STEP_S, marks
     )
-    gaps = "The longest time without an acknowledgement in a partition that the struck node led."
+    gaps = "The longest time without an acknowledgement in a partition that the failed node led."
     parts = [
         proof_section(proofs),
         section("Lines acknowledged per second", "A band lasts from the fault until the node was back.", over_time),

@@ -126,7 +126,7 @@ def test_a_pickled_reader_notices_a_rewrite_in_place(fs, top):
     assert pickle.loads(pickled).read() == b"0123"
     fs.truncate(path, 0)
     fs.pipe_file(path, b"abcd", "append")
-    with pytest.raises(OSError, match="replaced or cut"):
+    with pytest.raises(OSError, match="replaced or truncated"):
         pickle.loads(pickled).read()
 
 

@@ -225,7 +225,7 @@ def test_urls_lead_back_to_their_cluster(cell, top):
 
 @pytest.mark.parametrize("address", ["host:port", "a:1,,b:2", "hdfs://a:8020", "a:99999", "http://a:1/elsewhere"])
 def test_what_is_no_address_is_refused_at_once(address):
-    with pytest.raises(ClientError, match="is no address"):
+    with pytest.raises(ClientError, match="is not an address"):
         LoggosFileSystem(webhdfs=address)
 
 

@@ -48,7 +48,7 @@ def test_a_link_in_the_target_does_not_overwrite_the_folder_that_it_leads_to(sou
     (source / "current").symlink_to("v2")
     (target / "current").symlink_to(tmp_path / side / "v1")
     assert mirror(source, target) == 1
-    assert "current links to another folder" in capsys.readouterr().err
+    assert "current links to another directory" in capsys.readouterr().err
     assert mirror(source, target, "--delete", "--dry-run") == 0 and (target / "current").is_symlink()
     assert mirror(source, target, "--delete") == 0
     assert [path.read_text() for path in (source / "v1/f", target / "v1/f", target / "current/f")] == ["v1", "v1", "v2"]

@@ -98,7 +98,7 @@ class Exchange(asyncio.Protocol):
             elif isinstance(event, h11.Data):
                 self._body += event.data
             elif isinstance(event, h11.EndOfMessage):
-                assert b"failed at the request" not in self._body, self._body
+                assert b"Internal error" not in self._body, self._body
                 self.done.set_result(Answer(self._status, self._body))
 
     def connection_lost(self, error):

@@ -44,7 +44,7 @@ def test_a_last_line_without_an_end_is_one(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("raw", "says"),
     [
-        (bytes(5000), "no text file"),
+        (bytes(5000), "not a text file"),
         (b"x" * 3 * BLOCK_BYTES, ":1: a line of more than"),
         (b"a\n" + b"x" * 2000 + b"\n", ":2: a line"),
     ],

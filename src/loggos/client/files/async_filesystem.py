@@ -24,7 +24,7 @@ class _AsyncProxy:
 
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
         if name.startswith("_") or not callable(getattr(type(self.sync), name, None)):
-            raise AttributeError(f"{name} is no method to be awaited: attributes are those of `.sync`")
+            raise AttributeError(f"{name} is not an awaitable method: read attributes from `.sync`")
         return partial(asyncio.to_thread, getattr(self.sync, name))
 
 

@@ -132,7 +132,7 @@ class AtomicUpload:
                 return self._names[-1]
             except OutcomeUnknown as error:
                 cause = error.__cause__
-        raise ConnectError(f"{self._path} was not written, every upload broke off ({cause}): see the logs of the nodes")
+        raise ConnectError(f"{self._path} was not written, every upload was interrupted ({cause}): see the logs of the nodes")
 
     @contextmanager
     def _discard_on_error(self) -> Iterator[None]:

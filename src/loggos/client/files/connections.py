@@ -43,7 +43,7 @@ class Response:
         except (OSError, HTTPException) as error:
             raise _outcome_unknown(self.origin, error) from error
         if not data and self._response.length:
-            raise OutcomeUnknown(f"{self.origin}: the reply broke off")
+            raise OutcomeUnknown(f"{self.origin}: the response was cut off")
         return data
 
     def __enter__(self) -> Response:

@@ -134,14 +134,14 @@ class NodeSelector:
                 errors[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
                 continue
             if address is None:
-                errors[member] = f"{urlsplit(member).netloc} tells of no WebHDFS; name one with webhdfs= or --webhdfs"
+                errors[member] = f"{urlsplit(member).netloc} reports no WebHDFS address; name one with webhdfs= or --webhdfs"
                 continue
             self._has_answered = True
             found += _origins(address, 9870) if address else []
             if address and (others := self._list_nodes(found[-1])):
                 self._origins = nearest_first([found[-1], *others])
                 return
-            errors[member] = f"{urlsplit(member).netloc} does not serve yet"
+            errors[member] = f"{urlsplit(member).netloc} is not serving yet"
         self._origins = list(dict.fromkeys([*found, *self._origins]))
 
     def _list_nodes(self, origin: str) -> list[str]:
@@ -195,7 +195,7 @@ def _origins(addresses: str, usual_port: int) -> list[str]:
             if not host or not host.isprintable() or parts.scheme not in _SCHEMES or parts.path.rstrip("/") not in ("", PREFIX):
                 raise ValueError(address)
         except ValueError:
-            raise ClientError(f"{address!r} is no address: write HOST:PORT[,…], as 127.0.0.1:{usual_port}") from None
+            raise ClientError(f"{address!r} is not an address: use HOST:PORT[,…], such as 127.0.0.1:{usual_port}") from None
         port = port or {"http": 80, "https": 443}.get(parts.scheme, usual_port)
         found.append(f"{_SCHEMES[parts.scheme]}://{f'[{host}]' if ':' in host else host}:{port}")
     return found

@@ -99,7 +99,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         super().__init__(**options)
         if not is_number(timeout) or not 0 < timeout < float("inf"):
-            raise ClientError(f"timeout={timeout!r} is no time: give a number of seconds above 0")
+            raise ClientError(f"timeout={timeout!r} is invalid: give a number of seconds above 0")
         self.cluster = "" if webhdfs else cluster or os.environ.get("LOGGOS_CLUSTER") or "127.0.0.1:2181"
         self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout), user or hadoop_user(), lock)
         self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
@@ -148,7 +148,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not isinstance(lock, str):
             lock, token = getattr(lock, "full_path", ""), getattr(lock, "token", None)
         if not lock or token is None:
-            raise ClientError("fenced() takes what `with cluster.lock(…) as held` gives, or a lock's path and its token")
+            raise ClientError("fenced() takes the `held` of `with cluster.lock(…) as held`, or a lock's path and its token")
         return type(self)(self.cluster, **{**self._settings, "lock": (lock, token)})
 
     # --- metadata ---------------------------------------------------------------------------------------------------------------
@@ -260,7 +260,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> None:
         """Move paths into a directory or over a file, like the command `mv`. Each rename is atomic and copies no data."""
         if maxdepth is not None:
-            raise ClientError("mv() moves a folder as a whole and takes no maxdepth: name what is to move by a glob")
+            raise ClientError("mv() moves whole directories and takes no maxdepth: select the files with a glob")
         for old, new in move_plan(self, path1, path2):
             self.makedirs(self._parent(new), exist_ok=True)
             self.api.rename(old, new, overwrite=True)

@@ -150,18 +150,18 @@ class DirectoryMirror:
 
     def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
         self._source, self._target = one, other = _Root(source), _Root(target)
-        overlap = f"one of {source} and {target} lies in the other"
+        overlap = f"one of {source} and {target} is inside the other"
         if _overlap(one, other, dry_run):
-            raise ClientError(f"{overlap}: name folders that are apart")
+            raise ClientError(f"{overlap}: choose directories that do not overlap")
         for url, side in ((source, one), (target, other)):
             if (side is one or side.fs.exists(side.top)) and side.fs.info(side.top)["type"] != "directory":
-                raise os_error(errno.ENOTDIR, url, "mirror takes folders")
+                raise os_error(errno.ENOTDIR, url, "mirror needs directories")
         self._entries = one.entries(follows=True)
         self._target_entries = other.entries(follows=False) if other.fs.exists(other.top) else {}
         in_source = one.inodes(self._entries)
         in_target = other.inodes(self._target_entries)
         if _share_a_directory(in_source, self._writable_directories(in_target)):
-            raise ClientError(f"{overlap}, through a mount or a symbolic link: name folders that are apart")
+            raise ClientError(f"{overlap}, through a mount or a symbolic link: choose directories that do not overlap")
         self._aliases = self._find_aliases(in_source, in_target)
         self.sizes = {name: info["size"] for name, info in self._entries.items() if info["type"] == "file"}
         self.surplus = [
@@ -185,7 +185,7 @@ class DirectoryMirror:
     def _check_not_alias(self, name: str) -> None:
         for alias in self._aliases:
             if f"{name}/".startswith(f"{alias}/"):
-                reason = f"{alias} links to another folder of the source or target: remove the link, or use --delete"
+                reason = f"{alias} links to another directory of the source or target: remove the link, or use --delete"
                 raise os_error(errno.ELOOP, self._target.top + name, reason)
 
     def is_same(self, name: str) -> bool:
@@ -195,7 +195,7 @@ class DirectoryMirror:
         there = self._target_entries.get(name, {})
         if there.get("type") == "directory":
             raise os_error(
-                errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the folder, or use --delete"
+                errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the directory, or use --delete"
             )
         self._check_not_alias(name)
         # A link is not a copy, because this run may change or delete its file.

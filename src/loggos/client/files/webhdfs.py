@@ -44,10 +44,10 @@ class WebHdfs:
     ) -> WebHdfsRequest:
         query: dict[str, Any] = {"op": op, "user.name": self.user, **options}
         if op in _LOGGOS_ONLY and not self.nodes.is_loggos:
-            raise os_error(errno.ENOTSUP, path, f"only Loggos answers {op}, and this server is another: use its own tools")
+            raise os_error(errno.ENOTSUP, path, f"only Loggos answers {op}, and this server is not Loggos: use its own tools")
         if self.lock is not None and method != "GET":
             if not self.nodes.is_loggos:  # it would ignore the lock
-                raise os_error(errno.ENOTSUP, path, "only Loggos enforces a lock on files, and this server is another")
+                raise os_error(errno.ENOTSUP, path, "only Loggos enforces a lock on files, and this server is not Loggos")
             query["lock"], query["locktoken"] = self.lock
         if op in _REDIRECTED and self.nodes.is_loggos:
             query["data"] = True
@@ -89,7 +89,7 @@ class WebHdfs:
             for status in entries:
                 last = status["pathSuffix"]
                 if "/" in last or last in (".", ".."):  # A download would escape from its target directory.
-                    raise os_error(errno.EPROTO, path, f"the server lists {last!r}, which is no name")
+                    raise os_error(errno.EPROTO, path, f"the server lists {last!r}, which is not a valid name")
                 yield posixpath.join(path, last) if last else path, status
             if not entries or not page["remainingEntries"]:
                 return
@@ -131,15 +131,13 @@ class WebHdfs:
                 self._check_same(path, version, end)
                 raise
             if (breaks := breaks + 1) > LOST_RESPONSES_MAX:
-                raise os_error(errno.EIO, path, f"every reply breaks off at byte {start:,}: check the file with fsck")
+                raise os_error(errno.EIO, path, f"every response is cut off at byte {start:,}: check the file with fsck")
 
     def _check_same(self, path: str, version: FileStatus, length: int) -> None:
         status = self.version(path)
         was_truncated = status["length"] < length or status.get("truncations", 0) > version.get("truncations", float("inf"))
         if status["fileId"] != version["fileId"] or was_truncated:
-            raise os_error(
-                errno.ESTALE, path, "it was replaced or cut while it was being read: open it again, or read a snapshot"
-            )
+            raise os_error(errno.ESTALE, path, "it was replaced or truncated during the read: open it again, or read a snapshot")
 
     # --- changing --------------------------------------------------------------------------------------------------------------
 
@@ -148,7 +146,7 @@ class WebHdfs:
         try:
             return _value(self.nodes.send(self._request(_METHODS.get(op, "PUT"), op, path, options, body), read_all), path)
         except OutcomeUnknown as error:
-            raise OutcomeUnknown(f"{op} of {path} may or may not have been done ({error}): look before you repeat it") from error
+            raise OutcomeUnknown(f"{op} of {path} may or may not have been done ({error}): check before you retry") from error
 
     def set(self, op: str, path: str = "/", **options: Any) -> Any:
         """Send an idempotent change, and retry it if its response is lost."""

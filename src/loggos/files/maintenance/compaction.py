@@ -98,7 +98,7 @@ async def _compact_round(files: FileService, full: set[int], failed: set[int]) -
         try:
             await _compact(files, block, runs[block.id])
         except FilesError as error:
-            logger.warning("block %d cannot be compacted, and is tried again later: %s", block.id, error)
+            logger.warning("cannot compact block %d, will retry: %s", block.id, error)
             failed.add(block.id)
 
 

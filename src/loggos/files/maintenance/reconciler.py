@@ -166,7 +166,7 @@ class BlockReconciler(BaseLogListener):
                     if self.is_garbage(number):
                         await self._block_store.remove(number)
                 except (StorageError, OutOfSpaceError) as error:
-                    logger.warning("block %d cannot be deleted, and is tried again: %s", number, error)
+                    logger.warning("cannot delete block %d, will retry: %s", number, error)
                     self._garbage[number] = old_s + DISK_ERROR_BACKOFF_MS / 1000
 
     # --- fetching --------------------------------------------------------------------------------------------------------------
@@ -187,7 +187,7 @@ class BlockReconciler(BaseLogListener):
             times = self._failed.get(block.id, (0, 0.0))[0]
             self._failed[block.id] = times + 1, self._loop.time() + min(COPY_RETRY_MS << times, COPY_RETRY_MS_MAX) / 1000
             if not times and block.id in self._blocks:
-                logger.warning("block %d cannot be copied to this node, and is tried again: %s", block.id, error)
+                logger.warning("cannot copy block %d to this node, will retry: %s", block.id, error)
             others = [each for each in self._stores if each.accepts_replicas and each.node not in (self._node, *block.holders)]
             if times + 1 >= COPY_TRIES and others and not isinstance(error, FilesError):
                 self._backoff_until_s = self._loop.time() + DISK_ERROR_BACKOFF_MS / 1000

@@ -61,7 +61,7 @@ async def _one_pass(files: FileService, checkpoint: File | None, began_ms: int, 
     await save_position(0)
     files.peers.status.scrub_passes += 1
     if blocks:
-        logger.info("%d replicas were scrubbed, %d of them damaged", len(blocks), damaged)
+        logger.info("scrubbed %d replicas, %d of them corrupt", len(blocks), damaged)
 
 
 async def _is_damaged(files: FileService, number: int) -> bool:

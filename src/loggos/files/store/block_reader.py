@@ -169,7 +169,9 @@ class BlockReader:
             del self._reports[change]
             if not done.cancelled() and done.result() == 1:
                 self._peers.status.damage_found += 1
-                logger.warning("block %d is damaged or lost on node %d, and is copied again: check that disk", block, node)
+                logger.warning(
+                    "block %d is corrupt or missing on node %d and will be re-replicated: check that disk", block, node
+                )
 
         if change not in self._reports:
             self._reports[change] = self._sender.send(change)

@@ -105,9 +105,9 @@ class BlockPeers:
         late_s = self._loop.time() - REPLICA_TIMEOUT_MS / 1000
         for number, (node, since_s, _) in list(self._in_flight.items()):
             if node == self.own_id and since_s < late_s:
-                self._complete(number, BlockRequestError("its disk does not answer"))
+                self._complete(number, BlockRequestError("its disk timed out"))
             elif node != self.own_id and number in self._in_flight and (since_s < late_s or self._is_down(node)):
-                self._links[node].end("it does not answer")
+                self._links[node].end("it timed out")
         self._timer = self._loop.call_later(RETRY_MS / 1000, self._tick) if self._in_flight else None
 
     # --- serving other nodes ----------------------------------------------------------------------------------------------------

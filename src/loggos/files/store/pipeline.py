@@ -170,4 +170,4 @@ class PipelineFactory:
         what = f"The file could not be written to {self.min_replicas(replication)} node(s), and nothing of it is kept{details}"
         if self._is_out_of_space(replication):
             return FilesError(ErrorKind.IO, f"{what}. No space left: delete files, or add disks")
-        return FilesError(ErrorKind.RETRY, f"{what}. Write again when they serve")
+        return FilesError(ErrorKind.RETRY, f"{what}. Retry when these nodes are available")

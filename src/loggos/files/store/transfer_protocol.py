@@ -152,7 +152,7 @@ class PeerClient(_Endpoint):
     def _received(self, kind: FrameType, body: memoryview) -> None:
         callback, rest = self._calls.pop(_NUMBER.unpack_from(body)[0], None), body[_NUMBER.size :]
         if callback is None:
-            raise PeerError("an answer to no call")
+            raise PeerError("received a response to an unknown request")
         callback(rest if kind is FrameType.DONE else BlockRequestError(str(rest, "utf-8", "replace")))
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -192,12 +192,12 @@ class PeerHandler(_Endpoint):
     def _received(self, kind: FrameType, body: memoryview) -> None:
         if not self._all.get(self):
             if kind is not FrameType.HELLO or body != self._greeting:
-                raise PeerError("this is not the node that was looked for")
+                raise PeerError("the HELLO frame is missing, or names another node or cluster")
             self._all[self] = True
             return
         number, block, offset, size, flags = _CALL.unpack_from(body)
         if not FrameType.CREATE <= kind <= FrameType.SCRUB or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
-            raise PeerError("this is no call")
+            raise PeerError("received an invalid block request")
         self._add_load(1)
         call = BlockRequest(kind, block, offset, size, (body[_CALL.size :],), bool(flags & _BYPASS_CACHE), bool(flags & _RESERVE))
         self._env.spawner.spawn(self._reply(number, call), "blocks-call")

@@ -122,7 +122,7 @@ def _threshold(call: WebHdfsCall) -> float:
     except ValueError:
         percent = math.nan
     if not 0 <= percent <= 100:
-        raise invalid_parameter("threshold", f'"{call.text("threshold")}" is no percentage from 0 to 100.')
+        raise invalid_parameter("threshold", f'"{call.text("threshold")}" is not a percentage from 0 to 100.')
     return percent / 100
 
 

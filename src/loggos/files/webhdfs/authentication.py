@@ -39,7 +39,7 @@ class Authenticator:
         if user not in ("", ANONYMOUS_USER) and not self._is_trusted(peer):
             advice = f"leave it out to be {ANONYMOUS_USER}, or add the client's network to `trusted` under [files]"
             raise FilesError(
-                ErrorKind.SECURITY, f"user.name is believed on loopback only, and this request is from {peer}: {advice}"
+                ErrorKind.SECURITY, f"user.name is trusted on loopback only, and this request is from {peer}: {advice}"
             )
         caller = self._caller(user or ANONYMOUS_USER, peer)
         if doas not in ("", caller.user) and not caller.is_super:

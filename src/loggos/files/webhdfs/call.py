@@ -138,7 +138,7 @@ class WebHdfsCall:
         """Parse a comma-separated parameter whose values must be among `known`."""
         words = [word.strip().upper() for word in self.text(name).split(",") if word.strip()]
         if any(word not in known for word in words):
-            raise invalid_parameter(name, f'"{self.params[name]}" is not of {", ".join(known)}.')
+            raise invalid_parameter(name, f'"{self.params[name]}" is not one of {", ".join(known)}.')
         return words
 
     def lookup(self) -> Inode | None:

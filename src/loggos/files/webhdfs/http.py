@@ -60,7 +60,7 @@ class HttpRequest:
 
     def __init__(self, connection: HttpConnection, head: bytes) -> None:
         if (match := _LINE.match(text := head.decode("latin-1"))) is None:
-            raise FrameError("This is no request of HTTP/1.1: check its first line")
+            raise FrameError("Invalid HTTP/1.1 request line")
         self.connection, self.method, self.target, self.is_http_10 = connection, match[1], match[2], match[3] == "0"
         self.headers, self.announced, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
         self.has_ended = self.announced == 0
@@ -88,7 +88,7 @@ class HttpRequest:
         await self._fill(size)
         assert self._held_bytes <= size
         if self.has_ended and not _NEXT.match(self.connection.peek(16)):
-            raise FrameError("More was sent than Content-Length says; nothing of the upload is kept")
+            raise FrameError("The body is longer than its Content-Length; the upload was discarded")
         taken, self._held, self._held_bytes = (self._held, self._held_bytes), [], 0
         return taken
 
@@ -135,7 +135,7 @@ class HttpRequest:
             self._left = int(match[1], 16)
             self._is_after_chunk, self._is_in_trailer = True, not self._left
         else:
-            raise FrameError("A chunk of the body is not as long as it says, or has no size; nothing of the upload is kept")
+            raise FrameError("A chunk of the body has a wrong or missing size; the upload was discarded")
 
 
 @lru_cache(HTTP_PARSE_CACHE_SIZE)

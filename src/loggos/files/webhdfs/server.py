@@ -88,10 +88,8 @@ class WebHdfsServer:
         except (ClientError, InternalError):
             raise
         except Exception as error:  # A request must not crash the process, which also serves other clients' files and topics.
-            logger.exception("a request of WebHDFS has failed: %s %.200r", request.method, request.target)
-            return error_reply(
-                FilesError(ErrorKind.UNKNOWN, f"This node failed at the request ({error!r}): report that, with its log")
-            )
+            logger.exception("WebHDFS request failed: %s %.200r", request.method, request.target)
+            return error_reply(FilesError(ErrorKind.UNKNOWN, f"Internal error ({error!r}): report it with this node's log"))
 
     async def _route(self, request: HttpRequest) -> HttpResponse:
         target, headers = request.target, request.headers
@@ -106,7 +104,9 @@ class WebHdfsServer:
             raise FilesError(ErrorKind.SECURITY, reason)
         path, _, query = target.partition("?")
         if not paths.is_within(path, PREFIX):
-            return HttpResponse(404, [f"This is WebHDFS of Loggos: try {PREFIX}/?op=LISTSTATUS\n".encode()], "text/plain")
+            return HttpResponse(
+                404, [f"This is the WebHDFS server of Loggos: try {PREFIX}/?op=LISTSTATUS\n".encode()], "text/plain"
+            )
         if request.method == "OPTIONS":
             return HttpResponse(200, [_METHODS.encode()], "text/plain", f"Allow: {_METHODS.replace(' ', '')}\r\n")
         call = WebHdfsCall(self._files, request, path[len(PREFIX) :], query)
@@ -124,7 +124,7 @@ class WebHdfsServer:
 
     async def _fence(self, call: WebHdfsCall) -> None:
         if not (token := call.number("locktoken", 0, 1)):
-            raise invalid_parameter("locktoken", "A lock is named together with the token that its holder was given.")
+            raise invalid_parameter("locktoken", "A lock must be given together with its fencing token.")
         await self._files.bind_lock(call.required("lock").encode(), token)
         call.by = replace(call.by, token=token)
 

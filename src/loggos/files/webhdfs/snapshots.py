@@ -109,7 +109,7 @@ async def snapshot_diff(call: WebHdfsCall) -> HttpResponse:
     async for _ in paced(diff.compare()):
         pass
     if any(_state(call, name).key != state.key for name, state in zip(names, states, strict=True)):
-        raise FilesError(ErrorKind.RETRY, f"A snapshot of {call.path} was replaced while it was being compared: ask again")
+        raise FilesError(ErrorKind.RETRY, f"A snapshot of {call.path} was replaced while it was being compared: retry")
     found = [
         {"sourcePath": each.path, **({"targetPath": each.target} if each.target else {}), "type": each.kind}
         async for each in paced(diff.report())

@@ -17,7 +17,7 @@ _HOT: Final = {
 }  # fmt: skip
 _UNSUPPORTED: Final = {
     "Symlinks not supported": ("PUT CREATESYMLINK",),
-    "Storage policies are not supported: every replica lies on its node's one disk": (
+    "Storage policies are not supported: each node stores its replicas on one disk": (
         "PUT SETSTORAGEPOLICY", "POST UNSETSTORAGEPOLICY", "PUT SATISFYSTORAGEPOLICY", "PUT SETQUOTABYSTORAGETYPE"
     ),
     "Erasure coding is not supported: use SETREPLICATION": (

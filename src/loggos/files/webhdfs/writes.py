@@ -92,7 +92,7 @@ async def concat(call: WebHdfsCall) -> HttpResponse:
     if len(sources) > CONCAT_SOURCES_MAX:
         raise FilesError(
             ErrorKind.HADOOP_ARGUMENT,
-            f"concat: {len(sources)} sources, and the limit is {CONCAT_SOURCES_MAX}: take several calls",
+            f"concat: {len(sources)} sources, and the limit is {CONCAT_SOURCES_MAX}: use several calls",
         )
     await call.files.sender.submit(Concat(call.by, call.path, sources))
     return EMPTY

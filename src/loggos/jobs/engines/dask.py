@@ -139,7 +139,9 @@ class DaskEngine(Engine):
                 return distributed.Client(set_as_default=False, silence_logs=logging.CRITICAL, **own)
             return distributed.Client(self._address, timeout=CONNECT_S, set_as_default=False)
         except (OSError, ValueError):
-            raise JobError(f"no Dask scheduler answers at {self._address}: start it, or name another --engine") from None
+            raise JobError(
+                f"cannot connect to the Dask scheduler at {self._address}: start it, or use another --engine"
+            ) from None
 
     def free(self) -> list[FreeSlot]:
         """Return the free worker threads. If the scheduler was lost, reconnect once no attempt is pending."""
@@ -181,7 +183,7 @@ class DaskEngine(Engine):
         except _Failed as failed:
             result = failed.args[0]
         except Exception as error:
-            result = AttemptFailure(f"Dask says {type(error).__name__}: {error}", key[0], is_passing=True)
+            result = AttemptFailure(f"Dask raised {type(error).__name__}: {error}", key[0], is_passing=True)
         return result
 
     def stop(self, key: AttemptKey) -> None:

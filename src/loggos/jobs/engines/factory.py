@@ -14,7 +14,7 @@ _DASK: Final = re.compile(r"dask(?:://([^?]*))?(?:\?shuffle=(p2p|files))?")
 def create_engine(name: str, workers: int) -> Engine:
     """Return the engine with this name. `workers` is 0 for the engine's default. Raises JobError if the engine is unavailable."""
     if workers < 0:
-        raise JobError(f"{workers} workers were asked for: give 1 or more")
+        raise JobError(f"cannot run {workers} workers: use 1 or more")
     if name == "local":
         from loggos.jobs.engines.local import LocalEngine
 

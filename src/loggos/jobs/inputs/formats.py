@@ -81,7 +81,7 @@ def _json(line: bytes) -> Any:
         except UnicodeDecodeError:
             return BadRecord(line, _NO_UTF8)
         except (ValueError, RecursionError) as error:
-            return BadRecord(line, f"it is no JSON ({error}): each line must be a whole value")
+            return BadRecord(line, f"it is not JSON ({error}): each line must be a whole value")
 
 
 _PARSERS: Final[dict[str, Callable[[bytes], Any]]] = {"text": _text, "jsonl": _json, "bytes": bytes}
@@ -180,7 +180,7 @@ def _parquet(input_range: InputRange) -> Iterator[Any]:
         try:
             table = ParquetFile(file, buffer_size=BLOCK_BYTES, pre_buffer=False)
         except invalid as error:
-            raise InputError(f"{input_range.path} is no Parquet file, or is cut off: {error}") from None
+            raise InputError(f"{input_range.path} is not a Parquet file, or is truncated: {error}") from None
         count = table.num_row_groups
         if groups := [
             group for group in range(count) if input_range.start <= group * input_range.size // count < input_range.end

@@ -38,7 +38,7 @@ def _version(info: dict[str, Any]) -> str:
 def check_unchanged(input_range: InputRange) -> None:
     """Raise InputError if the file has changed since the job was planned."""
     if input_range.version and _version(resolve_url(input_range.url)[0].info(input_range.path)) != input_range.version:
-        raise InputError(f"{input_range.path} has changed since the job began: run it anew, with --snapshot on loggos://")
+        raise InputError(f"{input_range.path} has changed since the job began: run it again, with --snapshot on loggos://")
 
 
 def _fixed_part(fs: Any, path: str) -> str:
@@ -58,7 +58,9 @@ def _pin_snapshot(fs: Any, path: str, job: str) -> str:
     If there is no such ancestor, the input's own directory is made snapshottable.
     """
     if not has_protocol(fs, "loggos"):
-        raise JobError(f"{path} is not on loggos://, and has no snapshots: leave --snapshot out; a change fails the job")
+        raise JobError(
+            f"{path} is not on loggos://, and has no snapshots: omit --snapshot, and do not change the input while the job runs"
+        )
     own = fixed if fs.info(fixed := _fixed_part(fs, path))["type"] == "directory" else posixpath.dirname(fixed)
     top = next((directory for directory in _ancestors(own) if fs.exists(posixpath.join(directory, ".snapshot"))), None)
     if top is None:

@@ -126,7 +126,7 @@ def _utf8_blocks(
 ) -> Iterator[bytes]:
     if layout.is_binary and is_text:
         advice = "name its --format (parquet, records:SIZE, bytes) or its --encoding, or leave it out"
-        raise InputError(f"{input_range.path} is no text: {advice}")
+        raise InputError(f"{input_range.path} is not text: {advice}")
     blocks = (
         _whole(file, head[layout.mark :])
         if input_range.end - input_range.start == input_range.size

@@ -75,4 +75,6 @@ def values(input_range: InputRange) -> Iterator[list[bytes]]:
                     block = []
                     size = 0
             received_s = time.monotonic() if messages else received_s
-    raise InputError(f"{input_range.path} gave nothing for {CONNECT_S:.0f} s before offset {input_range.end}: check the brokers")
+    raise InputError(
+        f"{input_range.path} returned no record for {CONNECT_S:.0f} s before offset {input_range.end}: check the brokers"
+    )

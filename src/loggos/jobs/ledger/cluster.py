@@ -33,7 +33,9 @@ class ClusterBackend:
             self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET)
             self._client.start(connect_s)
         except (KazooTimeoutError, ValueError):
-            raise JobError(f"no cluster answers at {cluster}: start one (loggos up), or name yours with --cluster") from None
+            raise JobError(
+                f"cannot connect to a cluster at {cluster}: start one with `loggos up`, or name yours with --cluster"
+            ) from None
 
     def _call(self, request: Callable[..., Any], *given: Any, **named: Any) -> Any:
         until_s = time.monotonic() + CLUSTER_TIMEOUT_S
@@ -45,8 +47,10 @@ class ClusterBackend:
             except (NodeExistsError, NoNodeError):
                 raise
             except KazooException as error:
-                raise JobError(f"the cluster refuses {given[0]} ({type(error).__name__}): check its ACL and disks") from None
-        raise JobError(f"the cluster at {self.cluster} has not answered for {CLUSTER_TIMEOUT_S:.0f} s: bring it back")
+                raise JobError(
+                    f"the cluster rejected a request for {given[0]} ({type(error).__name__}): check its ACL and disks"
+                ) from None
+        raise JobError(f"the cluster at {self.cluster} has not responded for {CLUSTER_TIMEOUT_S:.0f} s: check its nodes")
 
     def _children(self, path: str) -> list[str]:
         try:
@@ -78,7 +82,7 @@ class ClusterBackend:
         except NodeExistsError:  # An earlier try whose response was lost may have created it.
             return bool(self._call(self._client.get_async, path)[0] == data)
         except NoNodeError:
-            raise JobError(f"the job {job} was removed from the cluster: run it anew") from None
+            raise JobError(f"the job {job} was removed from the cluster: run it again") from None
         return True
 
     def mark_running(self, job: str) -> None:

@@ -63,7 +63,7 @@ def jobs_directory() -> Path:
     try:
         path.mkdir(0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise JobError(f"{path} cannot be made: {error.strerror}; name another folder by LOGGOS_JOBS") from None
+        raise JobError(f"cannot create {path}: {error.strerror}; set LOGGOS_JOBS to another directory") from None
     return path
 
 
@@ -115,7 +115,9 @@ class Ledger:
         """Append an entry durably. `check` runs on the state just before the entry, and raises to prevent the append."""
         data = frames.sign(self.secret, msgspec.msgpack.encode(entry))
         if len(data) > ENTRY_BYTES_MAX:
-            raise JobError(f"an entry of {len(data):,} bytes is too large to keep: use fewer reducers, inputs or parameters")
+            raise JobError(
+                f"an entry of {len(data):,} bytes is too large for the ledger: use fewer reducers, inputs or parameters"
+            )
         check()
         while not self.backend.write(self.job, self.length, data):
             self.catch_up()

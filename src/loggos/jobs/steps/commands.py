@@ -118,7 +118,7 @@ class CommandStep(Step):
         if match := _CONTAINER.match(
             resolve_url(input_range.url)[0].cat_file(input_range.path, start=0, end=min(8, input_range.size))
         ):
-            reason = f"{name} is a Java class, and none is run here"
+            reason = f"{name} is a Java class, and Loggos runs no Java"
             raise JobError(
                 f"cannot read {input_range.path}, whose format is {match.lastgroup}: {reason}; convert the file to text"
             )

@@ -23,7 +23,7 @@ def field_key_function(options: str, separator: bytes) -> Callable[[bytes], list
     """
     found = list(_SPEC.finditer(options))
     if strange := [match[8] for match in found if match[8]]:
-        raise JobError(f"{strange[0]!r} in {options!r} is no key option: write them as in -k1,1 -k2,2nr")
+        raise JobError(f"{strange[0]!r} in {options!r} is not a key option: write them as in -k1,1 -k2,2nr")
     common = "".join([match[7] or "" for match in found])
     specs = [
         (int(each[1]), int(each[2] or 1), int(each[4] or 0), int(each[5] or 0), each[3] + (each[6] or "") or common)

@@ -47,7 +47,7 @@ class TextLines(Iterator[str]):
             block = self._block(file)
             encoding, mark = encoding_of(block)
             if encoding == "" or (encoding == "utf-8" and block.count(0) > len(block) // 100 + 1):
-                raise InputError(f"{self.path} is no text file: save the table as CSV, or as other text")
+                raise InputError(f"{self.path} is not a text file: save the table as CSV, or as other text")
             newline = ("\r" if has_cr_line_ends(block, encoding) else "\n").encode(encoding)
             rest = b""
             block = block[mark:]
@@ -150,7 +150,7 @@ def decode_text(raw: bytes, source: str) -> str:
     """Decode bytes in any supported encoding, and convert all line ends to line feeds. Raises InputError if they are binary."""
     encoding, mark = encoding_of(raw)
     if not encoding:
-        raise InputError(f"{source} is no text: save it as text in UTF-8")
+        raise InputError(f"{source} is not text: save it as text in UTF-8")
     try:
         text = raw[mark:].decode(encoding)
     except UnicodeDecodeError:
