@@ -89,7 +89,7 @@ def test_an_encoding_that_is_named():
     [
         (b"gr\xf6\xdfe\n", "text", "--encoding cp1252"),
         (gzip.compress(TEXT.encode())[:-9], "text", "cut off"),
-        (bytes(100), "text", "is no text"),
+        (bytes(100), "text", "is not text"),
         (b"[\n1]", "jsonl", "each line must be a whole value"),
         (b"a,b\n1,2\n1,2\n3\n", "csv", "1 fields"),
         (b'a,b\n1,"2\n3,4\n', "csv", "a quoted field"),

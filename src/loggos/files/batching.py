@@ -27,7 +27,8 @@ class ReadBarriers:
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, log: Log) -> None:
-        self._loop, self._log = loop, log
+        self._loop = loop
+        self._log = log
         self._waiting: list[asyncio.Future[bool]] = []
         self._is_busy = False
 

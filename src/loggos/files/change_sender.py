@@ -46,7 +46,8 @@ class ChangeSender(BaseLogListener):
     """Queues changes, proposes them in batches, and resolves each one's future from the receipt."""
 
     def __init__(self, context: FilesContext) -> None:
-        self._context, self._loop = context, context.env.loop
+        self._context = context
+        self._loop = context.env.loop
         self._queue: deque[_PendingChange] = deque()
         self._in_flight: list[_PendingChange] = []
         self._batch: ChangeBatch | None = None
@@ -99,7 +100,8 @@ class ChangeSender(BaseLogListener):
             self._propose(self._batch)
 
     def _check_receipt(self, batch: ChangeBatch) -> None:
-        receipt, own = self._context.machine.receipts[batch.node], (batch.epoch, batch.serial)
+        receipt = self._context.machine.receipts[batch.node]
+        own = (batch.epoch, batch.serial)
         if receipt.done == own:
             for waiting, result in zip(self._in_flight, receipt.results, strict=True):
                 if waiting.done.done() and isinstance(waiting.change, BeginUpload | AcquireLease) and isinstance(result, int):
@@ -112,10 +114,12 @@ class ChangeSender(BaseLogListener):
             self._queue.extendleft([waiting for waiting in reversed(self._in_flight) if not waiting.done.done()])
         else:
             return
-        self._batch, self._in_flight = None, []
+        self._batch = None
+        self._in_flight = []
 
     def _next_batch(self) -> ChangeBatch:
-        changes, size = list[msgspec.Raw](), 0
+        changes = list[msgspec.Raw]()
+        size = 0
         while self._queue and len(changes) < BATCH_CHANGES_MAX and size < BATCH_CHANGES_BYTES:
             self._in_flight.append(self._queue.popleft())
             changes.append(msgspec.Raw(self._in_flight[-1].change.encoded()))

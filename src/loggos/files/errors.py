@@ -54,7 +54,8 @@ class FilesError(ClientError):
 
     def __init__(self, kind: ErrorKind, reason: str) -> None:
         super().__init__(reason)
-        self.kind, self.reason = kind, reason
+        self.kind = kind
+        self.reason = reason
 
 
 def file_not_found(path: str) -> FilesError:

@@ -43,7 +43,10 @@ class FileService:
     READER: ClassVar[type[BlockReader]] = BlockReader
 
     def __init__(self, context: FilesContext, superuser: str) -> None:
-        self.context, self.machine, self.env, self.node = context, context.machine, context.env, context.config.id
+        self.context = context
+        self.machine = context.machine
+        self.env = context.env
+        self.node = context.config.id
         self.superuser = Caller(superuser, is_super=True)
         self.has_joined = asyncio.Event()
         self._barriers = ReadBarriers(context.env.loop, context.log)

@@ -20,7 +20,9 @@ class SnapshotTrigger(BaseLogListener):
     """Counts applied changes in the control process. Beyond a million names its threshold grows, because snapshots cost more."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, machine: FilesStateMachine, snapshot: Callable[[], None]) -> None:
-        self._loop, self._leaves, self._snapshot = loop, machine.tree.leaves, snapshot
+        self._loop = loop
+        self._leaves = machine.tree.leaves
+        self._snapshot = snapshot
         self._bytes = 0
         self._is_watching = False
 
@@ -36,7 +38,8 @@ class SnapshotTrigger(BaseLogListener):
 
     def _check(self, before: int) -> None:
         if self._bytes == before or self._bytes > REPLAY_BUSY_FACTOR * self._threshold_bytes:
-            self._bytes, self._is_watching = 0, False
+            self._bytes = 0
+            self._is_watching = False
             self._snapshot()
         else:
             self._loop.call_later(IDLE_CHECK_MS / 1000, self._check, self._bytes)

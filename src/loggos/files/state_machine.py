@@ -109,9 +109,13 @@ class FilesStateMachine(TableStateMachine):
         changes = [self._decode_change(change) for change in batch.changes]
         origin = ChangeOrigin(batch.node, batch.epoch, stamps.wall_ms)
         results: tuple[ChangeResult, ...] = ()
-        for group_key, (*some,) in groupby(changes, batching_key):
-            is_done = group_key and len(some) > 1 and self.contents.write_batch(some, origin)
-            results += (0,) * len(some) if is_done else tuple([self._apply_change(change, origin) for change in some])
+        for group_key, grouped in groupby(changes, batching_key):
+            group = list(grouped)
+            is_batchable = group_key and len(group) > 1
+            if is_batchable and self.contents.write_batch(group, origin):
+                results += (0,) * len(group)
+            else:
+                results += tuple([self._apply_change(change, origin) for change in group])
         self.receipts.put(replace(self.receipts[batch.node], done=(batch.epoch, batch.serial), results=results))
         return sum([not isinstance(result, int) for result in results])
 

@@ -45,7 +45,10 @@ class Upload:
     """One CREATE request, or one APPEND request if `creation` is None."""
 
     def __init__(self, files: FileService, by: Caller, path: str, creation: CreateOptions | None) -> None:
-        self._files, self._by, self._path, self._creation = files, by, path, creation
+        self._files = files
+        self._by = by
+        self._path = path
+        self._creation = creation
         self._contents = files.machine.contents
         self._is_current = False  # true if a read barrier has just completed
 

@@ -82,7 +82,9 @@ class Attempt:
     """
 
     def __init__(self, task: TaskAttempt, heartbeat: Heartbeat = lambda _: None) -> None:
-        self.task, self.settings, self._heartbeat = task, task.spec.settings, heartbeat
+        self.task = task
+        self.settings = task.spec.settings
+        self._heartbeat = heartbeat
         self.hot_key = ""  # describes the largest key that a reducer holds, in case the worker dies
         self._log = ""
         self.counters: Counters = {}
@@ -120,7 +122,8 @@ class Attempt:
                 step.map(self)
             else:
                 step.reduce(self, [*map(iter, task.carried or ()), *starmap(self._read_run, task.runs)])
-        made, shuffle = tuple([sink.made for sink in self._sinks.values()]), self._shuffle.made.file if self._shuffle else ""
+        made = tuple([sink.made for sink in self._sinks.values()])
+        shuffle = self._shuffle.made.file if self._shuffle else ""
         logs = ((task.name, escape_surrogates(self._log)),) if self._log else ()
         return AttemptResult(self.counters, made, shuffle, tuple(self._runs), tuple(self._skipped), tuple(self._carried), logs)
 

@@ -84,9 +84,8 @@ def step_instances(stages: Sequence[Stage], ledger: Ledger) -> Iterator[StepInst
     for position, stage in enumerate(stages, 1):
         for round in range(stage.times):
             for count, step in enumerate(stage.steps, 1):
-                yield StepInstance(
-                    number, step, round, (position, round + 1, count) == (len(stages), stage.times, len(stage.steps))
-                )
+                is_last = position == len(stages) and round == stage.times - 1 and count == len(stage.steps)
+                yield StepInstance(number, step, round, is_last)
                 number += 1
             own = [done.counters for each in range(number - len(stage.steps), number) for done in ledger.state.commits_of(each)]
             if stage.until is not None and stage.until(sum_counters(own)):
@@ -113,9 +112,14 @@ class JobCoordinator:
     """Runs one job on one engine, and records every decision in the ledger."""
 
     def __init__(self, ledger: Ledger, spec: JobSpec, stages: Sequence[Stage], engine: Engine) -> None:
-        self._ledger, self._state, self._spec, self._stages, self._engine = ledger, ledger.state, spec, stages, engine
+        self._ledger = ledger
+        self._state = ledger.state
+        self._spec = spec
+        self._stages = stages
+        self._engine = engine
         self._claim = JobClaimed(spec, f"{socket.gethostname()}:{os.getpid()}", _now_ms(), secrets.token_hex(8))
-        self._work, self._planner = FsDirectory(spec.work), TaskPlanner(ledger, spec)
+        self._work = FsDirectory(spec.work)
+        self._planner = TaskPlanner(ledger, spec)
 
     def run(self) -> None:
         """Claim the job and run it to completion. Raises JobError unless it succeeds."""
@@ -169,12 +173,15 @@ class JobCoordinator:
             self.record(self._planner.plan(instance))
         elif not self._state.is_decided:
             self._planner.refresh_scripts(instance.step)
-        planned, (done, total) = self._state.plans[instance.number], self._state.progress(instance.number)
+        planned = self._state.plans[instance.number]
+        done, total = self._state.progress(instance.number)
         if planned.name != instance.step.name:
             raise JobError(f"step {instance.number + 1} changed from {planned.name} to {instance.step.name}: use another job id")
         if done < total:
-            is_whole = self._engine.shuffles and planned.reducers and planned.maps and not done
-            if not is_whole or self._run_phase(instance, WHOLE) is not None:
+            # An engine's own shuffle cannot read stored map output, so it only takes a step that has no commits.
+            runs_whole = self._engine.shuffles and planned.reducers and planned.maps and not done
+            is_committed = runs_whole and self._run_phase(instance, WHOLE) is None
+            if not is_committed:
                 self._run_map_and_reduce(instance)
             for file in () if instance.is_last else self._planner.obsolete_files(instance.number):
                 self._work.remove(file)
@@ -201,11 +208,9 @@ class JobCoordinator:
         written again, or a step that ran as a whole has crashed and must run task by task to find the record.
         """
         tasks = [task for task in self._planner.tasks(instance, kind) if self.is_pending(task)]
-        scheduler, engine, exhausted = (
-            TaskScheduler(tasks, self._spec.settings, self._state.attempts),
-            self._engine,
-            list[AttemptFailure](),
-        )
+        scheduler = TaskScheduler(tasks, self._spec.settings, self._state.attempts)
+        engine = self._engine
+        exhausted = list[AttemptFailure]()
         while scheduler.left and len(exhausted) < FAILED_TASKS_MAX:
             for task, worker in scheduler.assign(engine.free(), engine.now_s()):
                 self.record(AttemptStarted(task.name, engine.start(task, worker)))
@@ -222,11 +227,16 @@ class JobCoordinator:
                     continue
                 self.record(AttemptFailed(result))
                 will_retry = scheduler.failed(key, result, engine.now_s())
-                if (kind == WHOLE and result.is_death) or (result.unread and not (result.is_passing and will_retry)):
+                whole_step_crashed = kind == WHOLE and result.is_death
+                # A read that failed for a transient reason is retried before the mappers have to run again.
+                may_become_readable = result.is_passing and will_retry
+                map_output_lost = result.unread and not may_become_readable
+                if whole_step_crashed or map_output_lost:
                     for other in scheduler.running():
                         engine.stop(other)
                     return result
-                exhausted += [] if will_retry else [result]
+                if not will_retry:
+                    exhausted.append(result)
         if exhausted:
             raise JobError(describe_failure(exhausted[0], self._spec.id))
         return None

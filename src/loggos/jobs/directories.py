@@ -55,7 +55,8 @@ class FsDirectory:
 
     def __init__(self, url: str) -> None:
         self.url, (self.fs, self.path) = url, resolve_url(url)
-        self._is_local, self._is_loggos = has_protocol(self.fs, "file"), has_protocol(self.fs, "loggos")
+        self._is_local = has_protocol(self.fs, "file")
+        self._is_loggos = has_protocol(self.fs, "loggos")
         self.renames_atomically = self._is_local or self._is_loggos
 
     def path_of(self, name: str) -> str:
@@ -103,12 +104,14 @@ class FsDirectory:
         size = crc = 0
         with self.fs.open(self.path_of(name), "rb") as file:
             while block := file.read(BLOCK_BYTES):
-                size, crc = size + len(block), crc32c(block, crc)
+                size += len(block)
+                crc = crc32c(block, crc)
         return size, crc
 
     def move(self, name: str, to: FsDirectory, other: str) -> None:
         """Rename `name` to `other` in the directory `to`. Between different types of file system, it is copied instead."""
-        old, new = self.path_of(name), to.path_of(other)
+        old = self.path_of(name)
+        new = to.path_of(other)
         if type(to.fs) is not type(self.fs):
             to.copy_in(other, self.fs, old)
         elif self._is_local:

@@ -40,7 +40,8 @@ def read_payloads(read: Callable[[int, int], bytes], start: int, end: int, what:
         size, crc = _HEAD.unpack(ahead) if len(ahead) == _HEAD.size else (0, -1)
         start += _HEAD.size + size
         got = read(start - size, min(start + _HEAD.size, end))
-        payload, ahead = got[:size], got[size:]
+        payload = got[:size]
+        ahead = got[size:]
         if not size or crc32c(payload) != crc:
             raise JobError(f"{what} is damaged before byte {start}: check that disk, and run the job again")
         yield payload

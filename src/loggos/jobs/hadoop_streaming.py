@@ -60,7 +60,8 @@ def to_cluster_url(path: str) -> str:
 
 
 def _options(words: Sequence[str]) -> dict[str, list[str]]:
-    given, name = defaultdict[str, list[str]](list), ""
+    given = defaultdict[str, list[str]](list)
+    name = ""
     for word in words:
         if word.startswith("-D") and len(word) > 2:
             given["D"].append(word[2:])
@@ -121,7 +122,8 @@ def _side_files(lists: list[str]) -> dict[str, str]:
 def parse_streaming_args(words: Sequence[str]) -> StreamingJob:
     """Parse the arguments of a streaming command. Raises JobError if they are invalid or unsupported."""
     given = _options(words)
-    conf, archives = _conf(given), _side_files(given["archives"])
+    conf = _conf(given)
+    archives = _side_files(given["archives"])
     fields = conf.get("num.key.fields.for.partition")
     partitioning = conf.get("mapreduce.partition.keypartitioner.options", f"-k1,{fields}" if fields else "")
     step = CommandStep(

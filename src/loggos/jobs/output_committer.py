@@ -27,7 +27,9 @@ class OutputCommitter:
     """Moves the committed files of a job to its output directory."""
 
     def __init__(self, work: FsDirectory, output: FsDirectory, made: list[OutputFile]) -> None:
-        self._work, self._output, self._made = work, output, made
+        self._work = work
+        self._output = output
+        self._made = made
 
     def prepare(self) -> None:
         """Assemble the output as far as that is possible without making anything visible."""

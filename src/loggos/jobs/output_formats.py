@@ -230,7 +230,9 @@ class OutputWriter:
     """Writes one output file of a task, and tracks its size and CRC-32C."""
 
     def __init__(self, file: IO[bytes], stored_as: str, name: str) -> None:
-        self._file, self._stored_as, self.name = file, stored_as, name
+        self._file = file
+        self._stored_as = stored_as
+        self.name = name
         self.size = self._crc = 0
 
     def write(self, data: bytes) -> None:

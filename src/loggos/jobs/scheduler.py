@@ -32,12 +32,14 @@ class TaskScheduler:
     """
 
     def __init__(self, tasks: Iterable[TaskAttempt], settings: JobSettings, before: int = 0) -> None:
-        self.left, self._settings = {task.name: task for task in tasks}, settings
+        self.left = {task.name: task for task in tasks}
+        self._settings = settings
         self._before = before
         self._waiting = dict.fromkeys(self.left, 0.0)  # the earliest start time of each task
         self._hosts = {name: task.hosts for name, task in self.left.items()}
         self._running: dict[AttemptKey, float] = {}  # the start time of each attempt
-        self._tries, self._failures = Counter[str](), Counter[str]()
+        self._tries = Counter[str]()
+        self._failures = Counter[str]()
         self._deaths = Counter[tuple[str, int]]()  # by task and record
         self._durations_s: list[float] = []
 
@@ -92,12 +94,15 @@ class TaskScheduler:
     def failed(self, key: AttemptKey, failure: AttemptFailure, now_s: float) -> bool:
         """Record a failure. Returns False if the task has exhausted its attempts, and True if it can still succeed."""
         del self._running[key]
-        name, task = key[0], self.left[key[0]]
+        name = key[0]
+        task = self.left[name]
         self._failures[name] += 1
-        if failure.is_death and failure.number and task.kind == MAP and len(task.deadly) < self._settings.skip:
+        record_crashed_mapper = failure.is_death and failure.number and task.kind == MAP
+        if record_crashed_mapper and len(task.deadly) < self._settings.skip:
             self._deaths[name, failure.number] += 1
-            if self._deaths[name, failure.number] == 2:
-                task, self._failures[name] = replace(task, deadly=(*task.deadly, failure)), 0
+            if self._deaths[name, failure.number] == 2:  # One crash may have had another cause.
+                task = replace(task, deadly=(*task.deadly, failure))
+                self._failures[name] = 0
         self.left[name] = replace(task, is_careful=True)
         if any(other == name for other, _ in self._running):
             return True

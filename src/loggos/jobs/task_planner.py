@@ -54,12 +54,16 @@ class TaskPlanner:
     """Derives plans, tasks and lists of files from a job's ledger."""
 
     def __init__(self, ledger: Ledger, spec: JobSpec) -> None:
-        self._state, self._secret, self._spec, self._work = ledger.state, ledger.secret, spec, FsDirectory(spec.work)
+        self._state = ledger.state
+        self._secret = ledger.secret
+        self._spec = spec
+        self._work = FsDirectory(spec.work)
         self._run_id = secrets.token_hex(8)
 
     def plan(self, instance: StepInstance) -> StepPlanned:
         """Compute and store a step's plan, and return the ledger entry that refers to it."""
-        settings, step = self._spec.settings, instance.step
+        settings = self._spec.settings
+        step = instance.step
         format = settings.format or step.format
         all = (
             self._intermediate_splits(instance.number - 1)
@@ -139,7 +143,8 @@ class TaskPlanner:
         These are the map task that wrote it, all map tasks whose files are missing, and the step's committed reducers. The
         reducers run again because a nondeterministic mapper may produce different pairs the second time.
         """
-        commits, planned = self._state.commits, self._state.plans[step]
+        commits = self._state.commits
+        planned = self._state.plans[step]
         files = {(name := task_name(step, MAP, number)): commits[name].shuffle for number in range(planned.maps)}
         maps = [name for name, own in files.items() if own == file or (own and not self._work.exists(own))]
         return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])

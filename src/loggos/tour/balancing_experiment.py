@@ -74,7 +74,9 @@ class LoadSpec:
 
     def departures_s(self) -> list[float]:
         """Return the send times of a Poisson process, in seconds from the start."""
-        rng, at, found = random.Random(self.seed), 0.0, []
+        rng = random.Random(self.seed)
+        at = 0.0
+        found = []
         while (at := at + rng.expovariate(self.rate_per_s)) < self.seconds:
             found.append(at)
         return found
@@ -102,7 +104,9 @@ class SimulatedServer:
     """An HTTP server that handles one request at a time, in arrival order. Every response, also to a probe, reports its load."""
 
     def __init__(self, speed: float, service_s: float, rng: random.Random) -> None:
-        self.speed, self._service_s, self._dice = speed, service_s, rng
+        self.speed = speed
+        self._service_s = service_s
+        self._dice = rng
         self.served = 0
         self.address = ""
         self._meter = LoadMeter()
@@ -171,7 +175,8 @@ class PolicyExperiment:
 
     async def run(self, departures_s: list[float], begin_s: float) -> PolicyResult:
         """Start the servers, send all requests, wait for the responses, and return the measurements."""
-        contender, side = self.side.contender, self.side
+        contender = self.side.contender
+        side = self.side
         for server in self._servers:
             await server.start()
         probe = HttpProbe()

@@ -69,15 +69,19 @@ class JobChapter:
     """One run of the chapter, in an empty directory."""
 
     def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
-        self.directory, self.screen, self._files = directory, screen, _files(lines)
+        self.directory = directory
+        self.screen = screen
+        self._files = _files(lines)
         self.story = JobHistory(len(self._files), sum(map(len, self._files.values())))
         self.stores = FileNodes(directory)
         self._fs = LoggosFileSystem(self.stores.hosts(), user="tour")
-        self._began_s, self._victim = time.monotonic(), 0
+        self._began_s = time.monotonic()
+        self._victim = 0
 
     def run(self) -> JobHistory:
         """Run the chapter and return its history. Raises TourError if a step times out."""
-        story, environment = self.story, dict(os.environ)
+        story = self.story
+        environment = dict(os.environ)
         os.environ.update(LOGGOS_JOBS=str(self.directory / "jobs"), HADOOP_USER_NAME="tour")
         try:
             self._store()

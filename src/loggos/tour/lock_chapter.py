@@ -67,7 +67,9 @@ class LockChapter:
     """One run of the chapter. `directory` must be empty, and receives the data, logs and records."""
 
     def __init__(self, directory: Path, options: LockOptions, screen: TourScreen) -> None:
-        self.options, self.screen, self.directory = options, screen, directory
+        self.options = options
+        self.screen = screen
+        self.directory = directory
         self.story = LockHistory(total=options.total, workers=options.workers)
         self.nodes = NodeProcesses(directory)
         self.workers = WorkerProcesses(directory, self.receive)

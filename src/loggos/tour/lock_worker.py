@@ -60,7 +60,9 @@ class WorkerCommands:
 
     def __init__(self, limit: int) -> None:
         self._changed = threading.Condition()
-        self._limit, self._hold, self._go = limit, False, False
+        self._limit = limit
+        self._hold = False
+        self._go = False
         threading.Thread(target=self._listen, name="orders", daemon=True).start()
 
     def _listen(self) -> None:
@@ -88,7 +90,8 @@ class WorkerCommands:
     def take_hold(self) -> bool:
         """Return True once for each `hold` command."""
         with self._changed:
-            wanted, self._hold = self._hold, False
+            wanted = self._hold
+            self._hold = False
             return wanted
 
     def wait_for_go(self) -> None:
@@ -125,7 +128,11 @@ class Worker:
     """Increments the counter under the lock, up to `holding_max` times per hold."""
 
     def __init__(self, client: KazooClient, number: int, total: int, orders: WorkerCommands, holding_max: int) -> None:
-        self.client, self.number, self.total, self.orders, self.holding_max = client, number, total, orders, holding_max
+        self.client = client
+        self.number = number
+        self.total = total
+        self.orders = orders
+        self.holding_max = holding_max
         self.sequence = 0
         self.sessions = 1
         client.add_listener(self._state_changed)
@@ -160,7 +167,9 @@ class Worker:
         acquired = time.monotonic()
         guard = f"{LOCK_PATH}/{lock.node}"
         stat = self.client.retry(self.client.exists, guard)
-        value, done, token = 0, 0, 0
+        value = 0
+        done = 0
+        token = 0
         if stat is not None:  # Otherwise the lock was lost before it could be used.
             token = stat.czxid
             value, done = self.increment_under(guard, stat.version, token)
@@ -181,7 +190,9 @@ class Worker:
             accepted = self.write_after_pause(write) if hold else self.settle(write, self.send(write))
             if not accepted:
                 break  # The lock was lost.
-            hold, value, done = False, value + 1, done + 1
+            hold = False
+            value = value + 1
+            done += 1
         return value, done
 
     def prepare(self, guard: str, guard_version: int, token: int, counter: Counter, counter_version: int) -> Write:
@@ -240,7 +251,8 @@ class Worker:
 
     def settle(self, write: Write, answer: Answer) -> bool:
         """Report a write's outcome, and return whether it was applied."""
-        after, now = write.before.value + 1, time.monotonic()
+        after = write.before.value + 1
+        now = time.monotonic()
         if not answer.applied:
             self.report(RejectedWrite(self.number, write.sequence, write.token, after, now, answer.answers))
             return False

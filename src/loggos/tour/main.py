@@ -106,7 +106,8 @@ def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes
 def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> ChapterResult:
     """Run a chapter in a temporary directory, which is kept if the chapter fails."""
     directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
-    code, body = EXIT_FAILED, ""
+    code = EXIT_FAILED
+    body = ""
     try:
         proofs, body = play(directory)
         code = EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED

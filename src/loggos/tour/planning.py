@@ -99,12 +99,15 @@ def against_theory() -> list[TheoryComparison]:
 
 def simulated_node(plan: Plan) -> NodeLatency:
     """Simulate one node under the plan's binding scenario, after the failures that the plan must tolerate."""
-    intent, chosen = plan.intent, plan.chosen
-    service, objective = intent.demand.service, intent.objective
+    intent = plan.intent
+    chosen = plan.chosen
+    service = intent.demand.service
+    objective = intent.objective
     assert service is not None and objective.quantile is not None, "the sample names both"
     scenario = next(one for one in plan.expected.scenarios if one.name == chosen.binding.scenario)
     load_per_s = scenario.per_s / surviving_nodes(plan, chosen.nodes)
-    kernel, times_s = Kernel(), array("d")
+    kernel = Kernel()
+    times_s = array("d")
     station = FifoStation(kernel, lambda came_s: times_s.append(kernel.now_s - came_s), servers=chosen.kind.cores)
     service_ms: float = getattr(estimate(service.mean_ms), scenario.level) / chosen.kind.speed
     work = distributions.gamma(service_ms / 1000, service.cv2).sampler(random.Random(7))
@@ -160,7 +163,8 @@ def fits_theory(results: PlanningResults) -> Proof:
 
 def keeps_objective(results: PlanningResults) -> Proof:
     """Check that the simulated node meets the latency objective, and agrees with the formula."""
-    objective, node = results.plan.intent.objective, results.node
+    objective = results.plan.intent.objective
+    node = results.node
 
     def problems() -> Iterator[str]:
         if node.simulated_ms > objective.latency_ms:
@@ -180,7 +184,8 @@ def no_node_too_many(results: PlanningResults) -> Proof:
     """Check that the plan has enough nodes, and that one node fewer would not be enough."""
     chosen = results.plan.chosen
     least = chosen.binding.alive
-    enough, fewer = surviving_nodes(results.plan, chosen.nodes), surviving_nodes(results.plan, chosen.nodes - 1)
+    enough = surviving_nodes(results.plan, chosen.nodes)
+    fewer = surviving_nodes(results.plan, chosen.nodes - 1)
 
     def problems() -> Iterator[str]:
         if enough < least:

@@ -36,7 +36,8 @@ async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
     """Run the load. The first Ctrl-C cancels it, and further ones are ignored so that the shutdown can finish."""
     task = asyncio.current_task()
     assert task is not None
-    loop, is_ending = asyncio.get_running_loop(), False
+    loop = asyncio.get_running_loop()
+    is_ending = False
 
     def end() -> None:
         nonlocal is_ending

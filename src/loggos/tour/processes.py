@@ -168,7 +168,8 @@ class WorkerProcesses:
     """The lock workers. `pump` reads their output and passes each record to `receive`."""
 
     def __init__(self, directory: Path, receive: Callable[[Record], None]) -> None:
-        self.directory, self._receive = directory, receive
+        self.directory = directory
+        self._receive = receive
         self._workers: dict[int, _Worker] = {}
         self._selector = selectors.DefaultSelector()
 

@@ -80,7 +80,8 @@ def throughput_plot(story: LockHistory) -> str:
     """Return a plot of the increments per second, with the faults marked."""
     marks = []
     for number, fault in enumerate(story.faults, 1):
-        begin, end = fault.at - story.began, fault.back - story.began
+        begin = fault.at - story.began
+        end = fault.back - story.began
         marks.append(charts.TimeSpan(str(number), begin, end, KINDS[fault.kind], f"{WORDS[fault.kind]}: {fault.target}"))
     return charts.timeline_chart("increments per second over time", lock_metrics.rates(story, STEP_S), STEP_S, marks)
 
@@ -92,7 +93,8 @@ def fault_rows(story: LockHistory) -> list[tuple[str, ...]]:
         fault: Fault = gap.fault
         stale = "accepted" if any(record.applied for record in story.stale) else "refused"
         then = f"node {fault.leader_after} leads" if fault.leader_after else f"the others continue; its stale write is {stale}"
-        at, away = fault.at - story.began, fault.back - fault.at
+        at = fault.at - story.began
+        away = fault.back - fault.at
         rows.append((f"{number}", WORDS[fault.kind], fault.target, f"{at:.1f} s", f"{away:.2f} s", then, seconds_ms(gap.seconds)))
     return rows
 
@@ -103,7 +105,8 @@ def wait_plot(story: LockHistory) -> str:
     spans = pairwise(WAIT_EDGES_MS)
     names = [f"< {WAIT_EDGES_MS[0]}", *(f"{low:,}–{high:,}" for low, high in spans), f"≥ {WAIT_EDGES_MS[-1]:,}"]
     used = [place for place, count in enumerate(counts) if count] or [0]
-    first, last = used[0], used[-1] + 1
+    first = used[0]
+    last = used[-1] + 1
     caption = "milliseconds from asking to holding"
     return charts.column_chart("waits for the lock", names[first:last], counts[first:last], caption)
 

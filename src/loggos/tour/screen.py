@@ -46,7 +46,9 @@ class TourScreen:
     # --- progress ---
     def start_bar(self, what: str, total: int) -> None:
         """Start showing progress towards `total`."""
-        self._what, self._total, self._steps_shown = what, total, 0
+        self._what = what
+        self._total = total
+        self._steps_shown = 0
         if self.rich is not None:
             columns = (TextColumn("  {task.description}"), BarColumn(40), MofNCompleteColumn(), TimeElapsedColumn())
             self._bar = Progress(*columns, console=self.rich, transient=True)

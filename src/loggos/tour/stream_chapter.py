@@ -70,12 +70,15 @@ class StreamChapter:
     """One run of the chapter, in an empty directory."""
 
     def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
-        self.directory, self.lines, self.screen = directory, lines, screen
+        self.directory = directory
+        self.lines = lines
+        self.screen = screen
         self.story = StreamHistory(total=len(lines))
         self.brokers = Brokers(directory)
         self._acked: dict[int, list[float]] = {number: [] for number in range(PARTITIONS)}
         self._failures: list[str] = []
-        self._sent, self._began = 0, 0.0
+        self._sent = 0
+        self._began = 0.0
         self._is_over = threading.Event()
         self._lock = threading.Lock()
         self._copier: subprocess.Popen[bytes] | None = None

@@ -74,7 +74,10 @@ class AtomicUpload:
     """Uploads one file in parts. `creation` holds the options of CREATE. Any error discards the upload."""
 
     def __init__(self, api: WebHdfs, path: str, overwrite: bool, creation: dict[str, Any]) -> None:
-        self._api, self._path, self._overwrite, self._creation = api, path, overwrite, creation
+        self._api = api
+        self._path = path
+        self._overwrite = overwrite
+        self._creation = creation
         self._first = ""
         self._final_permission: str | None = None  # set while the owner has more rights, to join parts
         self._names: list[str] = []  # the temporary files that may exist
@@ -119,7 +122,8 @@ class AtomicUpload:
         """Delete the temporary files if the cluster is reachable. The deletes are not fenced, so they work after the lock was
         lost.
         """
-        names, self._names = self._names, []
+        names = self._names
+        self._names = []
         with suppress(OSError, ConnectError, OutcomeUnknown):
             for name in names:
                 replace(self._api, lock=None).set("DELETE", name)
@@ -144,5 +148,6 @@ class AtomicUpload:
         except BaseException as error:
             self.discard()
             if isinstance(error, OSError) and error.strerror and is_temporary(str(error.filename)):
-                error.strerror, error.filename = error.strerror.replace(error.filename, self._path), self._path
+                error.strerror = error.strerror.replace(error.filename, self._path)
+                error.filename = self._path
             raise

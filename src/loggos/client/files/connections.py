@@ -33,8 +33,12 @@ class Response:
     """A response whose head has arrived. Leaving its context returns the connection to the pool, or closes it."""
 
     def __init__(self, origin: str, response: HTTPResponse, connection: HTTPConnection, pool: ConnectionPool) -> None:
-        self.origin, self.status, self.headers = origin, response.status, response.headers
-        self._response, self._connection, self._pool = response, connection, pool
+        self.origin = origin
+        self.status = response.status
+        self.headers = response.headers
+        self._response = response
+        self._connection = connection
+        self._pool = pool
 
     def read(self, size: int | None = None) -> bytes:
         """Return up to `size` bytes, or all by default, and b"" at the end. Raises OutcomeUnknown if the body is cut off."""
@@ -124,7 +128,8 @@ def _enable_keepalive(link: socket.socket, is_long: bool) -> None:
     TCP_USER_TIMEOUT also expires when the node is merely not reading a body, so it is disabled for long bodies. See tcp(7).
     """
     link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    half_s, unconfirmed_ms = TCP_TIMEOUT_S // 2, 0 if is_long else 1000 * TCP_TIMEOUT_S
+    half_s = TCP_TIMEOUT_S // 2
+    unconfirmed_ms = 0 if is_long else 1000 * TCP_TIMEOUT_S
     options = {"TCP_KEEPIDLE": half_s, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": half_s, "TCP_USER_TIMEOUT": unconfirmed_ms}
     for name, value in options.items():
         if hasattr(socket, name):

@@ -59,7 +59,8 @@ class NodeSelector:
     """Sends requests to the nodes that it discovers through `cluster` (ZooKeeper addresses), or to exactly those in `webhdfs`."""
 
     def __init__(self, cluster: str, webhdfs: str, timeout_s: float) -> None:
-        self._name, self._timeout_s = webhdfs or cluster, timeout_s
+        self._name = webhdfs or cluster
+        self._timeout_s = timeout_s
         self._members = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
         # Threads share this list, so it is replaced and never mutated.
         self._origins = _origins(webhdfs, 9870) if webhdfs else []
@@ -80,7 +81,8 @@ class NodeSelector:
 
         Raises ConnectError if no node carried it out, OutcomeUnknown if a change may have been applied, or the server's error.
         """
-        deadline_s, pause_s = None, BACKOFF_S
+        deadline_s = None
+        pause_s = BACKOFF_S
         errors: dict[str, str] = {}
         if not self._origins:
             self._discover(errors)
@@ -191,7 +193,8 @@ def _origins(addresses: str, usual_port: int) -> list[str]:
     for address in "".join(addresses.split()).strip(",").split(","):
         try:
             parts = urlsplit(address if "://" in address else f"//{address}")
-            host, port = (parts.hostname or "").encode("idna").decode(), parts.port
+            host = (parts.hostname or "").encode("idna").decode()
+            port = parts.port
             if not host or not host.isprintable() or parts.scheme not in _SCHEMES or parts.path.rstrip("/") not in ("", PREFIX):
                 raise ValueError(address)
         except ValueError:

@@ -103,7 +103,8 @@ class _Root:
     def checksum(self, name: str) -> tuple[int, int]:
         size = crc = 0
         for piece in self.pieces(name):
-            size, crc = size + len(piece), crc32c(piece, crc)
+            size += len(piece)
+            crc = crc32c(piece, crc)
         return size, crc
 
 
@@ -205,7 +206,9 @@ class DirectoryMirror:
 
     def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
         """Copy a file, verify the copy, and rename it into place. `on_progress` receives the size of each piece."""
-        fs, top, crc = self._target.fs, self._target.top, 0
+        fs = self._target.fs
+        top = self._target.top
+        crc = 0
         draft = posixpath.join(posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_DRAFT}")
         fs.makedirs(posixpath.dirname(top + name), exist_ok=True)
         try:
@@ -259,7 +262,9 @@ class DirectoryMirror:
 
     def _remove(self, name: str) -> None:
         """Delete one entry of the target, without expanding a pattern or following a link."""
-        fs, path, info = self._target.fs, self._target.top + name, self._target_entries[name]
+        fs = self._target.fs
+        path = self._target.top + name
+        info = self._target_entries[name]
         try:
             if info["type"] != "directory" or info.get("islink"):
                 fs.rm_file(path)

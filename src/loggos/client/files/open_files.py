@@ -71,7 +71,9 @@ class _Output(io.BufferedIOBase):
     """
 
     def __init__(self, path: str, position: int = 0) -> None:
-        self.path, self._position, self._process = path, position, os.getpid()
+        self.path = path
+        self._position = position
+        self._process = os.getpid()
         self._error: BaseException | None = None  # why data was lost; later writes and close() raise it again
         self.wrapper: weakref.ref[io.IOBase] | None = None  # a layer above, which may hold buffered data
 
@@ -99,7 +101,9 @@ class Writer(_Output):
 
     def __init__(self, path: str, draft: AtomicUpload, part_bytes: int, autocommit: bool) -> None:
         super().__init__(path)
-        self._draft, self._part_bytes, self._autocommit = draft, part_bytes, autocommit
+        self._draft = draft
+        self._part_bytes = part_bytes
+        self._autocommit = autocommit
         self._part = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115  # closed with the writer
         self._is_abandoned = False
         self._is_decided = False
@@ -231,7 +235,8 @@ class Appender(_Output):
 
     def __init__(self, path: str, api: WebHdfs, length: int) -> None:
         super().__init__(path, length)
-        self._api, self._waiting = api, bytearray()
+        self._api = api
+        self._waiting = bytearray()
 
     def seekable(self) -> bool:
         """Return True. A text wrapper queries the position only then, and would otherwise write a byte-order mark on every
@@ -258,7 +263,8 @@ class Appender(_Output):
         """Append the buffered data to the file in one request."""
         if self._error is not None:
             raise self._error
-        data, self._waiting = bytes(self._waiting), bytearray()
+        data = bytes(self._waiting)
+        self._waiting = bytearray()
         if data and self._process == os.getpid():
             try:
                 self._api.once("APPEND", self.path, RequestBody(len(data), lambda: [data]))
@@ -276,7 +282,8 @@ class CompressingWriter(_Output):
 
     def __init__(self, compressor: Any, file: Writer | Appender) -> None:
         super().__init__(file.path)
-        self._compressor, self._file = compressor, file
+        self._compressor = compressor
+        self._file = file
         file.wrapper = weakref.ref(self)
 
     def write(self, data: Any) -> int:

@@ -123,7 +123,8 @@ class WebHdfs:
                 with self.nodes.send(request, lambda reply: reply) as reply:
                     self._check_same(path, version, end)  # Only at this point has the server chosen which file it sends.
                     while piece := reply.read(PIECE_BYTES):
-                        start, breaks = start + len(piece), 0
+                        start += len(piece)
+                        breaks = 0
                         yield piece
             except OutcomeUnknown:
                 self.nodes.avoid(reply.origin)

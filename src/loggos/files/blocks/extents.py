@@ -36,11 +36,13 @@ def length(extents: bytes) -> int:
 
 def subrange(extents: bytes, start: int, end: int) -> bytes:
     """Return the extents that hold the bytes from `start` up to `end` of the content."""
-    found, at = [], 0
+    found = []
+    at = 0
     for block, offset, size in unpack(extents):
         if at >= end:
             break
-        first, last = max(start, at), min(end, at + size)
+        first = max(start, at)
+        last = min(end, at + size)
         if first < last:
             found.append(pack(block, offset + first - at, last - first))
         at += size

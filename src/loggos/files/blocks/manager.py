@@ -125,13 +125,15 @@ class BlockManager:
         block = self._block(change.block)
         if change.node not in block.holders:
             return 0
-        holders, damaged = _without(block.holders, change.node), (*block.damaged, change.node)
+        holders = _without(block.holders, change.node)
+        damaged = (*block.damaged, change.node)
         self.all.put(replace(block, holders=holders, damaged=damaged, is_sealed=True))
         return 1
 
     def add_replica(self, change: ReplicaCopied, origin: ChangeOrigin) -> int:
         """Make the sending node a holder of the block."""
-        block, node = self._block(change.block), origin.node
+        block = self._block(change.block)
+        node = origin.node
         self.all.put(replace(block, holders=(*_without(block.holders, node), node), damaged=_without(block.damaged, node)))
         return 0
 
@@ -139,7 +141,8 @@ class BlockManager:
         """Drop the block's excess replicas, if it still has any."""
         block = self._block(change.block)
         if gone := placement.excess_replicas(block, self.stores):
-            holders, damaged = _without(block.holders, *gone), _without(block.damaged, *gone)
+            holders = _without(block.holders, *gone)
+            damaged = _without(block.damaged, *gone)
             self.all.put(replace(block, holders=holders, damaged=damaged, move=None, is_sealed=True))
         return 0
 

@@ -21,7 +21,9 @@ def choose_nodes(
     candidates: Iterable[DataNode], count: int, seed: int, racks: Sequence[str] = (), preferred: Collection[int] = ()
 ) -> list[int]:
     """Return up to `count` nodes for additional replicas. `racks` lists the racks of the existing replicas."""
-    left, taken, chosen = list(candidates), list(racks), list[int]()
+    left = list(candidates)
+    taken = list(racks)
+    chosen = list[int]()
     while left and len(chosen) < count:
         best = min(left, key=lambda store: (taken.count(store.rack), store.node not in preferred, _rank(seed, store.node)))
         left.remove(best)
@@ -57,15 +59,16 @@ def replication_target(block: Block, stores: DataNodes, gone: Collection[int]) -
         return None
     holders = [stores[node] for node in block.holders]
     # A decommissioning holder may leave only when enough other holders are in service.
-    one_leaves = any(store.mode is AdminState.DECOMMISSION for store in holders)
+    is_decommissioning = any(store.mode is AdminState.DECOMMISSION for store in holders)
     racks = [
         store.rack
         for store in holders
-        if _counts_as_replica(store, gone) and (store.mode is AdminState.SERVICE or not one_leaves)
+        if _counts_as_replica(store, gone) and (store.mode is AdminState.SERVICE or not is_decommissioning)
     ]
     if len(racks) >= block.target_replication and any(store.is_in_service for store in holders):
         if block.move is not None and is_moving(block, stores) and block.move[1] not in block.holders:
             return block.move[1]
+        # There are enough replicas, so another one is needed only to reach a second rack.
         is_in_one_rack = block.target_replication > 1 and racks.count(racks[0]) == len(racks)
         candidates = [store for store in candidates if is_in_one_rack and store.rack != racks[0]]
     return next(iter(choose_nodes(candidates, 1, block.id, racks, block.damaged)), None)
@@ -96,7 +99,10 @@ class BalancerPlan:
     """
 
     def __init__(self, stores: DataNodes, used: Mapping[int, int], capacity: Mapping[int, int], threshold: float) -> None:
-        self._stores, self._used, self._capacity, self._threshold = stores, dict(used), capacity, threshold
+        self._stores = stores
+        self._used = dict(used)
+        self._capacity = capacity
+        self._threshold = threshold
         self._mean = sum(used.values()) / max(sum(capacity.values()), 1)
 
     def _excess(self, node: int, more: int = 0) -> float:
@@ -107,7 +113,8 @@ class BalancerPlan:
 
         Later calls assume that the returned move was carried out.
         """
-        stores, size = self._stores, block.length
+        stores = self._stores
+        size = block.length
         racks = len({stores[node].rack for node in block.holders})
         nodes = sorted(self._used, key=self._excess)
         for source in [node for node in reversed(nodes) if node in block.holders]:

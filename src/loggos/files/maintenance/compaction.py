@@ -58,9 +58,11 @@ async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
 
     An extent that was merged before waits for others of similar size.
     """
-    file, name = resolved.node, resolved.names[-1]
+    file = resolved.node
+    name = resolved.names[-1]
     if isinstance(file, File) and (first := extents.count(file.extents) - MERGE_EXTENTS) >= 0:
-        tail, leaf = file.extents[first * extents.SIZE :], files.machine.tree.leaf_of(resolved.directories[-1], name_prefix(name))
+        tail = file.extents[first * extents.SIZE :]
+        leaf = files.machine.tree.leaf_of(resolved.directories[-1], name_prefix(name))
         sizes = [size for _, _, size in extents.unpack(tail)]
         is_worth = sum(sizes) < MERGE_PACKETS_MAX * files.SIZES.packet and MERGE_GROWTH * sizes[0] <= sum(sizes)
         if is_worth and leaf is not None and file.id not in files.merging_appends:
@@ -175,14 +177,16 @@ def _needs_repacking(block: Block, sizes: IoSizes) -> bool:
 
 
 async def _evacuate(files: FileService, blocks: Collection[int]) -> None:
-    runs, size = list[_ExtentRun](), 0
+    runs = list[_ExtentRun]()
+    size = 0
     async for leaf in paced(files.machine.tree.leaves.walk(), every=2):
         for run in _runs_in(leaf, blocks):
             runs.append(run)
             size += extents.length(run.old)
             if len(runs) == REPACK_BATCH_FILES or size >= files.SIZES.packet:
                 await _move(files, runs)
-                runs, size = [], 0
+                runs = []
+                size = 0
     await _move(files, runs)
 
 

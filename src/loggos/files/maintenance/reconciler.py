@@ -43,9 +43,14 @@ class BlockReconciler(BaseLogListener):
     """Re-replicates and deletes blocks. `under_replicated` maps each block with too few live replicas to their number."""
 
     def __init__(self, files: FileService) -> None:
-        self._files, self._block_store, self._node, self._loop = files, files.block_store, files.node, files.env.loop
-        self._blocks, self._stores = files.machine.blocks.all, files.machine.blocks.stores
-        self._changed, self._stores_changed = self._blocks.watch(), self._stores.watch()
+        self._files = files
+        self._block_store = files.block_store
+        self._node = files.node
+        self._loop = files.env.loop
+        self._blocks = files.machine.blocks.all
+        self._stores = files.machine.blocks.stores
+        self._changed = self._blocks.watch()
+        self._stores_changed = self._stores.watch()
         self.under_replicated: dict[int, int] = {}
         self._epoch = 0  # the epoch in which this process has joined
         self._must_join = asyncio.Event()
@@ -68,7 +73,8 @@ class BlockReconciler(BaseLogListener):
 
     async def join(self) -> None:
         """Report missing replicas and join as a data node, once in each epoch. Runs forever."""
-        files, location = self._files, self._files.context.config.place
+        files = self._files
+        location = self._files.context.config.place
         while True:
             await self._must_join.wait()
             self._must_join.clear()
@@ -108,24 +114,25 @@ class BlockReconciler(BaseLogListener):
 
     def _blocks_to_check(self) -> Iterable[int]:
         """Return the blocks that have changed or are due for a retry, or all blocks if the state of a data node has changed."""
-        now_s, timeout_s = self._loop.time(), self._files.context.section.gone_after_s
+        now_s = self._loop.time()
+        timeout_s = self._files.context.section.gone_after_s
         self._down_since_s = {each.node: self._down_since_s.get(each.node, now_s) for each in self._stores if not each.is_live}
         gone = [node for node, since_s in self._down_since_s.items() if now_s - since_s >= timeout_s]
-        due = (
-            self._changed
-            | self._block_store.arrived
-            | {number: None for number, (_, at_s) in self._failed.items() if at_s <= now_s}
-        )
+        retries = {number: None for number, (_, at_s) in self._failed.items() if at_s <= now_s}
+        due = self._changed | self._block_store.arrived | retries
         if self._stores_changed or gone != self._gone:
             due |= dict.fromkeys([*self._blocks.keys(), *self._block_store.held, *self.under_replicated])
-            self._gone, self._fetch_queue, self._failed = gone, [], {}
+            self._gone = gone
+            self._fetch_queue = []
+            self._failed = {}
         for seen in (self._changed, self._stores_changed, self._block_store.arrived):
             seen.clear()
         return due
 
     def _reconcile(self, number: int) -> Command | None:
         """Queue a block for fetching or deletion if necessary. Returns a change for the log, or None."""
-        block, stores = self._blocks.get(number), self._stores
+        block = self._blocks.get(number)
+        stores = self._stores
         self.under_replicated.pop(number, None)
         if number in self._block_store.held and self.is_garbage(number):
             self._garbage.setdefault(number, self._loop.time())
@@ -141,11 +148,10 @@ class BlockReconciler(BaseLogListener):
             return SealBlock(number)
         elif self._failed.get(number, (0, 0.0))[1] <= self._loop.time():
             heapq.heappush(self._fetch_queue, (live, number))
-        return (
-            TrimReplicas(number)
-            if placement.excess_replicas(block, stores) and placement.in_service_holders(block, stores)[0] == self._node
-            else None
-        )
+        # Every node sees the excess, so only the first holder in service proposes to trim it.
+        if placement.excess_replicas(block, stores) and placement.in_service_holders(block, stores)[0] == self._node:
+            return TrimReplicas(number)
+        return None
 
     # --- deleting --------------------------------------------------------------------------------------------------------------
 

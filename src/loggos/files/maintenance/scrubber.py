@@ -28,9 +28,13 @@ _MARK: Final = struct.Struct(">qq")
 async def scrub(files: FileService) -> None:
     """Run a pass every `scrub_hours`, and whenever an operator requests one. Runs forever."""
     await files.has_joined.wait()
-    disk, clock, requested = files.env.disk, files.env.clock, files.peers.scrub_requested
+    disk = files.env.disk
+    clock = files.env.clock
+    requested = files.peers.scrub_requested
     every_ms = files.context.section.scrub_hours * 3_600_000
-    checkpoint, began_ms, first = None, 0, 0
+    checkpoint = None
+    began_ms = 0
+    first = 0
     with suppress(StorageError, OutOfSpaceError, struct.error):
         checkpoint = await disk.open(_NAME, create=_NAME not in await disk.list(""))
         began_ms, first = _MARK.unpack(await checkpoint.read(0, _MARK.size))
@@ -52,7 +56,8 @@ async def _one_pass(files: FileService, checkpoint: File | None, began_ms: int, 
                 await checkpoint.write(0, [_MARK.pack(began_ms, block)])
         return files.env.loop.time()
 
-    blocks, damaged = sorted(number for number in files.block_store.held if number >= first), 0
+    blocks = sorted(number for number in files.block_store.held if number >= first)
+    damaged = 0
     saved_s = await save_position(first or 1)
     for number in blocks:
         damaged += await _is_damaged(files, number)

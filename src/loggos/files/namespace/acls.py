@@ -74,7 +74,8 @@ def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bo
     default = _parse(parent.acl)[1] if parent.acl else None
     if not default:
         return mode if is_directory else mode & ~STICKY, ()  # as in HDFS
-    mode, access = mode if unmasked is None else unmasked, dict(default)
+    mode = mode if unmasked is None else unmasked
+    access = dict(default)
     for principal, shift in ((OWNER, 6), (MASK if MASK in access else GROUP, 3), (OTHER, 0)):
         access[principal] &= mode >> shift
     return _to_stored(access, default if is_directory else {}, mode & STICKY)

@@ -101,7 +101,9 @@ def check_parent_write(by: Caller, resolved: ResolvedPath) -> None:
     """Check that the caller may create or remove this name. The nearest existing ancestor decides."""
     if by.is_super:
         return
-    parent, where, node = resolved.directories[-1], resolved.path_at(len(resolved.directories) - 1), resolved.node
+    parent = resolved.directories[-1]
+    where = resolved.path_at(len(resolved.directories) - 1)
+    node = resolved.node
     check_access(by, parent, where, WRITE)
     if node is not None:
         check_sticky_bit(by, parent, node, resolved.path)

@@ -20,7 +20,10 @@ class DirectoryOps:
     """Applies changes to directory entries. A handler raises FilesError to reject a change."""
 
     def __init__(self, ids: IdAllocator, tree: InodeTree, leases: LeaseManager, snapshots: SnapshotManager) -> None:
-        self._ids, self._tree, self._leases, self._snapshots = ids, tree, leases, snapshots
+        self._ids = ids
+        self._tree = tree
+        self._leases = leases
+        self._snapshots = snapshots
         self.rename_listeners: list[Callable[[str, str], None]] = []  # local to this process; not part of the state
         self.handlers: ChangeHandlers = {MakeDirectories: self.make_directories, Rename: self.rename, Delete: self.delete}
 
@@ -54,7 +57,8 @@ class DirectoryOps:
         return self._tree.resolve(resolved.names)
 
     def _make(self, by: Caller, resolved: ResolvedPath, mode: int, unmasked: int | None, now_ms: int) -> None:
-        parent, number = resolved.directories[-1], self._ids.next()
+        parent = resolved.directories[-1]
+        number = self._ids.next()
         mode, acl = acls.inherit(parent, mode, unmasked, is_directory=True)
         directory = Directory(number, number, by.user, parent.group, mode, now_ms, acl=acl)
         self._tree.directories.put(directory)
@@ -94,8 +98,11 @@ class DirectoryOps:
 
     def rename(self, change: Rename, origin: ChangeOrigin) -> int:
         """Rename a file or directory atomically. Leases and snapshottable directories follow it."""
-        tree, by, is_lenient = self._tree, change.by, change.onto is RenameMode.MOVE_INTO
-        source, target = checks.resolve_for_write(tree, by, change.path), checks.resolve_for_write(tree, by, change.target)
+        tree = self._tree
+        by = change.by
+        is_lenient = change.onto is RenameMode.MOVE_INTO
+        source = checks.resolve_for_write(tree, by, change.path)
+        target = checks.resolve_for_write(tree, by, change.target)
         if is_lenient and isinstance(target.node, Directory) and source.names:
             target = checks.resolve_for_write(tree, by, paths.child(change.target, source.names[-1]))
         if is_lenient and source.node is not None and source.names and source.names == target.names:
@@ -127,13 +134,15 @@ class DirectoryOps:
         if target.node is None and source.directories[-1] is not target.directories[-1]:
             checks.check_child_limit(target)
         common = sum([one is other for one, other in zip(source.directories, target.directories, strict=False)])
-        comes, goes = usage(source.node), usage(target.node)
+        comes = usage(source.node)
+        goes = usage(target.node)
         checks.check_quotas(target, comes.names - goes.names, comes.space - goes.space, common)
 
 
 def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) -> FilesError | None:
     """Return the error that makes this rename impossible for any user, or None."""
-    old, new = source.path, target.path
+    old = source.path
+    new = target.path
     if source.node is None:
         return FilesError(ErrorKind.NOT_FOUND, f"rename source {old} is not found.")
     if not source.names or not target.names:

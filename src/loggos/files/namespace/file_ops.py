@@ -65,7 +65,11 @@ class FileOps:
     def __init__(
         self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree, leases: LeaseManager, names: DirectoryOps
     ) -> None:
-        self._ids, self._blocks, self._tree, self._leases, self._names = ids, blocks, tree, leases, names
+        self._ids = ids
+        self._blocks = blocks
+        self._tree = tree
+        self._leases = leases
+        self._names = names
         self.handlers: ChangeHandlers = {
             WriteFile: self.write,
             BeginUpload: self.begin,
@@ -94,7 +98,9 @@ class FileOps:
         The resulting state equals that of calling `write` for each. Returns False without changing anything unless every change
         simply creates a file that does not exist.
         """
-        by, options, now_ms = changes[0].by, changes[0].creation, origin.now_ms
+        by = changes[0].by
+        options = changes[0].creation
+        now_ms = origin.now_ms
         try:
             sizes = [self._blocks.committed_length(change.extents) for change in changes]
             resolved = self.check_upload(by, changes[0].path, options, 0)
@@ -268,7 +274,9 @@ class FileOps:
         """
         size = self._blocks.committed_length(change.new)
         assert size == extents.length(change.old), change
-        leaf, begin, start = self._tree.leaves.get(change.leaf), name_prefix(change.name), change.first * extents.SIZE
+        leaf = self._tree.leaves.get(change.leaf)
+        begin = name_prefix(change.name)
+        start = change.first * extents.SIZE
         file = None if leaf is None else self._tree.find_in_leaf(leaf, begin)
         if leaf is None or not isinstance(file, File) or not file.extents.startswith(change.old, start):
             return 0

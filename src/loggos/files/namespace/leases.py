@@ -38,7 +38,9 @@ class LeaseManager:
     """Holds the table of leases, and applies the changes to it."""
 
     def __init__(self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree) -> None:
-        self._ids, self._blocks, self._tree = ids, blocks, tree
+        self._ids = ids
+        self._blocks = blocks
+        self._tree = tree
         self.all: Table[int, WriteLease] = Table(WriteLease, lambda lease: lease.id)
         self._by_file = self.all.group(lambda lease: lease.file)
         self.handlers: ChangeHandlers = {AcquireLease: self.reserve, ReleaseLease: self.release, AllocateBlock: self.allocate}

@@ -50,9 +50,11 @@ class SnapshotDiff:
     """
 
     def __init__(self, tree: InodeTree, old: Directory, new: Directory) -> None:
-        self._tree, self._tops = tree, (old, new)
+        self._tree = tree
+        self._tops = (old, new)
         # the inodes that may differ, by id
-        self._old, self._new = {old.id: _SeenInode("/", 0, old)}, {new.id: _SeenInode("/", 0, new)}
+        self._old = {old.id: _SeenInode("/", 0, old)}
+        self._new = {new.id: _SeenInode("/", 0, new)}
 
     def compare(self) -> Iterator[None]:
         """Collect the inodes that may differ, yielding after each directory entry. Raises FilesError if there are too many."""
@@ -89,7 +91,8 @@ class SnapshotDiff:
 
     def report(self) -> Iterator[DiffEntry | None]:
         """Yield the differences, and None for each step that found none."""
-        old, new = self._old, self._new
+        old = self._old
+        new = self._new
         entries: list[DiffEntry] = []
         touched: set[int] = set()  # directories whose entries differ
         for number, seen in new.items():

@@ -68,7 +68,8 @@ class SnapshotManager:
         at = names.index(paths.SNAPSHOTS) if paths.SNAPSHOTS in names else len(names)
         resolved = self._tree.resolve(names[:at])
         if at < len(names):
-            directory, above = resolved.node, resolved.directories
+            directory = resolved.node
+            above = resolved.directories
             checks.check_traverse(by, resolved)
             if not isinstance(directory, Directory) or directory.id not in self.snapshottable:
                 return None
@@ -80,7 +81,8 @@ class SnapshotManager:
             if (snapshot := self.all.get((directory.id, names[at + 1]))) is None:
                 return None
             resolved = self._tree.resolve(names[at + 2 :], snapshot.key)
-            resolved.names, resolved.directories = names, [*above, directory, directory, *resolved.directories]
+            resolved.names = names
+            resolved.directories = [*above, directory, directory, *resolved.directories]
         if not by.is_super:
             checks.check_traverse(by, resolved)
             checks.check_parent_is_directory(resolved, ErrorKind.ACCESS_DENIED)
@@ -93,7 +95,8 @@ class SnapshotManager:
         directory.
         """
         taken = [self.all[key] for key in self._after(directory, after)[:count]]
-        rows, children = self._tree.directories, self._current_directory(directory).children
+        rows = self._tree.directories
+        children = self._current_directory(directory).children
         return [(each.name, replace(rows[each.key], modified_ms=each.taken_ms, children=children)) for each in taken]
 
     def _current_directory(self, directory: Directory) -> Directory:

@@ -95,7 +95,8 @@ class InodeTree:
     LEAF_ENTRIES: ClassVar[int] = LEAF_ENTRIES_MAX
 
     def __init__(self, ids: IdAllocator, blocks: BlockManager) -> None:
-        self._ids, self._blocks = ids, blocks
+        self._ids = ids
+        self._blocks = blocks
         self.directories: Table[int, Directory] = Table(Directory, lambda directory: directory.key)
         self.leaves: Table[int, Leaf] = Table(Leaf, lambda leaf: leaf.key)
         self.deleted: Table[int, DeletedDirectory] = Table(DeletedDirectory, lambda directory: directory.key)
@@ -175,15 +176,21 @@ class InodeTree:
         parent = self._set_entry(directories[-1], name_prefix(resolved.names[-1]), node)
         children = parent.children + (node is not None) - (resolved.node is not None)
         parent = replace(parent, children=children, modified_ms=parent.modified_ms if now_ms is None else now_ms)
-        new, old = usage(node), usage(resolved.node)
+        new = usage(node)
+        old = usage(resolved.node)
         self._add_usage((*directories[:-1], parent), new[0] - old[0], new[1] - old[1], new[2] - old[2], new[3] - old[3])
 
     def put_siblings(self, resolved: ResolvedPath, files: Iterable[tuple[bytes, File]], now_ms: int) -> None:
         """Add several files to the parent of `resolved`. Their name prefixes must be unused, and the path must not be shared."""
-        parent, count, length, space = resolved.directories[-1], 0, 0, 0
+        parent = resolved.directories[-1]
+        count = 0
+        length = 0
+        space = 0
         for prefix, file in files:
             parent = self._set_entry(parent, prefix, file)
-            count, length, space = count + 1, length + file.length, space + file.length * file.replication
+            count += 1
+            length += file.length
+            space = space + file.length * file.replication
         parent = replace(parent, children=parent.children + count, modified_ms=now_ms)
         self._add_usage((*resolved.directories[:-1], parent), count, 0, length, space)
 
@@ -230,7 +237,8 @@ class InodeTree:
         if not self.leaves[directory.leaves[position]].entries:
             return self._without_leaf(directory, position)
         for first in range(max(position - 1, 0), min(position + 1, len(directory.leaves) - 1)):
-            left, right = self.leaves[directory.leaves[first]], self.leaves[directory.leaves[first + 1]]
+            left = self.leaves[directory.leaves[first]]
+            right = self.leaves[directory.leaves[first + 1]]
             if left.shares or right.shares or len(left.entries) + len(right.entries) > self.LEAF_ENTRIES // 2:
                 continue
             if sum(map(len, both := left.entries + right.entries)) <= LEAF_BYTES_MAX:

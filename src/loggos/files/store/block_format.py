@@ -52,14 +52,17 @@ def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocat
     """
     payload = piece - SUM_BYTES
     out = allocate(count(sum(map(len, chunks)), piece) * piece)
-    at, remaining = 0, payload
+    at = 0
+    remaining = payload
     for chunk in chunks:
         view = memoryview(chunk)
         while len(view) >= remaining:
             out[at : at + remaining], view = view[:remaining], view[remaining:]
-            at, remaining = at + remaining + SUM_BYTES, payload
+            at = at + remaining + SUM_BYTES
+            remaining = payload
         out[at : at + len(view)] = view
-        at, remaining = at + len(view), remaining - len(view)
+        at += len(view)
+        remaining -= len(view)
     out[at:] = bytes(len(out) - at)
     for seed, end in enumerate(range(payload, len(out), piece), block * _SPREAD + first):
         _SUM.pack_into(out, end, crc32c(out[end - payload : end], seed & _U32))
@@ -68,7 +71,8 @@ def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocat
 
 def verify(block: int, piece: int, first: int, wanted: int, stored: Buffer) -> list[memoryview | None]:
     """Return the payloads of `wanted` pieces, with None for each piece that is corrupt or missing."""
-    view, size = memoryview(stored), piece - SUM_BYTES
+    view = memoryview(stored)
+    size = piece - SUM_BYTES
     found = [
         payload if crc32c(payload := view[end - size : end], seed & _U32) == _SUM.unpack_from(view, end)[0] else None
         for seed, end in enumerate(range(size, min(wanted, len(view) // piece) * piece, piece), block * _SPREAD + first)

@@ -40,20 +40,19 @@ class BlockReader:
     def __init__(
         self, context: FilesContext, sender: ChangeSender, peers: BlockPeers, block_store: BlockStore, sizes: block_format.IoSizes
     ) -> None:
-        self._blocks, self._sender, self._peers, self._block_store, self._sizes = (
-            context.machine.blocks,
-            sender,
-            peers,
-            block_store,
-            sizes,
-        )
+        self._blocks = context.machine.blocks
+        self._sender = sender
+        self._peers = peers
+        self._block_store = block_store
+        self._sizes = sizes
         self._reports: dict[ReportCorrupt, asyncio.Future[ChangeResult]] = {}
         self._scanned: dict[tuple[int, int], None] = {}  # the block and start of recent long reads
         self._scans = 0  # long reads in progress
 
     def packets(self, block: Block, start: int, end: int, size: int = 0) -> list[tuple[int, int]]:
         """Return the first piece and the number of pieces of each packet that covers a byte range."""
-        last, step = block_format.count(end, block.piece), max((size or self._sizes.packet) // block.piece, 1)
+        last = block_format.count(end, block.piece)
+        step = max((size or self._sizes.packet) // block.piece, 1)
         return [(first, min(step, last - first)) for first in range(start // (block.piece - block_format.SUM_BYTES), last, step)]
 
     def read_range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
@@ -81,7 +80,8 @@ class BlockReader:
 
         After the first error, continue through the page cache.
         """
-        strides, node = self.packets(block, start, end, self._sizes.stride), next(iter(self._sources(block)), self._peers.own_id)
+        strides = self.packets(block, start, end, self._sizes.stride)
+        node = next(iter(self._sources(block)), self._peers.own_id)
         calls = [
             BlockRequest(FrameType.READ, block.id, first * block.piece, count * block.piece, bypasses_cache=True)
             for first, count in strides
@@ -137,7 +137,8 @@ class BlockReader:
         raise FilesError(ErrorKind.BLOCK_MISSING, f"Could not obtain block: blk_{block.id} ({'; '.join(reason)})")
 
     def _sources(self, block: Block) -> list[int]:
-        peers, stores = self._peers, self._blocks.stores
+        peers = self._peers
+        stores = self._blocks.stores
         rack = stores[peers.own_id].rack
         order = lambda node: (peers.is_excluded(node), node in block.damaged, node != peers.own_id, stores[node].rack != rack)
         return sorted((*block.holders, *block.damaged), key=order)

@@ -29,7 +29,8 @@ class _Handle:
     """An open block file with a reference count. The block store holds one reference while it caches the handle."""
 
     def __init__(self, file: File) -> None:
-        self.file, self.users = file, 1
+        self.file = file
+        self.users = 1
 
     async def release(self) -> None:
         self.users -= 1
@@ -134,7 +135,8 @@ class BlockStore:
     async def receive(self, block: int, packets: AsyncIterator[Sequence[Buffer]]) -> None:
         """Store a complete replica, atomically replacing the existing one if there is any."""
         self._changes += 1
-        part, offset = f"{path_of(block)}.{self._changes}{_PART}", 0
+        part = f"{path_of(block)}.{self._changes}{_PART}"
+        offset = 0
         await self._make_directory()  # The directory may have been deleted from outside.
         file = await self._disk.open(part, create=True)
         file.keep_cached = False

@@ -19,7 +19,9 @@ class BlockWriter:
     """
 
     def __init__(self, files: FileService, lease: int, replication: int, block_size: int) -> None:
-        self._files, self._lease, self._replication = files, lease, replication
+        self._files = files
+        self._lease = lease
+        self._replication = replication
         self._block_size = min(block_size, BLOCK_BYTES_MAX)
         self._pipeline: WritePipeline | None = None
         self.extents = b""  # the extents of the committed blocks

@@ -39,8 +39,12 @@ class BlockPeers:
     """
 
     def __init__(self, context: FilesContext, block_store: BlockStore) -> None:
-        self._context, self._block_store, self._loop, self.own_id = context, block_store, context.env.loop, context.config.id
-        self.status, self.scrub_requested = DataNodeStatus(), asyncio.Event()
+        self._context = context
+        self._block_store = block_store
+        self._loop = context.env.loop
+        self.own_id = context.config.id
+        self.status = DataNodeStatus()
+        self.scrub_requested = asyncio.Event()
         self.allocate_buffer = context.env.disk.allocate_buffer  # allocates buffers for data that will be written to disk
         self.failures: dict[int, str] = {}
         self._excluded_until_s: dict[int, float] = {}

@@ -32,8 +32,12 @@ class WritePipeline:
     def __init__(
         self, peers: BlockPeers, packet_slots: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]
     ) -> None:
-        self._peers, self._packet_slots, self.block, self._piece = peers, packet_slots, block, piece
-        self.holders, self.is_intact = list(holders), True
+        self._peers = peers
+        self._packet_slots = packet_slots
+        self.block = block
+        self._piece = piece
+        self.holders = list(holders)
+        self.is_intact = True
         self.length = 0
         self.uses_reserve = False
         self._in_flight = 0  # requests that some holder has yet to answer
@@ -92,7 +96,10 @@ class PipelineFactory:
     PIPELINE: ClassVar[type[WritePipeline]] = WritePipeline
 
     def __init__(self, context: FilesContext, sender: ChangeSender, peers: BlockPeers) -> None:
-        self._context, self._sender, self._peers, self._stores = context, sender, peers, context.machine.blocks.stores
+        self._context = context
+        self._sender = sender
+        self._peers = peers
+        self._stores = context.machine.blocks.stores
         self._packet_slots = asyncio.Semaphore(PACKETS_MAX)
         self._first_write_s = 0.0
 
@@ -107,7 +114,8 @@ class PipelineFactory:
 
     def _joining(self) -> list[int]:
         """Return the nodes that are about to join. During the first writes, that includes every voter that has never joined."""
-        context, stores = self._context, self._stores
+        context = self._context
+        stores = self._stores
         parts = [part for part in context.members.registrations if not part.is_fenced and address_of(context, part.node, BLOCKS)]
         found = [part.node for part in parts if part.node not in stores or stores[part.node].epoch != part.epoch]
         now_s = context.env.loop.time()
@@ -125,8 +133,10 @@ class PipelineFactory:
         while True:
             waited_ms = (loop.time() - began_s) * 1000
             able = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
-            is_early = len(able) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
-            if len(able) >= self.min_replicas(replication) and not is_early and waited_ms < 4 * PLACEMENT_TIMEOUT_MS:
+            # Waiting briefly for a starting node is cheaper than re-replicating the block afterwards.
+            awaits_join = len(able) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
+            has_enough_nodes = len(able) >= self.min_replicas(replication)
+            if has_enough_nodes and not awaits_join and waited_ms < 4 * PLACEMENT_TIMEOUT_MS:
                 holders = placement.choose_nodes(
                     able, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
                 )

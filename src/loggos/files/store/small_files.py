@@ -43,13 +43,11 @@ class SmallFilePacker:
     def __init__(
         self, context: FilesContext, sender: ChangeSender, pipelines: PipelineFactory, sizes: IoSizes, replication: int
     ) -> None:
-        self._context, self._sender, self._pipelines, self._sizes, self._replication = (
-            context,
-            sender,
-            pipelines,
-            sizes,
-            replication,
-        )
+        self._context = context
+        self._sender = sender
+        self._pipelines = pipelines
+        self._sizes = sizes
+        self._replication = replication
         self._loop = context.env.loop
         self._queue: deque[_SmallFile] = deque()
         self._has_work = asyncio.Event()
@@ -60,17 +58,20 @@ class SmallFilePacker:
 
     async def store(self, chunks: Sequence[Buffer], size: int, make_change: ChangeFactory) -> int:
         """Write the bytes durably, then apply the change and return its handler's result. Raises FilesError."""
-        until_s, tries = self._loop.time() + PLACEMENT_TIMEOUT_MS / 1000, 0
+        until_s = self._loop.time() + PLACEMENT_TIMEOUT_MS / 1000
+        tries = 0
         while True:
             self._queue.append(small := _SmallFile(chunks, size, make_change, self._loop.create_future()))
             self._has_work.set()
-            sent, tries = await small.sent, tries + 1
+            sent = await small.sent
+            tries += 1
             result = await sent if isinstance(sent, asyncio.Future) else sent
             is_late = self._loop.time() > until_s
             # A single hung holder can use up the whole timeout, so try at least three times.
             if result is None and is_late and tries > 2:
                 raise self._pipelines.not_enough_nodes(self._replication)
-            if result is not None and (isinstance(result, int) or result[0] is not ErrorKind.RETRY or is_late or tries > 2):
+            is_retriable = isinstance(result, tuple) and result[0] is ErrorKind.RETRY and not is_late and tries <= 2
+            if result is not None and not is_retriable:
                 return unwrap_result(result)
 
     def close_if_idle(self) -> None:
@@ -94,7 +95,8 @@ class SmallFilePacker:
                 self._idle_since_s = self._loop.time()
 
     def _is_open(self) -> bool:
-        blocks, pack = self._context.machine.blocks, self._pack
+        blocks = self._context.machine.blocks
+        pack = self._pack
         if pack is None or not pack.is_intact or pack.length >= self._sizes.pack:
             return False
         block = blocks.all.get(pack.block)
@@ -104,7 +106,8 @@ class SmallFilePacker:
         """Release the pack's lease. The release is queued after the changes that refer to the pack's contents."""
         if self._lease:
             self._sender.send(ReleaseLease(self._lease))
-        self._pack, self._lease = None, 0
+        self._pack = None
+        self._lease = 0
 
     async def _open_pack(self) -> WritePipeline:
         self._close()
@@ -113,7 +116,9 @@ class SmallFilePacker:
         return self._pack
 
     async def _write(self, pack: WritePipeline) -> None:
-        batch, size, began_s = list[_SmallFile](), 0, self._loop.time()
+        batch = list[_SmallFile]()
+        size = 0
+        began_s = self._loop.time()
         while self._queue and size < self._sizes.packet:
             batch.append(self._queue.popleft())
             size += batch[-1].size

@@ -135,7 +135,8 @@ class PeerClient(_Endpoint):
             self.end("it cannot be reached")
         if self.has_ended:
             self.abort()
-        early, self._early = self._early, []
+        early = self._early
+        self._early = []
         self.write(early)
 
     def call(self, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
@@ -150,7 +151,8 @@ class PeerClient(_Endpoint):
             self.write(buffers)
 
     def _received(self, kind: FrameType, body: memoryview) -> None:
-        callback, rest = self._calls.pop(_NUMBER.unpack_from(body)[0], None), body[_NUMBER.size :]
+        callback = self._calls.pop(_NUMBER.unpack_from(body)[0], None)
+        rest = body[_NUMBER.size :]
         if callback is None:
             raise PeerError("received a response to an unknown request")
         callback(rest if kind is FrameType.DONE else BlockRequestError(str(rest, "utf-8", "replace")))
@@ -162,7 +164,8 @@ class PeerClient(_Endpoint):
         """Close the connection, and fail all pending requests with this reason."""
         self.has_ended = True
         self.abort()
-        calls, self._calls = self._calls, {}
+        calls = self._calls
+        self._calls = {}
         for callback in calls.values():
             callback(BlockRequestError(reason))
 
@@ -182,7 +185,10 @@ class PeerHandler(_Endpoint):
         all: dict[PeerHandler, bool],
     ) -> None:
         super().__init__(env, self._received)
-        self._env, self._greeting, self._answer, self._all = env, greeting, answer, all
+        self._env = env
+        self._greeting = greeting
+        self._answer = answer
+        self._all = all
         self._load = 0
         all[self] = False
 

@@ -31,7 +31,8 @@ class _BlockCounts(NamedTuple):
 
 async def _count_blocks(call: WebHdfsCall) -> _BlockCounts:
     await call.files.read_barrier()
-    counts, stores = _BlockCounts(Counter(), Counter(), Counter(), []), call.machine.blocks.stores
+    counts = _BlockCounts(Counter(), Counter(), Counter(), [])
+    stores = call.machine.blocks.stores
     async for block in paced(call.machine.blocks.all.walk()):
         serving = placement.in_service_holders(block, stores)
         for node in (*block.holders, *block.damaged):  # The intact pieces of a corrupt replica may be the last copy.
@@ -45,14 +46,18 @@ async def _count_blocks(call: WebHdfsCall) -> _BlockCounts:
 
 async def fs_status(call: WebHdfsCall) -> HttpResponse:
     """GETSTATUS: return the capacity, used bytes and free bytes of the nodes that respond."""
-    counts, statuses = await _count_blocks(call), await call.files.peers.statuses()
-    free, capacity = sum([each.free for each in statuses.values()]), sum([each.capacity for each in statuses.values()])
+    counts = await _count_blocks(call)
+    statuses = await call.files.peers.statuses()
+    free = sum([each.free for each in statuses.values()])
+    capacity = sum([each.capacity for each in statuses.values()])
     return json({"FsStatus": {"used": sum([counts.used[node] for node in statuses]), "remaining": free, "capacity": capacity}})
 
 
 async def nodes(call: WebHdfsCall) -> HttpResponse:
     """GETNODES: return the state and usage of every data node."""
-    counts, statuses, found = await _count_blocks(call), await call.files.peers.statuses(), []
+    counts = await _count_blocks(call)
+    statuses = await call.files.peers.statuses()
+    found = []
     for node in sorted(call.machine.blocks.stores.keys()):
         store = call.machine.blocks.stores[node]
         who = {"node": node, "webhdfs": address_of(call.files.context, node, WEBHDFS), "rack": store.rack, "live": store.is_live}
@@ -74,7 +79,8 @@ async def fsck(call: WebHdfsCall) -> HttpResponse:
 
     This reads only the metadata on the log, which the scrubber and readers keep accurate.
     """
-    top, blocks = await call.require_inode(), call.machine.blocks
+    top = await call.require_inode()
+    blocks = call.machine.blocks
     live, under_replicated = dict[int, int](), set[int]()  # live replicas by block; the blocks that have too few for these files
     counts = {"damagedReplicas": 0, "missingFiles": 0}
     missing: list[dict[str, object]] = []
@@ -129,13 +135,13 @@ def _threshold(call: WebHdfsCall) -> float:
 async def balance(call: WebHdfsCall) -> HttpResponse:
     """BALANCE: start a round of balancer moves, unless the previous round is still in progress."""
     checks.check_superuser(call.by, "balance")
-    threshold, stores = _threshold(call), call.machine.blocks.stores
-    counts, statuses = await _count_blocks(call), await call.files.peers.statuses()
+    threshold = _threshold(call)
+    stores = call.machine.blocks.stores
+    counts = await _count_blocks(call)
+    statuses = await call.files.peers.statuses()
     capacity = {node: status.capacity for node, status in statuses.items() if stores[node].is_in_service and status.capacity}
-    plan, moving = (
-        placement.BalancerPlan(stores, {node: counts.used[node] for node in capacity}, capacity, threshold),
-        counts.moving,
-    )
+    plan = placement.BalancerPlan(stores, {node: counts.used[node] for node in capacity}, capacity, threshold)
+    moving = counts.moving
     async for block in paced(() if moving else call.machine.blocks.all.walk()):
         is_settled = (
             len(moving) < MOVES_MAX

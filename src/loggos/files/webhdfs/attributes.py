@@ -104,7 +104,8 @@ def _xattr_value(text: str) -> bytes:
 
 
 def _set_xattr(call: WebHdfsCall) -> UserChange:
-    name, value = _xattr_name(call.required("xattr.name")), _xattr_value(call.text("xattr.value"))
+    name = _xattr_name(call.required("xattr.name"))
+    value = _xattr_value(call.text("xattr.value"))
     if (size := len(name.partition(".")[2].encode()) + len(value)) > XATTR_BYTES_MAX:
         limit = f"The maximum combined size of the name and value is {XATTR_BYTES_MAX}, but the total size is {size}"
         raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"The XAttr is too big. {limit}")
@@ -125,7 +126,8 @@ async def get_xattrs(call: WebHdfsCall) -> HttpResponse:
     """GETXATTRS: return the named extended attributes, or all that the caller may see."""
     if (encode := _ENCODINGS.get(call.required("encoding").upper())) is None:
         raise outside_domain("encoding", call.text("encoding"), "|".join(_ENCODINGS))
-    names, xattrs = list(dict.fromkeys(map(_xattr_name, call.all_values("xattr.name")))), await _xattrs(call)
+    names = list(dict.fromkeys(map(_xattr_name, call.all_values("xattr.name"))))
+    xattrs = await _xattrs(call)
     for name in names:
         check_xattr(call.by, name)
         if name not in xattrs:

@@ -27,7 +27,8 @@ class Authenticator:
     """Maps the peer address, `user.name` and `doas` to a caller. `authenticate` caches the results."""
 
     def __init__(self, section: FilesConfig, superuser: str) -> None:
-        self._groups, self._superuser = section.groups, superuser
+        self._groups = section.groups
+        self._superuser = superuser
         self._trusted = [ipaddress.ip_network(network, strict=False) for network in section.trusted]
         self.authenticate = lru_cache(1024)(self._authenticate)
 

@@ -89,7 +89,10 @@ class WebHdfsCall:
     by: Caller
 
     def __init__(self, files: FileService, request: HttpRequest, path: str, query: str) -> None:
-        self.files, self.machine, self.request, self.query = files, files.machine, request, query
+        self.files = files
+        self.machine = files.machine
+        self.request = request
+        self.query = query
         self.params = parameters(query)
         self.op = self.text("op").upper()
         check = paths.validate if self.op in ("CREATE", "MKDIRS", "CREATESYMLINK") else paths.validate_for_lookup

@@ -36,7 +36,8 @@ class FileChecksum:
             remaining = self._per_block - self._chunks % self._per_block
             if remaining == self._per_block:
                 self._blocks.append(hashlib.md5(usedforsecurity=False))
-            taken, sums = sums[:remaining], sums[remaining:]
+            taken = sums[:remaining]
+            sums = sums[remaining:]
             self._blocks[-1].update(struct.pack(f">{len(taken)}I", *taken))
             self._chunks += len(taken)
 
@@ -48,6 +49,7 @@ class FileChecksum:
         self._take([crc32c(self._rest)] if self._rest else [])
         digests = b"".join([block.digest() for block in self._blocks])
         whole = hashlib.md5(digests.ljust(max(32, 1 << (len(digests) - 1).bit_length()), b"\0"), usedforsecurity=False).digest()
-        chunk, per_block = CHUNK_BYTES if digests else 0, self._per_block if len(self._blocks) > 1 else 0
+        chunk = CHUNK_BYTES if digests else 0
+        per_block = self._per_block if len(self._blocks) > 1 else 0
         algorithm = f"MD5-of-{per_block}MD5-of-{chunk}{'CRC32C' if digests else 'CRC32'}"
         return {"algorithm": algorithm, "bytes": struct.pack(">IQ16s4x", chunk, per_block, whole).hex(), "length": 28}

@@ -61,7 +61,10 @@ class HttpRequest:
     def __init__(self, connection: HttpConnection, head: bytes) -> None:
         if (match := _LINE.match(text := head.decode("latin-1"))) is None:
             raise FrameError("Invalid HTTP/1.1 request line")
-        self.connection, self.method, self.target, self.is_http_10 = connection, match[1], match[2], match[3] == "0"
+        self.connection = connection
+        self.method = match[1]
+        self.target = match[2]
+        self.is_http_10 = match[3] == "0"
         self.headers, self.announced, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
         self.has_ended = self.announced == 0
         self._left = self.announced or 0  # of the body, or of its chunk
@@ -89,14 +92,17 @@ class HttpRequest:
         assert self._held_bytes <= size
         if self.has_ended and not _NEXT.match(self.connection.peek(16)):
             raise FrameError("The body is longer than its Content-Length; the upload was discarded")
-        taken, self._held, self._held_bytes = (self._held, self._held_bytes), [], 0
+        taken = (self._held, self._held_bytes)
+        self._held = []
+        self._held_bytes = 0
         return taken
 
     async def skip(self) -> None:
         """Discard the rest of the body. A framing error raises ClientDisconnected, because the response was already sent."""
         try:
             while not self.has_ended:
-                self._held, self._held_bytes = [], 0
+                self._held = []
+                self._held_bytes = 0
                 await self._fill(HTTP_READ_AHEAD_BYTES)
         except FrameError:
             raise ClientDisconnected from None
@@ -133,7 +139,8 @@ class HttpRequest:
             self._is_after_chunk = False
         elif not self._is_after_chunk and (match := _CHUNK.fullmatch(line)):
             self._left = int(match[1], 16)
-            self._is_after_chunk, self._is_in_trailer = True, not self._left
+            self._is_after_chunk = True
+            self._is_in_trailer = not self._left
         else:
             raise FrameError("A chunk of the body has a wrong or missing size; the upload was discarded")
 
@@ -146,14 +153,16 @@ def _headers(text: str, is_http_10: bool) -> tuple[Mapping[str, str], int | None
     headers: dict[str, str] = {}
     for line in text.split("\r\n")[1:]:
         name, _, value = line.partition(":")
-        name, value = name.lower(), value.strip(" \t")
+        name = name.lower()
+        value = value.strip(" \t")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     closes = is_http_10 or "close" in headers.get("connection", "").lower()
     return headers, _announced(headers), closes, not is_http_10 and headers.get("expect", "").lower() == "100-continue"
 
 
 def _announced(headers: dict[str, str]) -> int | None:
-    length, coding = headers.get("content-length"), headers.get("transfer-encoding")
+    length = headers.get("content-length")
+    coding = headers.get("transfer-encoding")
     if coding is None and (length is None or _LENGTH.fullmatch(length)):
         return int(length or 0)
     if length is None and coding is not None and coding.lower() == "chunked":
@@ -175,7 +184,11 @@ class HttpConnection(asyncio.Protocol):
         reject: Callable[[str], HttpResponse],
         all: dict[HttpConnection, None],
     ) -> None:
-        self._env, self._loop, self._handle, self._reject, self._all = env, env.loop, answer, reject, all
+        self._env = env
+        self._loop = env.loop
+        self._handle = answer
+        self._reject = reject
+        self._all = all
         self.waits_since_s: float | None = None
         self.is_idle = True
         self._received: deque[bytes] = deque()
@@ -205,7 +218,8 @@ class HttpConnection(asyncio.Protocol):
         return True  # A client that has half-closed may still be waiting for its response.
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._has_eof, self._is_write_paused = True, False
+        self._has_eof = True
+        self._is_write_paused = False
         self._all.pop(self, None)
         self._wake()
 
@@ -253,7 +267,8 @@ class HttpConnection(asyncio.Protocol):
     def read_until(self, end: bytes) -> bytes | None:
         """Consume the data through the delimiter `end` and return what precedes it, or None if the delimiter has not arrived."""
         while self._received:
-            first, at = self._received[0], self._at
+            first = self._received[0]
+            at = self._at
             if (found := first.find(end, at, at + HTTP_HEAD_BYTES_MAX)) >= 0:
                 self._consume(found + len(end) - at)
                 return first[at:found]

@@ -53,7 +53,8 @@ def blocks_of(files: FileService, file: File, start: int, end: int) -> Iterator[
 
 
 def _datanodes(files: FileService, block: Block) -> list[JsonObject]:
-    stores, found = files.machine.blocks.stores, []
+    stores = files.machine.blocks.stores
+    found = []
     for node in placement.live_holders(block, stores):
         name = address_of(files.context, node, BLOCKS)
         (host, port), web = parse_address(name), parse_address(address_of(files.context, node, WEBHDFS))[1]

@@ -59,7 +59,8 @@ def _lines(page: list[json_objects.JsonObject]) -> bytes:
 
 async def list_status(call: WebHdfsCall) -> HttpResponse:
     """LISTSTATUS: list a directory. A long listing is streamed page by page as the client reads it."""
-    begin, end = b'{"FileStatuses":{"FileStatus":[\n', b"\n]}}\n"
+    begin = b'{"FileStatuses":{"FileStatus":[\n'
+    end = b"\n]}}\n"
 
     async def rest(page: list[json_objects.JsonObject]) -> AsyncIterator[list[bytes]]:
         while True:
@@ -86,7 +87,8 @@ async def list_batch(call: WebHdfsCall) -> HttpResponse:
 
 
 async def _quota_fields(call: WebHdfsCall) -> tuple[Inode, json_objects.JsonObject]:
-    node, quotas = await call.require_inode(), [-1, -1]
+    node = await call.require_inode()
+    quotas = [-1, -1]
     if isinstance(node, Directory):
         checks.check_access(call.by, node, call.path, checks.READ | checks.EXECUTE)
         quotas = [-1 if quota is None else quota for quota in (node.name_quota, node.space_quota)]
@@ -96,7 +98,8 @@ async def _quota_fields(call: WebHdfsCall) -> tuple[Inode, json_objects.JsonObje
 async def content_summary(call: WebHdfsCall) -> HttpResponse:
     """GETCONTENTSUMMARY: return the usage totals and quotas of a subtree."""
     node, shape = await _quota_fields(call)
-    sums, policy = usage(node), "Replicated" if isinstance(node, File) else ""
+    sums = usage(node)
+    policy = "Replicated" if isinstance(node, File) else ""
     shape |= {"directoryCount": sums.folders, "ecPolicy": policy, "fileCount": sums.files, "length": sums.length}
     # The totals exclude snapshots.
     shape |= {f"snapshot{what}": 0 for what in ("DirectoryCount", "FileCount", "Length", "SpaceConsumed")}
@@ -111,7 +114,8 @@ async def quota_usage(call: WebHdfsCall) -> HttpResponse:
 
 async def block_locations(call: WebHdfsCall) -> HttpResponse:
     """GETFILEBLOCKLOCATIONS and GET_BLOCK_LOCATIONS: return the nodes that hold a byte range of a file."""
-    start, files = call.number("offset", 0), call.files
+    start = call.number("offset", 0)
+    files = call.files
     end = start + call.number("length", LONG_MAX)
     file = checks.require_file(await call.require_inode(), call.path)
     checks.check_access(call.by, file, call.path, checks.READ)
@@ -152,7 +156,8 @@ async def trash_root(call: WebHdfsCall) -> HttpResponse:
 async def trash_roots(call: WebHdfsCall) -> HttpResponse:
     """GETTRASHROOTS: return the caller's trash directory if it exists, or those of all users for the superuser."""
     await call.files.read_barrier()
-    tree, of_all = call.machine.tree, call.flag("allusers") and call.by.is_super
+    tree = call.machine.tree
+    of_all = call.flag("allusers") and call.by.is_super
     found = [
         {"path": path, "length": 0, "isdir": True, "block_replication": 0, "blocksize": 0}
         | {"modification_time": directory.modified_ms, "access_time": directory.accessed_ms}

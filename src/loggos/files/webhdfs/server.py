@@ -42,13 +42,13 @@ class WebHdfsServer:
     """Serves WebHDFS on one node. `calls` counts requests by operation, and `errors` counts errors by exception."""
 
     def __init__(self, files: FileService, connections_max: int) -> None:
-        self._files, self._connections_max = files, connections_max
-        self._authenticator, self._origins = (
-            Authenticator(files.context.section, files.superuser.user),
-            OriginCheck(files.context.config),
-        )
+        self._files = files
+        self._connections_max = connections_max
+        self._authenticator = Authenticator(files.context.section, files.superuser.user)
+        self._origins = OriginCheck(files.context.config)
         self.connections: dict[HttpConnection, None] = {}
-        self.calls, self.errors = Counter[str](), Counter[str]()
+        self.calls = Counter[str]()
+        self.errors = Counter[str]()
 
     def connection(self) -> asyncio.Protocol:
         """Return the protocol for an incoming connection.
@@ -92,7 +92,8 @@ class WebHdfsServer:
             return error_reply(FilesError(ErrorKind.UNKNOWN, f"Internal error ({error!r}): report it with this node's log"))
 
     async def _route(self, request: HttpRequest) -> HttpResponse:
-        target, headers = request.target, request.headers
+        target = request.target
+        headers = request.headers
         if target[0] != "/" and (absolute := _ABSOLUTE.fullmatch(target)):
             target = absolute[2]
             request.headers = headers = {**headers, "host": absolute[1]}

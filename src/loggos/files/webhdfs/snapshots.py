@@ -62,7 +62,8 @@ async def _snapshottable_directory(call: WebHdfsCall) -> Directory:
 
 async def list_snapshots(call: WebHdfsCall) -> HttpResponse:
     """GETSNAPSHOTLIST: list a directory's snapshots. Each page is read after its own read barrier."""
-    found, after = list[json_objects.JsonObject](), ""
+    found = list[json_objects.JsonObject]()
+    after = ""
     while page := call.machine.snapshots.page(await _snapshottable_directory(call), after, LISTING_ENTRIES):
         found += [
             {"deletionStatus": "ACTIVE", "dirStatus": json_objects.status(each, name), "fullPath": _path(call, name)}
@@ -76,7 +77,8 @@ async def list_snapshots(call: WebHdfsCall) -> HttpResponse:
 async def list_snapshottable(call: WebHdfsCall) -> HttpResponse:
     """GETSNAPSHOTTABLEDIRECTORYLIST: list the caller's snapshottable directories, or all of them for the superuser."""
     await call.files.read_barrier()
-    snapshots, found = call.machine.snapshots, []
+    snapshots = call.machine.snapshots
+    found = []
     for path in sorted(allowed.path for allowed in snapshots.snapshottable):
         directory = checks.require_directory(call.machine.tree.resolve(paths.split(path)))
         if call.by.is_super or directory.owner == call.by.user:
@@ -99,7 +101,8 @@ async def snapshot_diff(call: WebHdfsCall) -> HttpResponse:
     The report reveals names anywhere in the subtree, so the caller needs read permission on every directory.
     """
     await _snapshottable_directory(call)
-    tree, names = call.machine.tree, (call.text("oldsnapshotname"), call.text("snapshotname"))
+    tree = call.machine.tree
+    names = (call.text("oldsnapshotname"), call.text("snapshotname"))
     states = [_state(call, name) for name in names]
     for state in () if call.by.is_super else states:
         async for path, node in paced(traversal.descendants(tree, call.path, state, directories_only=True)):

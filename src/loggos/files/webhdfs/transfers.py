@@ -87,7 +87,8 @@ def _check_create(call: WebHdfsCall) -> None:
 
 
 def _check_exists(call: WebHdfsCall) -> None:
-    start, _ = call.number("offset", 0), call.number("length", 0)
+    start = call.number("offset", 0)
+    _ = call.number("length", 0)
     if (node := call.lookup()) is None:
         raise FilesError(ErrorKind.NOT_FOUND, f"File {call.path} not found.")
     if call.op == "OPEN" and isinstance(node, File):
@@ -121,8 +122,10 @@ async def create(call: WebHdfsCall) -> HttpResponse:
     flags = call.words("createflag", _CREATE_FLAGS)
     if "APPEND" in flags:
         raise FilesError(ErrorKind.UNSUPPORTED, "createflag=APPEND is not supported: use op=APPEND")
-    overwrite, parents = call.flag("overwrite") or "OVERWRITE" in flags, call.flag("createparent", True)
-    mode, unmasked = call.mode("permission", 0o644), call.mode("unmaskedpermission", None)
+    overwrite = call.flag("overwrite") or "OVERWRITE" in flags
+    parents = call.flag("createparent", True)
+    mode = call.mode("permission", 0o644)
+    unmasked = call.mode("unmaskedpermission", None)
     creation = CreateOptions(mode, replication(call), _block_size(call), overwrite, parents, unmasked)
     await Upload(call.files, call.by, call.path, creation).run(call.request)
     return HttpResponse(201, headers=f"Location: webhdfs://{call.request.headers['host']}{_quoted(call.path)}\r\n")
@@ -144,7 +147,8 @@ async def open_file(call: WebHdfsCall) -> HttpResponse:
     """OPEN: stream a byte range of a file. The first packet is read before the response starts, so that its failure is a proper
     error.
     """
-    start, length = call.number("offset", 0), call.number("length", LONG_MAX)
+    start = call.number("offset", 0)
+    length = call.number("length", LONG_MAX)
     file = await _readable(call)
     if start > file.length:
         raise _offset_out_of_range(call, start, file)

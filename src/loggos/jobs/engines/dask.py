@@ -128,7 +128,9 @@ class DaskEngine(Engine):
     """Runs attempts on a Dask cluster. If `address` is empty, it starts a LocalCluster."""
 
     def __init__(self, address: str, shuffles: bool, workers: int = 0) -> None:
-        self._address, self.shuffles, self._workers = address, shuffles, workers
+        self._address = address
+        self.shuffles = shuffles
+        self._workers = workers
         self._futures: dict[AttemptKey, tuple[Any, str]] = {}
         self._client = self._connect()
 
@@ -147,7 +149,8 @@ class DaskEngine(Engine):
         """Return the free worker threads. If the scheduler was lost, reconnect once no attempt is pending."""
         with suppress(*_LOST):
             if self._client.status == "running":
-                busy, threads = [worker for _, worker in self._futures.values()], self._client.nthreads()
+                busy = [worker for _, worker in self._futures.values()]
+                threads = self._client.nthreads()
                 if not threads and not busy:  # An adaptive cluster starts workers only when tasks are waiting.
                     return [("", ())]
                 free = [worker for worker, count in threads.items() for _ in range(count - busy.count(worker))]
@@ -158,7 +161,8 @@ class DaskEngine(Engine):
         return []
 
     def start(self, task: TaskAttempt, worker: str) -> str:
-        client, future = self._client, None
+        client = self._client
+        future = None
         with suppress(*_LOST):
             if task.kind == WHOLE:
                 future = _submit_step(client, task)

@@ -25,7 +25,8 @@ class InlineEngine(Engine):
         return worker
 
     def wait(self, seconds: float) -> EndedAttempts:
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is None:
             time.sleep(seconds)
         return [(key_of(task), Attempt(task).run())] if task else []

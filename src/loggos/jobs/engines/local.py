@@ -53,7 +53,8 @@ class _Worker:
         theirs.close()
         os.close(lifeline)
         self.task: TaskAttempt | None = None
-        self._count, self._progress_s = 0, 0.0
+        self._count = 0
+        self._progress_s = 0.0
 
     def assign(self, task: TaskAttempt) -> None:
         self.task, self._progress_s = task, time.monotonic()
@@ -64,13 +65,15 @@ class _Worker:
         """Return why the worker must be stopped, for a timeout or for its memory use, or "" if it is within its limits."""
         import psutil
 
-        settings, count = task.spec.settings, worker.HEARTBEAT.unpack(os.pread(self._heartbeat_file, worker.HEARTBEAT.size, 0))[0]
+        settings = task.spec.settings
+        count = worker.HEARTBEAT.unpack(os.pread(self._heartbeat_file, worker.HEARTBEAT.size, 0))[0]
         if count != self._count:
             self._count, self._progress_s = count, time.monotonic()
         if settings.timeout_s and time.monotonic() - self._progress_s > settings.timeout_s + (0 if count else CONNECT_S):
             return f"it made no progress for {settings.timeout_s:g} s (--timeout)"
         with suppress(psutil.Error):
-            process, most = psutil.Process(self.process.pid), settings.memory_bytes or share_bytes
+            process = psutil.Process(self.process.pid)
+            most = settings.memory_bytes or share_bytes
             if sum([each.memory_info().rss for each in (process, *process.children(recursive=True))]) > most:
                 return f"it took more than {most >> 20} MiB of memory (--memory-mb)"
         return ""
@@ -84,9 +87,11 @@ class _Worker:
             self.process.send_signal(signal.SIGUSR1)
         with suppress(subprocess.TimeoutExpired):
             self.process.wait(5)
-        pulse, stack = os.pread(self._heartbeat_file, worker.HEARTBEAT_BYTES, 0), os.pread(self._stack, TRACE_CHARS, 0)
+        pulse = os.pread(self._heartbeat_file, worker.HEARTBEAT_BYTES, 0)
+        stack = os.pread(self._stack, TRACE_CHARS, 0)
         self.end()
-        blame, status = AttemptFailure("", task.name), self.process.returncode
+        blame = AttemptFailure("", task.name)
+        status = self.process.returncode
         with suppress(msgspec.MsgspecError, ValueError):
             blame = msgspec.msgpack.decode(
                 pulse[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(pulse)[1]], type=AttemptFailure

@@ -61,7 +61,9 @@ def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scrat
     faulthandler.enable(stack_file, all_threads=False)
     # The chained default action then ends the process.
     faulthandler.register(signal.SIGUSR1, stack_file, all_threads=False, chain=True)
-    shared, count, connection = mmap.mmap(heartbeat_file, HEARTBEAT_BYTES), itertools.count(1), Connection(socket)
+    shared = mmap.mmap(heartbeat_file, HEARTBEAT_BYTES)
+    count = itertools.count(1)
+    connection = Connection(socket)
 
     def heartbeat(blame: AttemptFailure | None) -> None:
         encoded = msgspec.msgpack.encode(blame) if blame else b""

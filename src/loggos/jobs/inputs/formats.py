@@ -94,7 +94,9 @@ class InputReader:
         self._csv = csv_options(format)
         self._warn = warn
         self._format, _, size = ("csv" if self._csv else format).partition(":")
-        self._encoding, self._secret, self.record_bytes = encoding, secret, int(size or 0)
+        self._encoding = encoding
+        self._secret = secret
+        self.record_bytes = int(size or 0)
         self._last_valid_block: list[str] = []  # the last block that decoded without errors
 
     def has_bad(self, records: list[Any]) -> bool:

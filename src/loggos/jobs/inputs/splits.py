@@ -128,7 +128,9 @@ def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[Inpu
     """Divide a file into ranges of `step` bytes, if it is splittable. CSV is not, because a quoted field may contain a line
     break.
     """
-    fs, path, size = resolve_url(file.url)[0], file.info["name"], file.info["size"]
+    fs = resolve_url(file.url)[0]
+    path = file.info["name"]
+    size = file.info["size"]
     if size > step and format != "parquet":
         head = fs.cat_file(path, start=0, end=min(HEAD_BYTES, size))
         is_recoded = format in formats.LINES and not text.layout_of(head, encoding).is_splittable
@@ -143,7 +145,8 @@ def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[Inpu
 
 def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Split]:
     """Combine consecutive ranges into splits of up to `split_bytes`. Each range counts as at least FILE_COST_BYTES."""
-    splits, remaining = list[list[InputRange]](), 0
+    splits = list[list[InputRange]]()
+    remaining = 0
     for each in ranges:
         if (cost := max(each.end - each.start, FILE_COST_BYTES)) > remaining:
             splits.append([])
@@ -167,7 +170,8 @@ def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
     """One range for each `count` lines, and one task for each range, as with Hadoop's NLineInputFormat."""
     ranges: list[InputRange] = []
     for file in files:
-        path, size = file.info["name"], file.info["size"]
+        path = file.info["name"]
+        size = file.info["size"]
         if size > RECORD_BYTES_MAX:
             raise JobError(f"{path} has more than {RECORD_BYTES_MAX >> 20} MiB: NLineInputFormat is for short lists")
         content = resolve_url(file.url)[0].cat_file(path)

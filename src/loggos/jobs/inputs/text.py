@@ -99,7 +99,8 @@ def _whole(file: IO[bytes], head: bytes) -> Iterator[bytes]:
 
 def _cut(file: IO[bytes], input_range: InputRange, mark: int) -> Iterator[bytes]:
     """Yield the bytes of the lines that begin in the range. The last line may extend beyond the range's end."""
-    at, is_behind = max(input_range.start - 1, mark), input_range.start > 0
+    at = max(input_range.start - 1, mark)
+    is_behind = input_range.start > 0
     file.seek(at)
     while block := file.read(min(BLOCK_BYTES, max(input_range.end - at, 0) + HEAD_BYTES)):
         last = block.find(b"\n", max(input_range.end - 1 - at, 0))
@@ -159,11 +160,13 @@ def exact_lines(input_range: InputRange, encoding: str) -> Iterator[str]:
 def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> Iterator[bytes]:
     """Yield blocks of UTF-8 lines that each end with a line feed. With `is_text`, a binary file raises InputError."""
     with open_decompressed(input_range) as (file, head):
-        layout, rest = layout_of(head, encoding), b""
+        layout = layout_of(head, encoding)
+        rest = b""
         for block in _utf8_blocks(file, head, input_range, layout, is_text=is_text):
             block = block.replace(b"\r", b"\n") if layout.ends_by_return else block
             if end := block.rfind(b"\n") + 1:
-                whole, rest = b"".join((rest, memoryview(block)[:end])), block[end:]
+                whole = b"".join((rest, memoryview(block)[:end]))
+                rest = block[end:]
                 yield whole.replace(b"\r\n", b"\n") if b"\r" in whole else whole
             elif len(rest := rest + block) > RECORD_BYTES_MAX:
                 raise _too_long(input_range)
@@ -174,8 +177,10 @@ def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> It
 def fixed_size_records(input_range: InputRange, size: int) -> Iterator[bytes]:
     """Yield blocks of whole records of `size` bytes each. Raises InputError if the file ends inside a record."""
     with open_decompressed(input_range) as (file, head):
-        start, end = input_range.start + -input_range.start % size, input_range.end + -input_range.end % size
-        blocks, rest = _whole(file, head), b""
+        start = input_range.start + -input_range.start % size
+        end = input_range.end + -input_range.end % size
+        blocks = _whole(file, head)
+        rest = b""
         if input_range.end - input_range.start < input_range.size:
             file.seek(start)
             blocks = (file.read(min(BLOCK_BYTES, end - at)) for at in range(start, end, BLOCK_BYTES))

@@ -39,7 +39,8 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
 
 def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
     """Divide each partition into offset ranges of about `split_bytes`, assuming TOPIC_RECORD_BYTES per record."""
-    topic, options = urlsplit(url).path.strip("/"), dict(parse_qsl(urlsplit(url).query))
+    topic = urlsplit(url).path.strip("/")
+    options = dict(parse_qsl(urlsplit(url).query))
     if not all(name in ("from", "to", "partition") and value.isdecimal() for name, value in options.items()):
         raise JobError(f"{url}: a topic takes from, to and partition, each with a number")
     step = max(split_bytes // TOPIC_RECORD_BYTES, 1)
@@ -49,7 +50,8 @@ def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
             raise kafka.KafkaException(found.error)
         for partition in [int(options["partition"])] if "partition" in options else sorted(found.partitions):
             low, high = consumer.get_watermark_offsets(kafka.TopicPartition(topic, partition), timeout=CONNECT_S)
-            start, end = int(options.get("from", low)), min(int(options.get("to", high)), high)
+            start = int(options.get("from", low))
+            end = min(int(options.get("to", high)), high)
             yield from (InputRange(url, f"{topic}/{partition}", at, min(at + step, end)) for at in range(start, end, step))
 
 

@@ -88,7 +88,9 @@ class JobState:
     claim: JobClaimed
 
     def __init__(self) -> None:
-        self.status, self.why, self.is_decided = JobStatus.RUNNING, "", False
+        self.status = JobStatus.RUNNING
+        self.why = ""
+        self.is_decided = False
         self.began_ms = self.attempts = 0
         self.plans: dict[int, StepPlanned] = {}
         self.commits: dict[str, AttemptResult] = {}
@@ -103,7 +105,9 @@ class JobState:
         """Update the state with the next entry."""
         match entry:
             case JobClaimed():
-                self.claim, self.began_ms, self.why = entry, self.began_ms or entry.at_ms, ""
+                self.claim = entry
+                self.began_ms = self.began_ms or entry.at_ms
+                self.why = ""
                 self.status = JobStatus.RUNNING if self.status is JobStatus.FAILED else self.status
             case StepPlanned():
                 self.plans[entry.step] = entry
@@ -116,7 +120,8 @@ class JobState:
             case MapOutputLost():
                 self.commits = {task: done for task, done in self.commits.items() if task not in entry.tasks}
             case StatusChanged():
-                self.status, self.why = entry.status, entry.why
+                self.status = entry.status
+                self.why = entry.why
                 self.is_decided |= entry.status is JobStatus.PUBLISHING
 
     def commits_of(self, step: int, kind: str = "") -> list[AttemptResult]:

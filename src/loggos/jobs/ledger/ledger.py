@@ -94,9 +94,13 @@ class Ledger:
         is_trusted: bool = True,
         on_entry: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None,
     ) -> None:
-        self.backend, self.job, self._is_trusted, self._on_entry = backend, job, is_trusted, on_entry
+        self.backend = backend
+        self.job = job
+        self._is_trusted = is_trusted
+        self._on_entry = on_entry
         self.secret = hmac.digest(signing_key(), job.encode(), "sha256")
-        self.state, self.length = self.STATE(), 0
+        self.state = self.STATE()
+        self.length = 0
         self.catch_up()
 
     def catch_up(self) -> None:

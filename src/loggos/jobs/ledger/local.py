@@ -21,7 +21,8 @@ class LocalBackend:
     cluster = ""
 
     def __init__(self) -> None:
-        self._home, self._open = jobs_directory(), ExitStack()
+        self._home = jobs_directory()
+        self._open = ExitStack()
         self._database = sqlite3.connect(self._home / "ledger.db", timeout=CONNECT_S, isolation_level=None)
         self._open.callback(self._database.close)
         self._execute("PRAGMA journal_mode = PERSIST")

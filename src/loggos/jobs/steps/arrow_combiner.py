@@ -46,12 +46,14 @@ def fold(tables: list[Any], combine: Callable[..., Any], step: int) -> Iterator[
     import pyarrow.compute as pc
 
     keys, values = (column.combine_chunks() for column in arrow().concat_tables(tables).columns)
-    encoded, values = keys.dictionary_encode(), _numbers(values)
+    encoded = keys.dictionary_encode()
+    values = _numbers(values)
     if values.dtype.kind == "f":
         values = values.astype(np.float64)
     else:
         values = values.astype(np.int64 if max(int(values.max()), -int(values.min())) * len(values) < 1 << 63 else object)
-    places, results = _numbers(encoded.indices), np.zeros(len(encoded.dictionary), values.dtype)
+    places = _numbers(encoded.indices)
+    results = np.zeros(len(encoded.dictionary), values.dtype)
     if combine is not sum:
         results[places] = values
     getattr(np, FOLDS[combine]).at(results, places, values)

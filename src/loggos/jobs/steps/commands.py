@@ -82,7 +82,8 @@ class CommandStep(Step):
         return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
     def map(self, attempt: Attempt) -> None:
-        keyed, order = self._keyed("map"), self._order()
+        keyed = self._keyed("map")
+        order = self._order()
         with self._runner(attempt) as runner:
             given = (block for input_range in attempt.ranges() for block in runner.run_mapper(self._input(attempt, input_range)))
             if not attempt.task.plan.reducers:
@@ -126,7 +127,9 @@ class CommandStep(Step):
     def _parts(self, data: bytes, count: int) -> list[bytes]:
         if count == 1:
             return [data]
-        parts, by, key = [list[bytes]() for _ in range(count)], self._by(self.partitioning), self._keyed("map").key
+        parts = [list[bytes]() for _ in range(count)]
+        by = self._by(self.partitioning)
+        key = self._keyed("map").key
         for line in data.split(b"\n")[:-1]:
             parts[crc32(repr(by(line)).encode() if self.partitioning else key(line)) % count].append(line)
         return [b"\n".join([*lines, b""]) for lines in parts]
@@ -137,7 +140,8 @@ class CommandStep(Step):
             self._emit(attempt, map(self._keyed("reduce").with_tab, runner.pipe(self.reducer, lines)))
 
     def _emit(self, attempt: Attempt, blocks: Iterable[bytes]) -> None:
-        sink, packs = attempt.sink(), self.conf.get(COMPRESS, "").lower() == "true"
+        sink = attempt.sink()
+        packs = self.conf.get(COMPRESS, "").lower() == "true"
         for block in blocks:
             attempt.count("loggos:output records", block.count(b"\n"))
             sink.write(gzip.compress(block, 6, mtime=0) if packs else block)
@@ -172,11 +176,14 @@ class _CommandRunner:
     """Runs one task's commands in its temporary directory."""
 
     def __init__(self, step: CommandStep, attempt: Attempt, directory: str) -> None:
-        self._step, self._attempt, self._directory = step, attempt, directory
+        self._step = step
+        self._attempt = attempt
+        self._directory = directory
         self._lines = 0  # the input lines that a careful attempt has read so far
 
     def _environment(self) -> dict[str, str]:
-        task, file = self._attempt.task, self._attempt.file
+        task = self._attempt.task
+        file = self._attempt.file
         own = {
             "mapreduce.job.id": task.spec.id, "mapreduce.job.reduces": task.plan.reducers, "mapreduce.task.id": task.name,
             "mapreduce.task.partition": task.number, "mapreduce.task.ismap": str(task.kind == MAP).lower(),
@@ -186,7 +193,8 @@ class _CommandRunner:
         return {**os.environ, **conf, **self._step.environment}
 
     def _start(self, command: str) -> subprocess.Popen[bytes]:
-        words, pipe = shlex.split(command), subprocess.PIPE
+        words = shlex.split(command)
+        pipe = subprocess.PIPE
         if os.path.isfile(shipped := os.path.join(self._directory, os.path.basename(words[0]))):
             words[0] = shipped
         try:
@@ -216,7 +224,8 @@ class _CommandRunner:
 
     def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
         """Yield the blocks without the lines that must be skipped, and keep their numbered lines in `fed`."""
-        attempt, deadly = self._attempt, {failure.number: failure for failure in self._attempt.task.deadly}
+        attempt = self._attempt
+        deadly = {failure.number: failure for failure in self._attempt.task.deadly}
         for block in blocks:
             lines = list(enumerate(block.split(b"\n")[:-1], self._lines + 1))
             self._lines += len(lines)
@@ -237,7 +246,8 @@ class _CommandRunner:
         process = self._start(command)
         assert process.stdin and process.stdout and process.stderr
         threads = ThreadPoolExecutor(2)
-        fed, stderr_result = threads.submit(self._feed, process.stdin, blocks), threads.submit(self._read_stderr, process.stderr)
+        fed = threads.submit(self._feed, process.stdin, blocks)
+        stderr_result = threads.submit(self._read_stderr, process.stderr)
         try:
             while block := process.stdout.read(BLOCK_BYTES) + process.stdout.readline(RECORD_BYTES_MAX):
                 if len(block) == BLOCK_BYTES + RECORD_BYTES_MAX:
@@ -269,7 +279,8 @@ class _CommandRunner:
                 pipe.close()
 
     def _read_stderr(self, pipe: IO[bytes]) -> tuple[dict[str, int], str]:
-        counts, last = dict[str, int](), deque[str](maxlen=_LAST_LINES)
+        counts = dict[str, int]()
+        last = deque[str](maxlen=_LAST_LINES)
         with pipe:
             while line := pipe.readline(BLOCK_BYTES).decode(errors="replace"):
                 if match := _COUNTER.fullmatch(line):

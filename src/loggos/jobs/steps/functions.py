@@ -37,7 +37,9 @@ class FunctionStep(Step):
     """A step that is defined by a user's class. The constructor raises JobError if the class is invalid."""
 
     def __init__(self, kind: type) -> None:
-        self.kind, self.name, self.format = kind, kind.__name__, getattr(kind, "format", "text")
+        self.kind = kind
+        self.name = kind.__name__
+        self.format = getattr(kind, "format", "text")
         self.output = getattr(kind, "output", "text")
         self.reducers = getattr(kind, "reducers", None) if any(hasattr(kind, name) for name in _SHUFFLING) else 0
         mappers = [name for name in _MAPPERS if hasattr(kind, name)]
@@ -88,7 +90,9 @@ class _FunctionTask:
     """Runs one map or reduce task of a FunctionStep."""
 
     def __init__(self, step: FunctionStep, attempt: Attempt) -> None:
-        self._step, self._attempt, self._job = step, attempt, step.kind()
+        self._step = step
+        self._attempt = attempt
+        self._job = step.kind()
         self._written: list[tuple[str, Any]] = []  # records for named outputs that are not yet in their files
         self._seen = 0
         self._deadly = {failure.number: failure for failure in attempt.task.deadly}
@@ -104,7 +108,8 @@ class _FunctionTask:
         getattr(self._job, "setup", lambda: None)()
 
     def map(self) -> None:
-        attempt, mapper = self._attempt, self._step.mapper
+        attempt = self._attempt
+        mapper = self._step.mapper
         function = getattr(self._job, mapper) if mapper else lambda record: [record]
         collector = MapOutputCollector(attempt, self._combine, getattr(self._job, "partition", None))
         take = self._emit if self._step.reducers == 0 else collector.take_keys if mapper == "map_keys" else collector.take
@@ -121,7 +126,8 @@ class _FunctionTask:
         attempt.count("loggos:map calls", self._seen)
 
     def _blocks(self) -> Iterator[list[Any]]:
-        reader, mapper = self._attempt.reader, self._step.mapper
+        reader = self._attempt.reader
+        mapper = self._step.mapper
         for input_range in self._attempt.ranges():
             self._job.file = self._attempt.file
             if mapper in ("map_block", "map_batch"):
@@ -144,10 +150,13 @@ class _FunctionTask:
                 raise JobError(f"a batch of {each.num_columns} columns was given: give two, keys and values")
 
     def reduce(self, runs: list[Run]) -> None:
-        reduce, order, combine = getattr(self._job, "reduce", None), getattr(self._job, "sort", None), self._combine
+        reduce = getattr(self._job, "reduce", None)
+        order = getattr(self._job, "sort", None)
+        combine = self._combine
 
         def function(group: tuple[Any, Any]) -> Any:
-            key, values = group[0], [group[1]] if combine else group[1]
+            key = group[0]
+            values = [group[1]] if combine else group[1]
             if order is not None:
                 values.sort(key=order)
             return reduce(key, values) if reduce else [(key, value) for value in values]
@@ -171,7 +180,9 @@ class _FunctionTask:
 
         The current record is derived from the position of the list iterator, so tracking it costs nothing until it is needed.
         """
-        attempt, left, is_map = self._attempt, iter(records), self._attempt.task.kind == MAP
+        attempt = self._attempt
+        left = iter(records)
+        is_map = self._attempt.task.kind == MAP
         self._seen += len(records)
 
         def current() -> tuple[int, Any]:
@@ -199,7 +210,8 @@ class _FunctionTask:
             return ()
         if attempt.task.is_careful:
             attempt.heartbeat(attempt.blame(""))
-        counters, written = dict(attempt.counters), len(self._written)
+        counters = dict(attempt.counters)
+        written = len(self._written)
         self._may_roll_back = True
         try:
             if isinstance(record, BadRecord):
@@ -249,7 +261,8 @@ class _FunctionTask:
 
     def _emit(self, given: Iterable[Iterable[Any]]) -> None:
         """Write records to the main output, which is intermediate data unless this is the last step."""
-        attempt, items = self._attempt, chain.from_iterable(given)
+        attempt = self._attempt
+        items = chain.from_iterable(given)
         if not attempt.task.is_last:
             for some in batches(items, FRAME_VALUES):
                 payload = frames.dumps(attempt.task.secret, some)

@@ -48,12 +48,15 @@ class KeyFields:
     """Splits a command's output lines into a key, which is the first `count` fields, and a value."""
 
     def __init__(self, separator: bytes, count: int) -> None:
-        self._separator, self._count = separator, count
+        self._separator = separator
+        self._count = count
         self._is_plain = (separator, count) == (b"\t", 1)
 
     def with_tab(self, block: bytes) -> bytes:
         """Return the lines with a tab after each key, even if no value follows."""
-        lines, count, join = block.split(b"\n")[:-1], self._count, self._separator.join
+        lines = block.split(b"\n")[:-1]
+        count = self._count
+        join = self._separator.join
         if self._is_plain:
             return b"\n".join([*[line if b"\t" in line else line + b"\t" for line in lines], b""])
         split = [line.split(self._separator, count) for line in lines]

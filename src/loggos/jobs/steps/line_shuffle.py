@@ -20,11 +20,14 @@ _WORD: Final = 8  # bytes of a record that are compared as one number
 
 def concatenate_blocks(blocks: Iterable[bytes], size: int) -> Iterator[bytes]:
     """Concatenate consecutive blocks until each result has at least `size` bytes. The last may have fewer."""
-    held, count = list[bytes](), 0
+    held = list[bytes]()
+    count = 0
     for block in blocks:
         held.append(block)
         if (count := count + len(block)) >= size:
-            whole, held, count = b"".join(held), [], 0
+            whole = b"".join(held)
+            held = []
+            count = 0
             yield whole
     if held:
         yield b"".join(held)
@@ -36,7 +39,8 @@ class RecordOrder:
     """
 
     def __init__(self, width: int = 0, key: Callable[[bytes], Any] | None = None) -> None:
-        self._width, self._key = width, key
+        self._width = width
+        self._key = key
         self._has_numpy = find_spec("numpy") is not None
 
     def records(self, data: bytes) -> list[bytes]:
@@ -64,7 +68,8 @@ class RecordOrder:
 
     def upper_bound(self, data: bytes, bound: Any) -> int:
         """Return the offset in sorted data of the first record whose key is greater than `bound`."""
-        low, high = 0, len(data)
+        low = 0
+        high = len(data)
         while low < high:
             start, end, key = self._record_at(data, (low + high) // 2)
             low, high = (low, start) if bound < key else (end, high)
@@ -131,13 +136,15 @@ def _sorted_rows(data: bytes, width: int, are_lines: bool) -> bytes | None:
     """
     import numpy as np
 
-    count, flat = len(data) // width, np.frombuffer(data, np.uint8)
+    count = len(data) // width
+    flat = np.frombuffer(data, np.uint8)
     if are_lines:
         ends = sum([np.count_nonzero(flat[at : at + FRAME_BYTES] == 10) for at in range(0, len(data), FRAME_BYTES)])
         if ends != count or not (flat[width - 1 :: width] == 10).all():
             return None
     words = np.ndarray((count,), ">u8", data, strides=(width,)).astype(np.uint64)
-    rows, order = np.frombuffer(data, f"S{width}"), words.argsort()
+    rows = np.frombuffer(data, f"S{width}")
+    order = words.argsort()
     if len(same := np.flatnonzero(np.diff(words[order]) == 0)):
         tied = np.union1d(same, same + 1)
         order[tied] = order[tied][rows[order[tied]].argsort()]

@@ -110,7 +110,8 @@ def _split_by_partition(numbers: list[int], keys: list[Any], values: list[Any]) 
 
 def _in_order(held: dict[Any, Any], step: int) -> Iterator[Columns]:
     """Empty the dict, and yield its keys and values in key order, `step` at a time."""
-    keys, values = list(held), list(held.values())
+    keys = list(held)
+    values = list(held.values())
     held.clear()
     order = _ordered(range(len(keys)), keys.__getitem__)
     for some in (order[at : at + step] for at in range(0, len(order), step)):
@@ -141,7 +142,9 @@ class MapOutputCollector:
     """
 
     def __init__(self, attempt: Attempt, combine: Combine | None, partition: Partition | None) -> None:
-        self._attempt, self._combine, self._partition = attempt, combine, partition
+        self._attempt = attempt
+        self._combine = combine
+        self._partition = partition
         self._held: dict[Any, Any] = {}
         self._sample: list[Any] = []  # a sample of the previous block's keys
         self._runs: list[Run] = []
@@ -251,12 +254,16 @@ class MapOutputCollector:
         if self._runs:
             self._flush_to_run()
         self._write(merge_runs(self._runs, b"", self._combine) if self._runs else _in_order(self._held, FRAME_VALUES // 2))
-        self._runs, self._tables, self._bytes = [], {}, 0
+        self._runs = []
+        self._tables = {}
+        self._bytes = 0
         self._held_bytes = 0
 
     def _write(self, slices: Iterable[Columns]) -> None:
         """Partition and pickle sorted slices. Each slice is processed completely while it is in the CPU cache."""
-        count, runs, waiting = self._attempt.task.plan.reducers, defaultdict[int, list[bytes]](list), dict[int, Columns]()
+        count = self._attempt.task.plan.reducers
+        runs = defaultdict[int, list[bytes]](list)
+        waiting = dict[int, Columns]()
         for keys, values in slices:
             for number, (own, theirs) in _split_by_partition(self._partitions(keys), keys, values).items():
                 if number not in range(count):
@@ -364,7 +371,8 @@ class _RunCursor:
     """The part of a run that has been read and not yet merged."""
 
     def __init__(self, run: Run, secret: bytes, hot: HotKeys | None) -> None:
-        self._run, self._secret = run, secret
+        self._run = run
+        self._secret = secret
         self._hot = hot
         self.keys: list[Any] = []
         self._values: list[Any] = []
@@ -389,7 +397,8 @@ def merge_runs(runs: list[Run], secret: bytes, combine: Combine | None, hot: Hot
     """Merge sorted runs. Yields lists of keys and of their values, in key order and with each key once."""
     heads = [_RunCursor(run, secret, None if combine else hot) for run in runs]
     while heads := [head for head in heads if head.fill()]:
-        bound, window = _ordered({head.keys[-1] for head in heads})[0], dict[Any, Any]()
+        bound = _ordered({head.keys[-1] for head in heads})[0]
+        window = dict[Any, Any]()
         for head in heads:
             _merge_into(window, *head.up_to(bound), combine)
         yield (keys := _ordered(window)), list(map(window.__getitem__, keys))

@@ -23,11 +23,9 @@ class SortStep(Step):
     name, format = "sort", "bytes"
 
     def bounds(self, reader: InputReader, all: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
-        ranges, order, sample = (
-            [input_range for split in all for input_range in split],
-            RecordOrder(reader.record_bytes),
-            list[bytes](),
-        )
+        ranges = [input_range for split in all for input_range in split]
+        order = RecordOrder(reader.record_bytes)
+        sample = list[bytes]()
         for input_range in ranges[:: len(ranges) // SORT_SAMPLES + 1] if reducers > 1 else ():
             is_cut = input_range.end - input_range.start < input_range.size
             head = replace(input_range, end=min(input_range.end, input_range.start + HEAD_BYTES)) if is_cut else input_range

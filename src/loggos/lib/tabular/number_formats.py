@@ -37,7 +37,8 @@ def _unambiguous(decimal: str, other: str) -> re.Pattern[str]:
     Either the mark is not followed by exactly three digits, or the digits before it cannot begin a grouped number, or the other
     mark separates thousands, twice or before this one.
     """
-    d, o = re.escape(decimal), re.escape(other)
+    d = re.escape(decimal)
+    o = re.escape(other)
     alone = rf"\d*{d}(?:\d{{1,2}}|\d{{4,}})|0*{d}\d+|0\d*{d}\d+|\d{{4,}}{d}\d+"
     grouped = rf"\d{{1,3}}(?:{o}\d{{3}})+{d}\d+|\d{{1,3}}(?:{o}\d{{3}}){{2,}}"
     return re.compile(rf"^[+-]?(?:{alone}|{grouped})\s?%?$", re.ASCII | re.MULTILINE)
@@ -148,7 +149,8 @@ def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
             return NumericColumn(array("d", map(float, plain)), [])
         except ValueError:
             pass
-    values, bad = array("d"), []
+    values = array("d")
+    bad = []
     for place, cell in enumerate(cells):
         value = marks.number(cell)
         if value is None:

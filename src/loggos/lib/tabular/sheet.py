@@ -80,7 +80,8 @@ class Sheet:
     """
 
     def __init__(self, lines: Iterator[str], source: str, known: CsvHints | None = None) -> None:
-        self.source, self._hints = source, known or CsvHints()
+        self.source = source
+        self._hints = known or CsvHints()
         self.assumptions: list[str] = []
         self._lines = lines
         begin = _read_sample(lines)
@@ -143,7 +144,8 @@ class Sheet:
 
     def _as_plain_rows(self, group: Sequence[str]) -> PlainRows | None:
         """Return the lines as PlainRows, or None if any of them needs the CSV reader."""
-        mark, others = self.delimiter, len(self.names) - 1
+        mark = self.delimiter
+        others = len(self.names) - 1
         if {*map(str.count, group, repeat(mark))} != {others}:
             return None
         text = "\n" + "".join(group)
@@ -240,7 +242,8 @@ class Sheet:
     def _marks(self) -> NumberFormat:
         if self._hints.decimal is not None:
             return NumberFormat(self._hints.decimal)
-        width, rows = len(self.names), self.first.rows
+        width = len(self.names)
+        rows = self.first.rows
         even = [row for row in rows if len(row) == width]
         columns = [self.without_unit(place, cells) for place, cells in enumerate(zip(*even, strict=True))]
         marks = number_formats.detect_number_format(
@@ -257,7 +260,8 @@ class _Row:
     __slots__ = ("_is_data", "cells", "line")
 
     def __init__(self, line: int, cells: list[str]) -> None:
-        self.line, self.cells = line, cells
+        self.line = line
+        self.cells = cells
         self._is_data: bool | None = None
 
     @property
@@ -321,7 +325,8 @@ def _cells(line: str, delimiter: str) -> list[str]:
 
 
 def _read_sample(lines: Iterator[str]) -> list[str]:
-    sample, size = [], 0
+    sample = []
+    size = 0
     for line in lines:
         sample.append(line)
         size += len(line)

@@ -26,7 +26,8 @@ class TextLines(Iterator[str]):
     """An iterator over a file's lines. A line longer than `line_bytes_max` raises InputError."""
 
     def __init__(self, path: Path, line_bytes_max: int) -> None:
-        self.path, self.used_fallback_encoding = path, False
+        self.path = path
+        self.used_fallback_encoding = False
         self._line_bytes_max = line_bytes_max
         self._count = 0
         self._lines = self._read()
