@@ -7,7 +7,8 @@ from html.parser import HTMLParser
 
 from loggos.tour.lock_checks import prove
 from loggos.tour.lock_records import LockHistory
-from loggos.tour.report import lock_body, render
+from loggos.tour.main import EXIT_FAILED, EXIT_OK, ChapterResult
+from loggos.tour.report import ChapterSummary, lock_body, render, with_summary
 from loggos.tour.stream_checks import BrokerFault, StreamHistory
 from loggos.tour.stream_checks import prove as prove_streams
 from loggos.tour.stream_report import stream_body
@@ -101,3 +102,20 @@ def test_the_streams_chapter_shows_its_faults_and_what_was_proven() -> None:
         "2 lines are missing",
     ):
         assert words in body, words
+
+
+def test_the_report_opens_with_each_chapters_outcome_and_links_to_it() -> None:
+    broken = story()
+    del broken.increments[3]
+    results = [
+        ChapterResult(EXIT_OK, "<h1>good</h1>", prove(story())),
+        ChapterResult(EXIT_FAILED, "<h1>bad</h1>", prove(broken)),
+        ChapterResult(EXIT_OK, ""),
+        ChapterResult(EXIT_FAILED, ""),
+    ]
+    chapters = [ChapterSummary(number, "<title>", each.outcome, each.body) for number, each in enumerate(results, 1)]
+    text = render(with_summary(chapters), {}, [])
+    opening = text.partition("<h1>good</h1>")[0]
+    for words in ("All 5 checks passed", "of 5 checks: None was lost", "Skipped", "did not finish", "4: &lt;title&gt;"):
+        assert words in opening, words
+    assert re.findall(r'href="#(.*?)"', text) == re.findall(r' id="(.*?)"', text) == ["chapter-1", "chapter-2"]

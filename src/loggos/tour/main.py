@@ -10,7 +10,7 @@ import platform
 import shutil
 import signal
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from importlib.metadata import version
 from pathlib import Path
@@ -26,7 +26,7 @@ from loggos.tour.balancing_experiment import LoadSpec
 from loggos.tour.lock_chapter import LockChapter, LockOptions
 from loggos.tour.lock_checks import Proof, prove
 from loggos.tour.lock_records import LockHistory
-from loggos.tour.report import lock_body, render
+from loggos.tour.report import ChapterSummary, lock_body, render, with_summary
 from loggos.tour.screen import TourScreen
 
 COMMANDS: Final = ("python3 dev.py tour", "loggos tour --report tour-report.html", "loggos tour --chapter 1")
@@ -49,6 +49,17 @@ class ChapterResult(NamedTuple):
 
     code: int
     body: str
+    proofs: Sequence[Proof] = ()
+
+    @property
+    def outcome(self) -> str:
+        """One sentence for the report's summary."""
+        if not self.proofs:
+            return "Skipped: an optional package is missing." if self.code == EXIT_OK else "FAILED: the chapter did not finish."
+        failed = [proof.title for proof in self.proofs if not proof.holds]
+        if failed:
+            return f"FAILED {len(failed)} of {len(self.proofs)} checks: {'; '.join(failed)}."
+        return f"All {len(self.proofs)} checks passed."
 
 
 def run(chapter: int | None = None, report: Path = Path("tour-report.html"), sizes: TourSizes = TourSizes()) -> int:
@@ -63,8 +74,12 @@ def run(chapter: int | None = None, report: Path = Path("tour-report.html"), siz
         numbers = list(CHAPTERS) if chapter is None else [chapter]
         facts = machine_facts()
         results = [CHAPTERS[number][1](number, screen, facts, sizes) for number in numbers]
-        if bodies := [one.body for one in results if one.body]:
-            write_report(report, render(bodies, {**facts, **software()}, COMMANDS))
+        chapters = [
+            ChapterSummary(number, CHAPTERS[number][0], result.outcome, result.body)
+            for number, result in zip(numbers, results, strict=True)
+        ]
+        if any(result.body for result in results):
+            write_report(report, render(with_summary(chapters), {**facts, **software()}, COMMANDS))
             screen.line()
             screen.line(f"  the report is {report}")
         return max(one.code for one in results)
@@ -108,6 +123,7 @@ def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> C
     directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
     code = EXIT_FAILED
     body = ""
+    proofs: list[Proof] = []
     try:
         proofs, body = play(directory)
         code = EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED
@@ -121,7 +137,7 @@ def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> C
             screen.line(f"  the data and logs are kept in {directory}", "red")
         else:
             shutil.rmtree(directory, ignore_errors=True)
-    return ChapterResult(code, body)
+    return ChapterResult(code, body, proofs)
 
 
 def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
@@ -136,7 +152,8 @@ def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourS
         screen.line(f"  skipped: it needs {error.name}; install it with: pip install 'loggos[plan]'", "yellow")
         return ChapterResult(EXIT_OK, "")
     results, proofs = chapter.run(screen, sizes.load)
-    return ChapterResult(EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED, planning_body(results, proofs))
+    code = EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED
+    return ChapterResult(code, planning_body(results, proofs), proofs)
 
 
 def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:

@@ -9,7 +9,7 @@ from collections import Counter as Tally
 from collections.abc import Mapping, Sequence
 from html import escape
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 from loggos.lib.charts import charts
 from loggos.lib.charts.page import page
@@ -147,9 +147,40 @@ def facts_list(facts: Mapping[str, str]) -> str:
     return "<dl>" + "".join(f"<dt>{escape(name)}</dt><dd>{escape(value)}</dd>" for name, value in facts.items()) + "</dl>"
 
 
+class ChapterSummary(NamedTuple):
+    """A chapter's line in the report's summary. `body` is its HTML, or "" if it was skipped or did not finish."""
+
+    number: int
+    title: str
+    outcome: str
+    body: str
+
+
+def summary(chapters: Sequence[ChapterSummary]) -> str:
+    """Return the opening of the report: each chapter's outcome, with a link to the chapter."""
+    intro = (
+        "Each chapter ran a real workload on this machine and checked its claims against what it recorded. "
+        "A chapter lists its checks first, followed by the measurements."
+    )
+    items = []
+    for chapter in chapters:
+        title = escape(f"Chapter {chapter.number}: {chapter.title}")
+        link = f'<a href="#chapter-{chapter.number}">{title}</a>' if chapter.body else title
+        items.append(f"<li>{link}<div>{escape(chapter.outcome)}</div></li>")
+    contents = section("Summary and contents", "", '<ul class="proofs">' + "".join(items) + "</ul>")
+    return f'<h1>The Loggos tour</h1><p class="soft">{escape(intro)}</p>{contents}'
+
+
+def with_summary(chapters: Sequence[ChapterSummary]) -> list[str]:
+    """Return the summary followed by the chapters that it links to, as `render` takes them."""
+    bodies = [f'<div id="chapter-{chapter.number}">{chapter.body}</div>' for chapter in chapters if chapter.body]
+    return [summary(chapters), *bodies]
+
+
 def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[str]) -> str:
-    """Return the whole page. `bodies` are the chapters, `facts` describe the machine and the software, and `commands` run the
-    tour.
+    """Return the whole page.
+
+    `bodies` are the chapters, `facts` describe the machine and the software, and each of `commands` runs the tour.
     """
     closing = [
         section("The machine", "", facts_list(facts)),
