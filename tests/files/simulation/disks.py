@@ -27,7 +27,7 @@ class Disks:
         return [block for block in machine.blocks.all if block.uses] if machine else []
 
     def is_sound(self, block):
-        return len(block.holders) >= min(block.wanted, 2) and all(self.is_good(node, block) for node in block.holders)
+        return len(block.holders) >= min(block.target_replication, 2) and all(self.is_good(node, block) for node in block.holders)
 
     def look(self):
         for block in self.in_use():
@@ -68,4 +68,4 @@ class Disks:
             return False
         named = {(node, str(block.id)) for block in machine.blocks.all for node in block.holders}
         there = {(node, name) for node, host in enumerate(hosts, 1) for name in shelf_of(host).entries}
-        return there <= named and all(len(block.holders) == block.wanted and self.is_sound(block) for block in self.in_use())
+        return there <= named and all(len(block.holders) == block.target_replication and self.is_sound(block) for block in self.in_use())
