@@ -1,5 +1,28 @@
-"""`python -m loggos`: the command line."""
+"""The entry point of the `loggos` command and of `python -m loggos`.
 
-from loggos.cli.entry import main
+It adds the tools (tour, benchmarks, simulator) to the commands of `cli/`. The tools are a layer above `cli/`, so only this module
+knows both.
+"""
 
-main()
+from __future__ import annotations
+
+from loggos.cli.entry import Command, prepare_process
+
+_PANEL = "Tools"
+TOOLS = (
+    Command("tour", _PANEL, "Run a guided demonstration on a real cluster, with faults.", "loggos.tour.command:tour"),
+    Command("bench", _PANEL, "Benchmark against Apache ZooKeeper, Kafka and Hadoop.", "loggos.bench.main:bench_app"),
+    Command("sim", _PANEL, "Test whole clusters in the deterministic simulator.", "loggos.sim.scenarios.main:sim"),
+)
+
+
+def main() -> None:
+    """Run the command in `sys.argv`, and exit with its code."""
+    prepare_process()
+    from loggos.cli.main import main as run_cli  # slow to import, so the signal handlers come first
+
+    run_cli(TOOLS)
+
+
+if __name__ == "__main__":
+    main()

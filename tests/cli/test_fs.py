@@ -12,7 +12,7 @@ import pytest
 
 from loggos.base.errors import ClientError
 from loggos.cli.fs.main import main
-from loggos.cli.fs.shell import VERBS, FsShell
+from loggos.cli.fs.shell import FsShell
 from loggos.cli.fs.transfers import open_transfers
 from loggos.client.files.atomic_write import temporary_path
 from loggos.client.files.filesystem import LoggosFileSystem
@@ -32,10 +32,6 @@ def fs(cell, capsys):
         return said
 
     return run
-
-
-def test_every_verb_has_its_help():
-    assert all(each.usage in each.parser(name).format_help() for name, each in VERBS.items())
 
 
 def test_a_mirror_there_and_back_copies_only_what_differs(fs, top, tmp_path):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import ConfigError
-from loggos.bench.main import parser
+from loggos.bench.main import main as run_bench
 from loggos.cli.node_flags import config_overrides
 from loggos.host.processes import child_environment
 from loggos.node.config import CoordinationConfig, NodeConfig, Ports, load
@@ -168,7 +168,5 @@ def test_a_node_runs_by_flags_alone(tmp_path: Path) -> None:
     "words", ["failover --rounds 0", "failover --hold nan", "coordination --repeats -1", "coordination --seconds 0"]
 )
 def test_a_benchmark_of_nothing_is_refused(words: str, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as ended:
-        parser().parse_args(words.split())
-    assert ended.value.code == 2
+    assert run_bench(words.split()) == 2
     assert "nothing would be measured" in (said := capsys.readouterr().err) or "more than 0 seconds" in said

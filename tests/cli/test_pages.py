@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 
-from loggos.cli.main import app
+from loggos.__main__ import TOOLS
+from loggos.cli.main import build_app
 from loggos.cli.ports import ports_of
 from loggos.cli.status import cluster_status
 from loggos.host.processes import child_environment
@@ -72,6 +73,7 @@ def test_every_page_is_linked_and_there() -> None:
 @pytest.mark.parametrize("page", [README, OPERATIONS, BENCHMARKS], ids=["README.md", "operations.md", "bench/README.md"])
 def test_every_command_that_is_named_exists(page: str) -> None:
     """With the options that it is given."""
+    app = build_app(TOOLS)
     known = {command.name or command.callback.__name__ for command in app.registered_commands}  # type: ignore[union-attr]
     groups = {group.name for group in app.registered_groups}
     commands = [words[words.index("loggos") + 1 :] for words in typed(page) if "loggos" in words and words[0] != "git"]

@@ -112,7 +112,7 @@ def test_what_is_no_address_is_refused_with_one_for_clients() -> None:
 def test_a_port_that_takes_connections_and_says_nothing_is_told_from_none() -> None:
     with socket.create_server((HOST, 0)) as server:
         (answer,) = cluster_status(f"{HOST}:{server.getsockname()[1]}", 0.05, only=True)
-    assert "is this its port for clients" in answer["error"]
+    assert "or this is another port" in answer["error"]
 
 
 def test_a_node_without_a_leader_is_told_from_one_that_is_down() -> None:

@@ -13,7 +13,7 @@ import pytest
 from typer.testing import CliRunner
 
 from loggos.base.errors import LoggosError
-from loggos.cli.main import app
+from loggos.cli.main import build_app
 from loggos.cli.status import send_four_letter_word
 from loggos.node.config import parse_address
 from loggos.testing import Cluster, start_cluster
@@ -21,6 +21,7 @@ from tests.cli.test_status import answering, conf
 from tests.client.providers import free_port
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
+app = build_app()
 pytestmark = [pytest.mark.process, pytest.mark.interop]
 
 
@@ -107,7 +108,7 @@ def test_a_partition_and_a_group_say_why(cluster: Cluster) -> None:
         consumer.poll(0.1)
     consumer.close()
     assert "generation 1: " in run(cluster, "topic", "why", "curious")
-    with pytest.raises(LoggosError, match="nothing is known of reasons/7"):
+    with pytest.raises(LoggosError, match="partition reasons/7 does not exist"):
         run(cluster, "topic", "why", "reasons/7")
 
 
@@ -159,12 +160,12 @@ def test_the_broker_is_found_although_the_console_is_unreachable(cluster: Cluste
 
 
 def test_what_is_not_there_is_said(cluster: Cluster) -> None:
-    with pytest.raises(LoggosError, match="there is no group nobody"):
+    with pytest.raises(LoggosError, match="group nobody does not exist"):
         run(cluster, "group", "show", "nobody")
-    with pytest.raises(LoggosError, match="topic nothing: unknown topic or partition"):
+    with pytest.raises(LoggosError, match="topic nothing does not exist"):
         run(cluster, "topic", "show", "nothing")
 
 
 def test_why_says_so_when_no_node_answers() -> None:
-    with pytest.raises(LoggosError, match="no node answers at"):
+    with pytest.raises(LoggosError, match="cannot connect to"):
         CliRunner().invoke(app, ["topic", "why", "orders/0", "--cluster", f"127.0.0.1:{free_port()}"], catch_exceptions=False)

@@ -12,10 +12,11 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from loggos.base.errors import LoggosError
-from loggos.cli.main import app
+from loggos.cli.main import build_app
 from tests.interop import kafka
 
 topics = pytest.importorskip("loggos.client.streams.topic")
+app = build_app()
 pytestmark = [pytest.mark.process, pytest.mark.interop, pytest.mark.slow]
 LINES = b"caf\xe9\r\n\n\x00\xff\n"
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from loggos.base.errors import ConfigError
 from loggos.sim.checkers import Violation
 from loggos.sim.environment.nemesis import FaultSchedule, FaultStep
 from loggos.sim.scenarios import report
@@ -180,7 +180,7 @@ def test_seeds_are_one_a_range_or_a_list() -> None:
     assert parse_seeds("3..6") == [3, 4, 5, 6]
     assert parse_seeds("1,5,4..6") == [1, 5, 4, 6]
     for wrong in ("", "a", "5..3", "1..", "..4", "-1", "0..99999999", "1,,2"):
-        with pytest.raises(argparse.ArgumentTypeError):
+        with pytest.raises(ConfigError):
             parse_seeds(wrong)
 
 
@@ -193,7 +193,7 @@ def test_seeds_are_one_a_range_or_a_list() -> None:
         (["--seeds", "1", "--plant", "no.such:thing"], "no parts called"),
         (["--seeds", "1", "--schedule", "no/such/file"], "cannot read"),
         (["--seeds", "1..2", "--trace"], "one seed"),
-        (["--seeds", "1", "--jobs", "0"], "not a number from 1 up"),
+        (["--seeds", "1", "--jobs", "0"], "--jobs"),
     ],
 )
 def test_wrong_options_are_told_and_end_with_2(options: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:

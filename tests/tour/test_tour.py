@@ -67,7 +67,7 @@ def heed_interrupts() -> None:
 
 def start_tour(directory: Path) -> subprocess.Popen[bytes]:
     """The tour in the middle of its work: the first fault is behind it."""
-    words = [sys.executable, "-m", "loggos.cli.main", "tour", "--report", str(directory / "report.html")]
+    words = [sys.executable, "-m", "loggos", "tour", "--report", str(directory / "report.html")]
     environment = {**child_environment(), "TMPDIR": str(directory)}
     tour = subprocess.Popen(words, stdout=subprocess.PIPE, env=environment, start_new_session=True, preexec_fn=heed_interrupts)
     assert tour.stdout is not None
@@ -113,7 +113,7 @@ def test_it_ends_in_order_when_nobody_reads_on(tmp_path: Path) -> None:
 @pytest.mark.parametrize("times", [1, 2])
 def test_decisions_that_are_interrupted_end_with_one_line(tmp_path: Path, times: int) -> None:
     """In the middle of the load, with hundreds of requests under way; the second Ctrl-C comes while the first is heeded."""
-    words = [sys.executable, "-m", "loggos.cli.main", "tour", "--chapter", "2", "--report", str(tmp_path / "report.html")]
+    words = [sys.executable, "-m", "loggos", "tour", "--chapter", "2", "--report", str(tmp_path / "report.html")]
     output = (tmp_path / "output").open("w+b")
     tour = subprocess.Popen(
         words, stdout=subprocess.PIPE, stderr=output, env=child_environment(), start_new_session=True, preexec_fn=heed_interrupts

@@ -158,6 +158,7 @@ class Node:
             "writes_stopped": replica.writes_stopped,
             "writes_refused": replica.write_rejection_reason,
             **{name: value for service in self.services for name, value in service.status().items()},
+            "peer": self.config.address_of(self.config.own_address[1]),
             "nodes": {str(int(node)): address for node, address in self.member.client_addresses().items()},
             "away": self.member.disconnected_peers(),
         }

@@ -1,2 +1,1 @@
-"""The command line. Exit codes: 0 done, 1 a check or a node failed, 2 wrong usage or configuration, 3 the cluster
-cannot be reached."""
+"""The command line. `main.py` lists the commands, and `exit_codes.py` defines their exit codes and shared error messages."""

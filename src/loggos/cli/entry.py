@@ -1,25 +1,35 @@
-"""Where the command `loggos` begins. It hears signals to stop before it imports anything heavy: that takes a second on a small
-machine, and longer on a busy one."""
+"""What the `loggos` command needs before its slow imports, which take a second on a small machine and longer on a busy one."""
 
 from __future__ import annotations
 
 import gc
 import sys
+from importlib import import_module
+from typing import NamedTuple
 
 from loggos.host.signals import exit_on_stop_signals
 
-SERVER_COMMANDS = ("node", "up")  # commands that run until they are told to stop
-SHORT_LIVED_COMMANDS = (
-    "job",
-    "fs",
-    "hadoop",
-)  # often done in less time than their imports take, of which collections are a tenth
+SERVER_COMMANDS = ("node", "up")  # these run until a signal stops them
+SHORT_LIVED_COMMANDS = ("job", "fs", "hadoop")  # imports dominate their run time, and garbage collection is a tenth of that
+
+
+class Command(NamedTuple):
+    """A top-level command. `target` is "module:name" of a function or a `typer.Typer`, imported only when it is needed."""
+
+    name: str
+    panel: str
+    summary: str
+    target: str
+
+
+def prepare_process() -> None:
+    """Install the signal handlers and tune the garbage collector for the command in `sys.argv`."""
+    name = sys.argv[1] if len(sys.argv) > 1 else ""
+    exit_on_stop_signals(is_graceful=name in SERVER_COMMANDS)
+    if name in SHORT_LIVED_COMMANDS:
+        gc.set_threshold(100_000)
 
 
 def main() -> None:
-    exit_on_stop_signals(is_graceful=sys.argv[1:2] != [] and sys.argv[1] in SERVER_COMMANDS)
-    if sys.argv[1:2] and sys.argv[1] in SHORT_LIVED_COMMANDS:
-        gc.set_threshold(100_000)
-    from loggos.cli.main import main as run
-
-    run()
+    """Run `loggos.__main__`. Scripts that were installed with an earlier release name this function as their entry point."""
+    import_module("loggos.__main__").main()

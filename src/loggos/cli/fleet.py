@@ -9,9 +9,10 @@ from typing import Annotated
 
 import typer
 
+from loggos.cli.framework import JsonOption, command_group
 from loggos.lib.report_files import check_report_path, write_report
 
-fleet_app = typer.Typer(help="Resource management: what runs where, and what if it were decided otherwise.", no_args_is_help=True)
+fleet_app = command_group("Compare scheduling policies on a workload trace.")
 
 
 @fleet_app.callback()
@@ -21,14 +22,12 @@ def fleet() -> None:
 
 @fleet_app.command()
 def whatif(
-    trace: Annotated[Path, typer.Option(help="Folder with the trace's CSV files: nodes and pods, known by their headers")],
-    policy: Annotated[list[str] | None, typer.Option(help="A score, several times if wanted, or all")] = None,
-    report: Annotated[Path | None, typer.Option(help="Write an HTML page with plots here")] = None,
-    departures: Annotated[
-        bool, typer.Option("--departures", help="Pods come and go at their times, and wait if they must")
-    ] = False,
-    learn: Annotated[bool, typer.Option("--learn", help="Scores get to know the workload only on the way")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="JSON for programs")] = False,
+    trace: Annotated[Path, typer.Option(help="Directory with CSV files of nodes and pods, recognised by their headers")],
+    policy: Annotated[list[str] | None, typer.Option(help="Scoring policy; repeatable [default: all]")] = None,
+    report: Annotated[Path | None, typer.Option(help="Write an HTML report with plots to this file")] = None,
+    departures: Annotated[bool, typer.Option("--departures", help="Replay departures too; pods wait if they do not fit")] = False,
+    learn: Annotated[bool, typer.Option("--learn", help="Policies learn the workload during the replay")] = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Replay a trace under several policies, and compare the resources left unallocated.
 

@@ -21,6 +21,7 @@ from loggos.app.connection_limits import ConnectionLimits, connection_limits, de
 from loggos.app.services.registry import load_services
 from loggos.base.errors import ConfigError, DamageError, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS
+from loggos.cli.exit_codes import ExitCode
 from loggos.cli.ports import check_ports_free
 from loggos.console.http import ConsoleServer
 from loggos.console.pages import console_pages
@@ -38,7 +39,9 @@ from loggos.node.origin_check import OriginCheck
 if TYPE_CHECKING:
     from loggos.host.prefork import PreforkedProcess
 
-EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+EXIT_OK = ExitCode.OK
+EXIT_FAILED = ExitCode.FAILED
+EXIT_USAGE = ExitCode.USAGE
 POLL_S = 0.002
 MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # takes the data directory and a handler for failed tasks
 
@@ -91,7 +94,7 @@ class NodeProcess:
         self._make_env = make_env
         stderr = open(os.devnull, "w") if quiet else sys.stderr  # noqa: SIM115 (lives as long as the process)
         self.log = EventLog(Path(config.data) / "node.log", config.id, stderr)
-        self.exit_code = EXIT_OK
+        self.exit_code: int = EXIT_OK
         self._stop = asyncio.Event()
         self._env: HostEnvironment | None = None
         self._is_crash_looping = False
@@ -123,7 +126,7 @@ class NodeProcess:
         return EXIT_OK
 
     def _connection_limits(self) -> ConnectionLimits:
-        """Derive the connection limits from the limit of open files, and log if that is low. Raises ConfigError if it is too low."""
+        """Derive connection limits from the limit of open files. Logs if that is low, and raises ConfigError if too low."""
         descriptors, peers = raise_descriptor_limit(), len(self.config.peer_addresses()) - 1
         limits = connection_limits(descriptors, peers)
         if limits.clients < CONNECTIONS_MAX:

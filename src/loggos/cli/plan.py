@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from loggos.base.errors import ConfigError, InputError
+from loggos.cli.exit_codes import warn
+from loggos.cli.framework import JsonOption, command_group
 from loggos.cli.plan_data import (
     DAY_S,
     DAYS,
@@ -26,7 +28,6 @@ from loggos.cli.plan_data import (
     load_observation,
     report_findings,
     request_rate,
-    warn,
 )
 from loggos.lib.report_files import check_report_path, write_report
 from loggos.lib.tabular.text import decode_text, read_small_text
@@ -40,29 +41,28 @@ if TYPE_CHECKING:
     from loggos.planner.report.figures import Outlook
     from loggos.planner.types import Estimate, Series
 
-plan_app = typer.Typer(help="How many machines, of what size, and why; which services fit an application.", no_args_is_help=True)
+plan_app = command_group("Size a cluster, forecast its load, and choose services for an application.")
 
 MONTH_S = 365.25 * 86_400 / 12
 SEED = 1  # for the simulated futures, so that the same data always give the same plan
-JsonOption = Annotated[bool, typer.Option("--json", help="JSON for programs")]
-SeriesOption = Annotated[str | None, typer.Option("--series", help="Which series of the data; not needed if there is one")]
-DataArgument = Annotated[str, typer.Argument(help="A table, Prometheus text, a saved answer of its API, or a server's address")]
-QueryOption = Annotated[str | None, typer.Option("--query", help="What to ask a Prometheus server for")]
-DaysOption = Annotated[float | None, typer.Option("--days", help=f"How far back to ask a server: {DAYS:g} unless told")]
-StepOption = Annotated[float | None, typer.Option("--step-s", help=f"Seconds between a server's points: {STEP_S:g} unless told")]
-TokenOption = Annotated[str | None, typer.Option("--token", help=f"Bearer token for a server: {TOKEN_VARIABLE} unless told")]
-UserOption = Annotated[str | None, typer.Option("--user", help=f"NAME[:PASSWORD] for a server: {PASSWORD_VARIABLE} unless told")]
+SeriesOption = Annotated[str | None, typer.Option("--series", help="The series to use, if the data has several")]
+DataArgument = Annotated[str, typer.Argument(help="A table, Prometheus text, a saved API response, or a Prometheus URL")]
+QueryOption = Annotated[str | None, typer.Option("--query", help="PromQL query for a Prometheus server")]
+DaysOption = Annotated[float | None, typer.Option("--days", help=f"Days of history to query [default: {DAYS:g}]")]
+StepOption = Annotated[float | None, typer.Option("--step-s", help=f"Query resolution in seconds [default: {STEP_S:g}]")]
+TokenOption = Annotated[str | None, typer.Option("--token", help=f"Bearer token for the server [default: ${TOKEN_VARIABLE}]")]
+UserOption = Annotated[
+    str | None, typer.Option("--user", help=f"NAME[:PASSWORD] for the server [default password: ${PASSWORD_VARIABLE}]")
+]
 CsvOption = Annotated[
     list[str] | None,
-    typer.Option(
-        "--csv", metavar="KEY=VALUE", help="How a table is written, if it is taken wrongly: see docs/guides/planning.md"
-    ),
+    typer.Option("--csv", metavar="KEY=VALUE", help="Override the detected table format: see docs/guides/planning.md"),
 ]
 EveryOption = Annotated[
-    str | None, typer.Option("--every", metavar="LENGTH[:RULE]", help="Other steps for the load: 1h:max, 15min:mean")
+    str | None, typer.Option("--every", metavar="LENGTH[:RULE]", help="Resample the load, as in 1h:max or 15min:mean")
 ]
-ReportOption = Annotated[Path | None, typer.Option("--report", help="Write a report here: .html or .md")]
-SampleOption = Annotated[bool, typer.Option("--sample", help="Print a sample input and stop")]
+ReportOption = Annotated[Path | None, typer.Option("--report", help="Write a report to this .html or .md file")]
+SampleOption = Annotated[bool, typer.Option("--sample", help="Print a sample input and exit")]
 
 
 def require_plan_extra(load: Callable[[str], object] = importlib.import_module) -> None:
@@ -86,7 +86,7 @@ def renderer(path: Path) -> Callable[[Report], str]:
     kinds = {".html": html.render, ".htm": html.render, ".md": markdown.render}
     render = kinds.get(path.suffix.lower())
     if render is None:
-        raise InputError(f"a report is .html or .md, not {path.name}: name it so")
+        raise InputError(f"a report is .html or .md, not {path.name}: change its extension")
     return render
 
 
@@ -106,7 +106,7 @@ def save_report(report: Report, path: Path) -> None:
 @plan_app.command()
 def make(
     intent: Annotated[Path | None, typer.Option(help="The intent, a TOML file; - is standard input")] = None,
-    data: Annotated[str | None, typer.Option(help="Measured requests per second: its forecast replaces load.per_s")] = None,
+    data: Annotated[str | None, typer.Option(help="Measured requests per second; their forecast replaces load.per_s")] = None,
     series: SeriesOption = None,
     query: QueryOption = None,
     days: DaysOption = None,
@@ -116,9 +116,9 @@ def make(
     csv: CsvOption = None,
     every: EveryOption = None,
     report: ReportOption = None,
-    per_node: Annotated[float | None, typer.Option(help="Without an intent: requests/s that keep one machine busy")] = None,
-    price: Annotated[float, typer.Option(help="Without an intent: what a machine costs in a month")] = 1.0,
-    months: Annotated[float, typer.Option(help="Without an intent: how far ahead")] = 6.0,
+    per_node: Annotated[float | None, typer.Option(help="Without an intent: requests/s that saturate one machine")] = None,
+    price: Annotated[float, typer.Option(help="Without an intent: monthly cost of one machine")] = 1.0,
+    months: Annotated[float, typer.Option(help="Without an intent: months to plan ahead")] = 6.0,
     force: Annotated[bool, typer.Option(help="Forecast beyond twice the history")] = False,
     as_json: JsonOption = False,
     sample: SampleOption = False,
@@ -180,7 +180,7 @@ def intent_text(intent: Path | None, per_node: float | None, price: float, month
     if intent is None and per_node is not None:
         return quick_intent(per_node, price, months), "--per-node"
     raise InputError(
-        "name the intent with --intent FILE (--sample prints one to begin with), or what one machine carries with --per-node"
+        "name the intent with --intent FILE (--sample prints one to begin with), or the capacity of one machine with --per-node"
     )
 
 
@@ -407,9 +407,9 @@ def forecast_command(
     user: UserOption = None,
     csv: CsvOption = None,
     every: EveryOption = None,
-    months: Annotated[float, typer.Option(help="How far ahead, after the lead time")] = 3.0,
-    lead_days: Annotated[float, typer.Option(help="From an order to a node that serves")] = 14.0,
-    force: Annotated[bool, typer.Option(help="Also beyond twice the history")] = False,
+    months: Annotated[float, typer.Option(help="Months to forecast, after the lead time")] = 3.0,
+    lead_days: Annotated[float, typer.Option(help="Days from ordering a node until it serves")] = 14.0,
+    force: Annotated[bool, typer.Option(help="Forecast beyond twice the history")] = False,
     as_json: JsonOption = False,
     maximum: Annotated[
         float | None, typer.Option("--max", help="Upper bound of the series; by default 100 for a percentage, 1 for a ratio")

@@ -6,13 +6,13 @@ Their interpretation belongs to `planner/`.
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote
 
 from loggos.base.errors import InputError
+from loggos.cli.exit_codes import warn
 
 if TYPE_CHECKING:
     from loggos.planner.observe.findings import Finding, Observation
@@ -22,11 +22,6 @@ DAY_S: Final = 86_400.0
 DAYS, STEP_S = 365.0, 3_600.0  # the default range and resolution of a query
 TOKEN_VARIABLE: Final = "LOGGOS_PROMETHEUS_TOKEN"
 PASSWORD_VARIABLE: Final = "LOGGOS_PROMETHEUS_PASSWORD"
-
-
-def warn(line: str) -> None:
-    """Print one line on standard error."""
-    print(f"loggos: {line}", file=sys.stderr, flush=True)
 
 
 class DataSource(NamedTuple):
@@ -65,8 +60,8 @@ def reject_server_options(source: DataSource) -> None:
     if source.server_options:
         ahead = "" if source.days is None else "; how far ahead a forecast looks is --months, in an intent horizon_months"
         raise InputError(
-            f"{source.server_options}: only for a Prometheus server (http://HOST:PORT), and {source.data} is a file, which is read whole:"
-            f" leave that out{ahead}"
+            f"{source.server_options}: only for a Prometheus server (http://HOST:PORT), and {source.data} is a file,"
+            f" which is read whole: leave that out{ahead}"
         )
 
 

@@ -1,6 +1,7 @@
-"""`loggos status`: asks each node with the four-letter word `srvr`, so it works on Loggos and on Apache ZooKeeper alike.
+"""Collects the data for `loggos status`.
 
-A node of Loggos knows where clients reach the others, and its console tells: so one address is enough to ask a whole cell.
+Each node is queried with the four-letter word `srvr`, which works on Loggos and on Apache ZooKeeper. The console of a Loggos node
+also lists the other nodes and the node's services, so one address is enough to inspect a whole cluster.
 """
 
 from __future__ import annotations
@@ -9,15 +10,16 @@ import http.client
 import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, Final
 
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_BYTES_MAX
+from loggos.cli.exit_codes import ExitCode
+from loggos.cli.probe import HTTP, KAFKA, NOT_SERVING, ZOOKEEPER, describe_os_error, probe
 from loggos.node.config import parse_address
 
-ZOOKEEPER_PORT = 2181
-NOT_SERVING = "not currently serving requests"  # so do servers of both kinds put it
-FIELDS = {
+NO_LEADER: Final = "the node runs, but has no leader: its node.log names the missing nodes"
+FIELDS: Final = {
     "Zookeeper version": "version",
     "Latency min/avg/max": "latency",
     "Connections": "connections",
@@ -29,9 +31,17 @@ FIELDS = {
     "Data process crash loop": "crash_loop",
 }
 
+# The health of a service. "starting" and "draining" are passed on from the registration of the data process.
+OK: Final = "ok"
+DOWN: Final = "down"
+READ_ONLY: Final = "read-only"
+UNREACHABLE: Final = "unreachable"  # not known to be down, but it does not respond to this machine: a firewall may be the cause
+_CLIENT_PROTOCOLS: Final = {"kafka": KAFKA, "webhdfs": HTTP}
+_INTERNAL_SERVICES: Final = ("replicas", "blocks")  # only other nodes connect to these, so they are not probed
+
 
 def send_four_letter_word(host: str, port: int, word: bytes, timeout_s: float) -> str:
-    """The whole answer. OSError when the node cannot be reached in time."""
+    """Return the node's whole response. Raises OSError if the node cannot be reached in time."""
     with socket.create_connection((host, port), timeout=timeout_s) as connection:
         connection.sendall(word)
         pieces = []
@@ -41,52 +51,84 @@ def send_four_letter_word(host: str, port: int, word: bytes, timeout_s: float) -
 
 
 def parse_srvr(text: str) -> dict[str, Any]:
-    answer: dict[str, Any] = {}
+    """Return the known lines of a response to `srvr`, by their JSON keys."""
+    fields: dict[str, Any] = {}
     for line in text.splitlines():
         name, colon, value = line.partition(":")
         if colon and name in FIELDS:
-            answer[FIELDS[name]] = value.strip()
-    return answer
+            fields[FIELDS[name]] = value.strip()
+    return fields
 
 
 def with_port(address: str) -> str:
-    """ "host:port"; a host alone is at ZooKeeper's port, as for every client. ConfigError: no address."""
-    try:
-        parse_address(address)
-        return address
-    except ConfigError:
-        found = f"{address}:{ZOOKEEPER_PORT}"
+    """Return "host:port", with ZooKeeper's standard port if there is none. Raises ConfigError if it is not an address."""
+    for candidate in (address, f"{address}:{ZOOKEEPER.default_port}"):
         try:
-            parse_address(found)
+            parse_address(candidate)
         except ConfigError:
-            raise ConfigError(f"the address {address!r} is not host:port: write for example 127.0.0.1:{ZOOKEEPER_PORT}") from None
-        return found
+            continue
+        return candidate
+    raise ConfigError(f"the address {address!r} is not host:port: write for example 127.0.0.1:{ZOOKEEPER.default_port}")
+
+
+def parse_cluster(cluster: str) -> list[str]:
+    """Return each "host:port" of a --cluster value, without its chroot. Raises ConfigError if it is empty or invalid."""
+    addresses = [with_port(part.strip()) for part in cluster.partition("/")[0].split(",") if part.strip()]
+    if not addresses:
+        raise ConfigError("--cluster names no address: write for example 127.0.0.1:2181")
+    return addresses
 
 
 def node_status(address: str, timeout_s: float) -> dict[str, Any]:
-    host, port = parse_address(address)
+    """Return one node's entry in `status --json`. It has the key "error" if the node does not serve."""
     try:
-        text = send_four_letter_word(host, port, b"srvr", timeout_s)
+        text = send_four_letter_word(*parse_address(address), b"srvr", timeout_s)
     except TimeoutError:
-        return {"address": address, "error": f"nothing said in {timeout_s:g} s: is this its port for clients, does it hang?"}
+        return {"address": address, "error": f"no response within {timeout_s:g} s: the node hangs, or this is another port"}
     except OSError as error:
-        return {"address": address, "error": f"{error.strerror or error}: is the node running?"}
-    answer = parse_srvr(text)
+        return {"address": address, "error": describe_os_error(error)}
     if NOT_SERVING in text:
-        return {"address": address, "error": "it runs, and has no leader: its log (node.log) says which nodes are missing"}
-    if "mode" not in answer:
-        return {"address": address, "error": text.strip()[:200] or "an empty answer: the node serves nobody now"}
-    if "crash_loop" in answer:
-        answer["crash_looping"] = True
-    status = console_status(address, timeout_s)
-    return {"address": address, **answer, **{key: status[key] for key in ("processes", "crash_looping") if status.get(key)}}
+        return {"address": address, "error": NO_LEADER}
+    entry = {"address": address, **parse_srvr(text)}
+    if "mode" not in entry:
+        return {"address": address, "error": text.strip()[:200] or "the connection was closed without a response"}
+    if "crash_loop" in entry:
+        entry["crash_looping"] = True
+    settings = node_configuration(address, timeout_s)
+    document = _read_console(address, settings, timeout_s, "/status")
+    entry |= {key: document[key] for key in ("node", "processes", "crash_looping") if document.get(key)}
+    entry["services"] = _services(entry, settings, document, timeout_s)
+    return entry
 
 
-def exit_code(answers: list[dict[str, Any]]) -> int:
-    """Return 3 if no node answers, 1 if some do not or a data process is in a crash loop, and else 0."""
-    if all("error" in answer for answer in answers):
-        return 3
-    return int(any("error" in answer or answer.get("crash_looping") for answer in answers))
+def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
+    """Return the address and health of each service of a node that responds."""
+    found = {"zookeeper": (entry["address"], READ_ONLY if "writes_refused" in entry else OK)}
+    own = next((each for each in document.get("parts", ()) if each["node"] == document.get("node")), {})
+    addresses = {name: settings[name] for name in _CLIENT_PROTOCOLS if name in settings} | own.get("addresses", {})
+    state = own.get("state", "live")
+    is_down = entry.get("crash_looping") or state == "fenced"
+    process_health = DOWN if is_down else OK if state == "live" else state
+    for name, protocol in _CLIENT_PROTOCOLS.items():
+        if name in addresses:
+            is_bound = not addresses[name].endswith(":0")  # only the registration knows a port that the system chose
+            responds = process_health == OK and is_bound and probe(addresses[name], protocol, timeout_s) is None
+            found[name] = addresses[name], UNREACHABLE if process_health == OK and not responds else process_health
+    if "consolePort" in settings:
+        found["console"] = f"{entry['address'].rpartition(':')[0]}:{settings['consolePort']}", OK if document else UNREACHABLE
+    if "peer" in document:
+        found["peer"] = document["peer"], OK  # the node has a leader, so its peer protocol works
+    found |= {name: (addresses[name], process_health) for name in _INTERNAL_SERVICES if name in addresses}
+    return {name: {"address": address, "health": health} for name, (address, health) in found.items()}
+
+
+def exit_code(nodes: list[dict[str, Any]]) -> int:
+    """Return 3 if no node serves, 1 if a node or a service is down or a data process is in a crash loop, and otherwise 0."""
+    if all("error" in node for node in nodes):
+        return ExitCode.UNREACHABLE
+    is_node_down = any("error" in node or node.get("crash_looping") for node in nodes)
+    is_service_down = any(service["health"] == DOWN for node in nodes for service in node.get("services", {}).values())
+    return ExitCode.FAILED if is_node_down or is_service_down else ExitCode.OK
 
 
 def node_configuration(address: str, timeout_s: float) -> dict[str, str]:
@@ -99,11 +141,17 @@ def node_configuration(address: str, timeout_s: float) -> dict[str, str]:
 
 
 def console_status(address: str, timeout_s: float, page: str = "/status") -> dict[str, Any]:
-    """What the node's console says of it; nothing of Apache ZooKeeper, or where the console is not to be reached from here."""
+    """Return a JSON page of the console of the node at this ZooKeeper address.
+
+    The result is empty for Apache ZooKeeper, and if the console cannot be reached from this machine.
+    """
+    return _read_console(address, node_configuration(address, timeout_s), timeout_s, page)
+
+
+def _read_console(address: str, settings: dict[str, str], timeout_s: float, page: str) -> dict[str, Any]:
     host, _ = parse_address(address)
     try:
-        values = node_configuration(address, timeout_s)
-        console = http.client.HTTPConnection(host, int(values["consolePort"]), timeout=timeout_s)
+        console = http.client.HTTPConnection(host, int(settings["consolePort"]), timeout=timeout_s)
         console.request("GET", page)
         document = json.loads(console.getresponse().read(STATUS_BYTES_MAX))
     except (OSError, http.client.HTTPException, ValueError, KeyError):
@@ -112,7 +160,7 @@ def console_status(address: str, timeout_s: float, page: str = "/status") -> dic
 
 
 def cluster_addresses(address: str, timeout_s: float) -> list[str]:
-    """The addresses of all nodes of the cell, as far as the node at this one knows them; this one alone if it does not tell."""
+    """Return the ZooKeeper addresses of all nodes that this node knows, or only its own if it does not list them."""
     document = console_status(address, timeout_s)
     try:
         known = {int(number): str(at) for number, at in document["nodes"].items() if at}
@@ -124,12 +172,11 @@ def cluster_addresses(address: str, timeout_s: float) -> list[str]:
 
 
 def cluster_status(cluster: str, timeout_s: float, only: bool = False) -> list[dict[str, Any]]:
-    """Every address of `cluster` ("host:port,…"), at once, in order; of a single one the whole cell, unless it is `only` that.
-    ConfigError: not addresses."""
-    addresses = [part.strip() for part in cluster.split(",") if part.strip()]
-    if not addresses:
-        raise ConfigError("--cluster names no address: write for example 127.0.0.1:2181")
-    addresses = [with_port(address) for address in addresses]
+    """Query the nodes of "host:port,…" concurrently, and return their entries in order.
+
+    A single address stands for its whole cluster, unless `only` is set. Raises ConfigError for an invalid address.
+    """
+    addresses = parse_cluster(cluster)
     if len(addresses) == 1 and not only:
         addresses = cluster_addresses(addresses[0], timeout_s)
     with ThreadPoolExecutor(max_workers=len(addresses)) as pool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 
@@ -25,7 +25,7 @@ def show(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> N
     widths = [max(len(str(row[i])) for row in (columns, *rows)) for i in range(len(columns))]
     print(title)
     for row in (columns, *rows):
-        print("  ".join(str(cell).ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+        print("  ".join(str(value).ljust(width) for value, width in zip(row, widths, strict=True)).rstrip())
 
 
 def show_nodes(description: dict[str, Any]) -> None:
@@ -43,24 +43,33 @@ def show_nodes(description: dict[str, Any]) -> None:
     print(f"connect with kazoo, or loggos.connect: {','.join(n['zookeeper'] for n in serving)}", flush=True)
 
 
-def show_status(answers: Sequence[dict[str, Any]]) -> None:
+def _process_problems(node: dict[str, Any]) -> Iterator[str]:
+    if "crash_loop" in node and "processes" not in node:  # the console, which counts the starts, is unreachable
+        yield f"its data process is in a crash loop: {node['crash_loop']}"
+    for name, process in node.get("processes", {}).items():
+        if process["why"]:
+            state = "is in a crash loop" if node.get("crash_looping") else "last exited"
+            yield f"its {name} process {state}, after {process['starts']} starts: {process['why']}"
+
+
+def show_status(nodes: Sequence[dict[str, Any]]) -> None:
     """Print the nodes and their services. The tables fit 80 columns, so that addresses stay whole and can be copied."""
     rows = []
-    for answer in answers:
-        version = str(answer.get("version", "")).partition(", built on")[0]
-        metrics = (str(answer.get(key, "")) for key in ("zxid", "connections", "latency"))
-        mode = "silent" if "error" in answer else str(answer["mode"])
-        rows.append((answer["address"], mode, version, *metrics))
+    for node in nodes:
+        version = str(node.get("version", "")).partition(", built on")[0]
+        metrics = (str(node.get(key, "")) for key in ("zxid", "connections", "latency"))
+        rows.append((node["address"], "down" if "error" in node else str(node["mode"]), version, *metrics))
     show("nodes", ("address", "mode", "version", "zxid", "clients", "latency ms"), rows)
-    for answer in answers:
-        if "error" in answer:
-            print(f"{answer['address']} does not answer: {answer['error']}")
-        if "crash_loop" in answer and "processes" not in answer:  # the console, which counts the starts, is unreachable
-            print(f"{answer['address']}: its data process is in a crash loop: {answer['crash_loop']}")
-        for name, process in answer.get("processes", {}).items():
-            if process["why"]:
-                starts = f"{process['starts']} starts"
-                state = "is in a crash loop" if answer.get("crash_looping") else "has ended"
-                print(f"{answer['address']}: its {name} process {state}, after {starts}: {process['why']}")
-    for refused in dict.fromkeys([answer["writes_refused"] for answer in answers if "writes_refused" in answer]):
-        print(f"reads go on, writes are refused: {refused}")
+    services = [
+        (str(node.get("node", "?")), name, service["address"], service["health"])
+        for node in nodes
+        for name, service in node.get("services", {}).items()
+    ]
+    if services:
+        print()
+        show("services", ("node", "service", "address", "health"), services)
+    for node in nodes:
+        for problem in [node["error"]] if "error" in node else _process_problems(node):
+            print(f"{node['address']}: {problem}")
+    for reason in dict.fromkeys([node["writes_refused"] for node in nodes if "writes_refused" in node]):
+        print(f"the cluster is read-only: {reason}")

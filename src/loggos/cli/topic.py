@@ -1,4 +1,4 @@
-"""`loggos topic` and `loggos group`: topics and consumer groups, of Loggos or of any Kafka. Thin: client/kafka_admin.py does it."""
+"""`loggos topic` and `loggos group`, for Loggos or any Kafka. The requests are made by client/kafka_admin.py."""
 
 from __future__ import annotations
 
@@ -11,53 +11,92 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
+from loggos.cli.exit_codes import Situation
+from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+from loggos.cli.probe import check_service, require_brokers, require_cluster
 
 if TYPE_CHECKING:
     from loggos.client.streams.records import Record
     from loggos.client.streams.topic import Topic
     from loggos.protocols.kafka.client import Kafka
 
-topic_app = typer.Typer(help="Topics: of Loggos, or with --kafka of any Kafka.", no_args_is_help=True)
-group_app = typer.Typer(help="Consumer groups: who is in them, and how far they are.", no_args_is_help=True)
-Cluster = Annotated[str, typer.Option("--cluster", envvar="LOGGOS_CLUSTER", help="HOST:PORT[,…] of any node of Loggos")]
-Servers = Annotated[str, typer.Option("--kafka", envvar="LOGGOS_KAFKA", help="HOST:PORT[,…] of brokers, of Loggos or not")]
-Json = Annotated[bool, typer.Option("--json", help="JSON for programs")]
-Settings = Annotated[list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="A setting, as retention.ms=86400000")]
-DEFAULT_CLUSTER = "127.0.0.1:2181"
+KAFKA_VARIABLE = "LOGGOS_KAFKA"
+_ADDRESS_HELP = (
+    "The brokers are found through the first of these that is set: --kafka, --cluster, $LOGGOS_KAFKA, $LOGGOS_CLUSTER, "
+    f"and the cluster at {DEFAULT_CLUSTER}."
+)
+topic_app = command_group(f"Manage topics, and send and read records, on Loggos or any Kafka.\n\n{_ADDRESS_HELP}")
+group_app = command_group(f"Manage consumer groups and their offsets, on Loggos or any Kafka.\n\n{_ADDRESS_HELP}")
+
+# These two are not `envvar` options, because either flag must take precedence over both variables.
+_CLUSTER_HELP = f"ZooKeeper address of any node [default: ${CLUSTER_VARIABLE}, or {DEFAULT_CLUSTER}]"
+_KAFKA_HELP = f"Address of any broker, of Loggos or another Kafka [default: ${KAFKA_VARIABLE}, unless --cluster is given]"
+Cluster = Annotated[str | None, Option("--cluster", metavar=ADDRESSES, help=_CLUSTER_HELP)]
+Servers = Annotated[str | None, Option("--kafka", metavar=ADDRESSES, help=_KAFKA_HELP)]
+TopicName = Annotated[str, Argument(metavar="TOPIC", help="Name of the topic")]
+GroupName = Annotated[str, Argument(metavar="GROUP", help="Name of the consumer group")]
+Settings = Annotated[
+    list[str] | None, Option("--set", metavar="NAME=VALUE", help="Topic setting, such as retention.ms=86400000; repeatable")
+]
+Replication = Annotated[int, Option(show_default=False, help="Replication factor [default: the broker's]")]
+FormerReplication = Annotated[int, Option("--copies", hidden=True)]  # the released spelling of --replication
+_HEADINGS = {"copies": "replication", "behind": "under-replicated", "without_leader": "offline"}  # by JSON key
 
 
-def _bootstrap_servers(cluster: str, servers: str) -> str:
-    """As Kafka's clients take them. ConfigError: the cluster has none."""
-    from loggos.cli.status import console_status, node_configuration, with_port
+def _bootstrap_servers(cluster: str | None, servers: str | None) -> str:
+    """Return the brokers' addresses, given the values of --cluster and --kafka. Raises CommandError if none can be reached."""
+    if cluster is None and servers is None:
+        servers = os.environ.get(KAFKA_VARIABLE)
+    if servers:
+        require_brokers(servers)
+        return servers
+    return _brokers_of((os.environ.get(CLUSTER_VARIABLE) or DEFAULT_CLUSTER) if cluster is None else cluster)
 
-    if not servers:
-        parts: list[dict[str, Any]] = []
-        for address in cluster.split(","):
-            parts = parts or console_status(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000).get("parts", [])
-        servers = ",".join(part["addresses"]["kafka"] for part in parts if "kafka" in part["addresses"])
+
+def _brokers_of(cluster: str) -> str:
+    """Ask the nodes of a Loggos cluster for the addresses of its brokers."""
+    from loggos.cli.status import console_status, node_configuration, parse_cluster
+
+    addresses = parse_cluster(cluster)
+    require_cluster(",".join(addresses))
+    registrations: list[dict[str, Any]] = []
+    for address in addresses:
+        registrations = registrations or console_status(address, STATUS_TIMEOUT_MS / 1000).get("parts", [])
+    servers = [each["addresses"]["kafka"] for each in registrations if "kafka" in each["addresses"]]
     if not servers:  # the consoles may be unreachable from here; each node also reports its own broker on its client port
-        nodes = [node_configuration(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000) for address in cluster.split(",")]
-        servers = ",".join(node["kafka"] for node in nodes if "kafka" in node)
+        nodes = [node_configuration(address, STATUS_TIMEOUT_MS / 1000) for address in addresses]
+        servers = [node["kafka"] for node in nodes if "kafka" in node]
     if not servers:
-        what = f"no node of Loggos at {cluster} tells of a Kafka"
-        raise ConfigError(f"{what}: name one with --cluster, or a broker with --kafka HOST:PORT")
-    return servers
+        check_service(",".join(addresses), "kafka", "Kafka", "streams")
+        raise Situation.NO_CLUSTER.error(address=cluster, reason="its nodes respond too slowly", option="--cluster")
+    require_brokers(",".join(servers))
+    return ",".join(servers)
 
 
 @contextmanager
-def _kafka(cluster: str, servers: str) -> Iterator[Kafka]:
-    from loggos.protocols.kafka.client import Kafka
+def _kafka(cluster: str | None, servers: str | None, *, topic: str = "", group: str = "") -> Iterator[Kafka]:
+    """Yield an admin connection. `topic` and `group` are named in the message if they turn out not to exist."""
+    from loggos.protocols.kafka.client import Kafka, KafkaFailure
+    from loggos.protocols.kafka.errors import Code
 
     with Kafka(_bootstrap_servers(cluster, servers)) as kafka:
-        yield kafka
+        try:
+            yield kafka
+        except KafkaFailure as error:
+            if topic and error.code == Code.UNKNOWN_TOPIC_OR_PARTITION:
+                raise Situation.NOT_FOUND.error(kind="topic", name=topic, command="loggos topic ls") from None
+            if group and error.code == Code.GROUP_ID_NOT_FOUND:
+                raise Situation.NOT_FOUND.error(kind="group", name=group, command="loggos group ls") from None
+            raise
 
 
 @contextmanager
-def _topic(name: str, cluster: str, servers: str, partitioner: str | None = None) -> Iterator[Topic[bytes]]:
-    """To send to, and to read from."""
+def _topic(name: str, cluster: str | None, servers: str | None, partitioner: str | None = None) -> Iterator[Topic[bytes]]:
+    """Yield a topic of raw bytes, for sending and reading."""
     from loggos.client.streams.topic import BrokerAccess, Topic
 
     brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", {})
@@ -72,7 +111,7 @@ def _parse_settings(given: list[str] | None) -> dict[str, str]:
     for one in given or ():
         name, equals, value = one.partition("=")
         if not equals or not name:
-            raise ConfigError(f"--set {one!r} is no setting: write NAME=VALUE, as retention.ms=86400000")
+            raise ConfigError(f"--set {one!r} is not a setting: write NAME=VALUE, as retention.ms=86400000")
         found[name] = value
     return found
 
@@ -82,7 +121,7 @@ def _show(title: str, rows: list[dict[str, Any]]) -> None:
 
     heads = list(rows[0]) if rows else []
     texts = [[_text(row[head]) for head in heads] for row in rows]
-    show(title, [head.replace("_", " ") for head in heads], texts)
+    show(title, [_HEADINGS.get(head, head.replace("_", " ")) for head in heads], texts)
 
 
 def _count(rows: list[dict[str, Any]], what: str) -> str:
@@ -99,8 +138,11 @@ def _text(value: Any) -> str:
 
 
 @topic_app.command("ls")
-def list_topics(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
-    """All topics, and what is wrong with them."""
+def list_topics(cluster: Cluster = None, kafka: Servers = None, as_json: JsonOption = False) -> None:
+    """List topics, with their offline and under-replicated partitions.
+
+    Example: loggos topic ls
+    """
     from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
@@ -108,15 +150,18 @@ def list_topics(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json
     if as_json:
         print(json.dumps({"topics": rows}))
     else:
-        _show(_count(rows, "topic") if rows else "there is no topic yet: loggos topic create NAME", rows)
+        _show(_count(rows, "topic") if rows else "there are no topics: create one with `loggos topic create NAME`", rows)
 
 
 @topic_app.command("show")
-def show_topic(name: str, cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
-    """One topic: who leads, who is in sync, which offsets there are, and its own settings."""
+def show_topic(name: TopicName, cluster: Cluster = None, kafka: Servers = None, as_json: JsonOption = False) -> None:
+    """Show a topic's leaders, in-sync replicas, offsets and settings.
+
+    Example: loggos topic show orders
+    """
     from loggos.client import kafka_admin
 
-    with _kafka(cluster, kafka) as found:
+    with _kafka(cluster, kafka, topic=name) as found:
         topic = kafka_admin.topic(found, name)
     if as_json:
         print(json.dumps(topic))
@@ -129,63 +174,77 @@ def show_topic(name: str, cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "
 
 @topic_app.command("create")
 def create_topic(
-    name: str,
-    partitions: Annotated[int, typer.Option(help="As many as the brokers' configuration says, unless told")] = 0,
-    copies: Annotated[int, typer.Option(help="Replicas of each partition; the same")] = 0,
+    name: TopicName,
+    partitions: Annotated[int, Option(show_default=False, help="Number of partitions [default: the broker's]")] = 0,
+    replication: Replication = 0,
+    copies: FormerReplication = 0,
     settings: Settings = None,
-    cluster: Cluster = DEFAULT_CLUSTER,
-    kafka: Servers = "",
+    cluster: Cluster = None,
+    kafka: Servers = None,
 ) -> None:
-    """Make a topic."""
+    """Create a topic.
+
+    Example: loggos topic create orders --partitions 6 --replication 3
+    """
     from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
-        kafka_admin.create(found, name, partitions, copies, _parse_settings(settings))
+        kafka_admin.create(found, name, partitions, replication or copies, _parse_settings(settings))
 
 
 @topic_app.command("alter")
 def alter_topic(
-    name: str,
-    partitions: Annotated[int, typer.Option(help="More than there are; they never become fewer")] = 0,
+    name: TopicName,
+    partitions: Annotated[int, Option(show_default=False, help="New number of partitions; it can only grow")] = 0,
     settings: Settings = None,
-    default: Annotated[list[str] | None, typer.Option(metavar="NAME", help="This setting is the brokers' again")] = None,
-    cluster: Cluster = DEFAULT_CLUSTER,
-    kafka: Servers = "",
+    default: Annotated[list[str] | None, Option(metavar="NAME", help="Reset this setting to the broker's default")] = None,
+    cluster: Cluster = None,
+    kafka: Servers = None,
 ) -> None:
-    """Give a topic more partitions, or other settings."""
+    """Add partitions to a topic, or change its settings.
+
+    Example: loggos topic alter orders --set retention.ms=86400000
+    """
     from loggos.client import kafka_admin
 
-    with _kafka(cluster, kafka) as found:
+    with _kafka(cluster, kafka, topic=name) as found:
         kafka_admin.alter(found, name, partitions, _parse_settings(settings), default or ())
 
 
 @topic_app.command("rm")
 def remove_topic(
-    name: str,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask")] = False,
-    cluster: Cluster = DEFAULT_CLUSTER,
-    kafka: Servers = "",
+    name: TopicName,
+    yes: YesOption = False,
+    cluster: Cluster = None,
+    kafka: Servers = None,
 ) -> None:
-    """Remove a topic with all its records."""
+    """Delete a topic with all its records.
+
+    Example: loggos topic rm orders --yes
+    """
     from loggos.client import kafka_admin
 
+    servers = _bootstrap_servers(cluster, kafka)
     if not yes:
-        typer.confirm(f"Remove topic {name} with all its records?", abort=True)
-    with _kafka(cluster, kafka) as found:
+        typer.confirm(f"Delete topic {name} at {servers}, with all its records?", abort=True)
+    with _kafka(None, servers, topic=name) as found:
         kafka_admin.drop(found, name)
 
 
 @topic_app.command("send")
 def send(
-    name: str,
-    key: Annotated[str | None, typer.Option(help="Of all of them: so they keep their order")] = None,
+    name: TopicName,
+    key: Annotated[str | None, Option(help="Key of all records, which keeps them in one partition and in order")] = None,
     partitioner: Annotated[
-        str, typer.Option(help="How the key selects a partition: crc32 (as librdkafka) or murmur2 (as Java and kafka-python)")
+        str, Option(help="How the key selects a partition: crc32 (as librdkafka) or murmur2 (as Java and kafka-python)")
     ] = "crc32",
-    cluster: Cluster = DEFAULT_CLUSTER,
-    kafka: Servers = "",
+    cluster: Cluster = None,
+    kafka: Servers = None,
 ) -> None:
-    """Send each line of the standard input as a record."""
+    """Send each line of standard input as a record.
+
+    Example: echo hello | loggos topic send orders --key customer-7
+    """
     from loggos.client.streams.records import TopicError
 
     raw_key = None if key is None else os.fsencode(key)
@@ -197,20 +256,23 @@ def send(
             if error.index is None:
                 raise
             raise TopicError(f"line {error.index + 1}: {error} (lines acknowledged: {error.acknowledged:,})") from None
-    print(f"{count:,} records are acknowledged", file=sys.stderr)
+    print(f"{count:,} records acknowledged", file=sys.stderr)
 
 
 @topic_app.command("tail")
 def tail(
-    name: str,
-    start: Annotated[str, typer.Option("--from", help="earliest, or latest: only what comes from now on")] = "latest",
-    group: Annotated[str | None, typer.Option(help="Read as one of this group, which remembers how far it is")] = None,
-    quiet: Annotated[float | None, typer.Option(metavar="SECONDS", help="End when nothing has come for so long")] = None,
-    as_json: Json = False,
-    cluster: Cluster = DEFAULT_CLUSTER,
-    kafka: Servers = "",
+    name: TopicName,
+    start: Annotated[str, Option("--from", help="Where to start: earliest or latest")] = "latest",
+    group: Annotated[str | None, Option(help="Read as a member of this consumer group, and commit offsets")] = None,
+    quiet: Annotated[float | None, Option(metavar="SECONDS", help="Exit after this long without a record")] = None,
+    as_json: JsonOption = False,
+    cluster: Cluster = None,
+    kafka: Servers = None,
 ) -> None:
-    """Print records as they come, until Ctrl-C."""
+    """Print records as they arrive, until Ctrl-C.
+
+    Example: loggos topic tail orders --from earliest --quiet 2
+    """
     with _topic(name, cluster, kafka) as topic:
         for record in topic.read(group, start=start, timeout=quiet):
             if as_json:
@@ -234,34 +296,44 @@ def _record_fields(record: Record[bytes]) -> dict[str, Any]:
 
 @topic_app.command("mirror")
 def mirror(
-    topics: Annotated[list[str] | None, typer.Argument(help="All but internal ones, unless told")] = None,
-    source: Annotated[str, typer.Option("--from", metavar="HOST:PORT[,…]", help="Where to copy from; else this cluster")] = "",
-    target: Annotated[str, typer.Option("--to", metavar="HOST:PORT[,…]", help="Where to copy to; else this cluster")] = "",
-    copies: Annotated[int, typer.Option(help="Replicas there; as its configuration says, unless told")] = 0,
-    cluster: Cluster = DEFAULT_CLUSTER,
+    topics: Annotated[list[str] | None, Argument(help="Topics to copy [default: all but internal ones]")] = None,
+    source: Annotated[str, Option("--from", metavar=ADDRESSES, help="Brokers to copy from, into this cluster")] = "",
+    target: Annotated[str, Option("--to", metavar=ADDRESSES, help="Brokers to copy to, from this cluster")] = "",
+    replication: Replication = 0,
+    copies: FormerReplication = 0,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
     accept_differences: Annotated[
-        bool, typer.Option("--accept-differences", help="Warn and continue if the copy differs from its source")
+        bool, Option("--accept-differences", help="Warn and continue if the copy differs from its source")
     ] = False,
 ) -> None:
-    """Copy topics, their settings and the positions of groups to or from another Kafka, up to now. Again: what came since."""
+    """Copy topics, their settings and group offsets to or from another Kafka.
+
+    The command copies the records that exist when it starts. Run it again to copy those that were added since.
+
+    Example: loggos topic mirror orders --to kafka.example.org:9092
+    """
     from loggos.client.mirror import Mirror
 
     if bool(source) == bool(target):
-        raise ConfigError("a mirror has two ends, and one of them is this cluster: name the other with --from or --to")
-    ends = source or _bootstrap_servers(cluster, ""), target or _bootstrap_servers(cluster, "")
+        raise ConfigError("give exactly one of --from and --to: the other end of the mirror is this cluster")
+    require_brokers(source or target, "--from" if source else "--to")
+    ends = source or _brokers_of(cluster), target or _brokers_of(cluster)
     job = Mirror(*ends, topics or (), lambda line: print(line, file=sys.stderr), accept_differences=accept_differences)
-    done = job.run(copies)
-    print(f"{done.records:,} records of {done.topics} topics are copied, {done.groups} groups are in their places")
+    done = job.run(replication or copies)
+    print(f"copied {done.records:,} records of {done.topics} topics, and the offsets of {done.groups} groups")
 
 
 @topic_app.command("why")
 def why(
-    what: Annotated[str, typer.Argument(metavar="GROUP|TOPIC/PARTITION")],
-    cluster: Cluster = DEFAULT_CLUSTER,
-    kafka: Annotated[str, typer.Option(help="HOST:PORT[,…] of any Kafka's brokers; these report the state, but no reasons")] = "",
-    as_json: Json = False,
+    what: Annotated[str, Argument(metavar="GROUP|TOPIC/PARTITION", help="A consumer group, or a partition such as orders/0")],
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    kafka: Annotated[str, Option(metavar=ADDRESSES, help="Ask Kafka brokers instead; they report state, but no reasons")] = "",
+    as_json: JsonOption = False,
 ) -> None:
-    """Why a group was rebalanced, or who leads a partition and what its other replicas wait for."""
+    """Explain a group's rebalances, or the state of a partition's replicas.
+
+    Example: loggos topic why orders/0
+    """
     found = _state_from_brokers(what, kafka) if kafka else _reasons_from_nodes(what, cluster)
     print(json.dumps({"why": found}) if as_json else "\n".join(found))
 
@@ -270,23 +342,27 @@ def _state_from_brokers(what: str, servers: str) -> list[str]:
     from loggos.client import kafka_admin
 
     name, slash, number = what.rpartition("/")
-    with _kafka("", servers) as found:
+    with _kafka(None, servers) as found:
         return kafka_admin.explain_partition(found, name, number) if slash else kafka_admin.explain_group(found, what)
 
 
 def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
     from urllib.parse import quote
 
-    from loggos.cli.status import console_status, with_port
+    from loggos.cli.status import console_status, parse_cluster
 
     name, slash, number = what.rpartition("/")
     page = f"/why/topic/{quote(name, '')}/{quote(number, '')}" if slash else f"/why/group/{quote(what, '')}"
-    responses = [console_status(with_port(address.strip()), STATUS_TIMEOUT_MS / 1000, page) for address in cluster.split(",")]
+    addresses = parse_cluster(cluster)
+    require_cluster(",".join(addresses))
+    responses = [console_status(address, STATUS_TIMEOUT_MS / 1000, page) for address in addresses]
     if not any(responses):
-        raise ConfigError(f"no node answers at {cluster}: name one that runs, with --cluster")
+        check_service(",".join(addresses), "kafka", "Kafka", "streams")
+        raise Situation.NO_CLUSTER.error(address=cluster, reason="no console responds to this machine", option="--cluster")
     found: list[str] = next((one["why"] for one in responses if one.get("why")), [])
     if not found:
-        raise ConfigError(f"nothing is known of {what} at {cluster}: name a group, or a partition as orders/0")
+        kind, command = ("partition", "loggos topic ls") if slash else ("group", "loggos group ls")
+        raise Situation.NOT_FOUND.error(kind=kind, name=what, command=command)
     return found
 
 
@@ -294,8 +370,11 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
 
 
 @group_app.command("ls")
-def list_groups(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
-    """All groups, and who looks after them."""
+def list_groups(cluster: Cluster = None, kafka: Servers = None, as_json: JsonOption = False) -> None:
+    """List consumer groups, with their state and coordinator.
+
+    Example: loggos group ls
+    """
     from loggos.client import kafka_admin
 
     with _kafka(cluster, kafka) as found:
@@ -303,38 +382,63 @@ def list_groups(cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json
     if as_json:
         print(json.dumps({"groups": rows}))
     else:
-        _show(_count(rows, "group") if rows else "there is no group yet: a consumer with a group.id makes one", rows)
+        _show(_count(rows, "group") if rows else "there are no groups: a consumer with a group.id creates one", rows)
 
 
 @group_app.command("show")
-def show_group(name: str, cluster: Cluster = DEFAULT_CLUSTER, kafka: Servers = "", as_json: Json = False) -> None:
-    """One group: its members, and how far it is behind in each partition."""
+def show_group(name: GroupName, cluster: Cluster = None, kafka: Servers = None, as_json: JsonOption = False) -> None:
+    """Show a group's members, and its offset and lag in each partition.
+
+    Example: loggos group show billing
+    """
     from loggos.client import kafka_admin
 
-    with _kafka(cluster, kafka) as found:
+    with _kafka(cluster, kafka, group=name) as found:
         group = kafka_admin.group(found, name)
     if as_json:
         print(json.dumps(group))
         return
     _show(f"{name}: {group['state'].lower() or 'without members'}", group["members"])
-    _show("positions" if group["positions"] else "it has committed nothing", group["positions"])
+    _show("offsets" if group["positions"] else "the group has no committed offsets", group["positions"])
 
 
 @group_app.command("reset")
 def reset_group(
-    name: str,
-    topic: Annotated[str, typer.Option(help="Where")],
-    to: Annotated[str, typer.Option(help="earliest, latest, an offset, or a time as 2026-01-31T12:00")],
-    cluster: Cluster = DEFAULT_CLUSTER,
-    kafka: Servers = "",
-    as_json: Json = False,
+    name: GroupName,
+    topic: Annotated[str, Option(help="Topic whose offsets are reset")],
+    to: Annotated[str, Option(help="earliest, latest, an offset, or a time such as 2026-01-31T12:00")],
+    cluster: Cluster = None,
+    kafka: Servers = None,
+    as_json: JsonOption = False,
 ) -> None:
-    """Let a group without members go on from elsewhere in a topic."""
+    """Reset a group's offsets in one topic. The group must have no members.
+
+    Example: loggos group reset billing --topic orders --to earliest
+    """
     from loggos.client import kafka_admin
 
-    with _kafka(cluster, kafka) as found:
+    with _kafka(cluster, kafka, topic=topic) as found:
         rows = kafka_admin.reset(found, name, topic, to)
     if as_json:
         print(json.dumps({"group": name, "topic": topic, "positions": rows}))
     else:
-        _show(f"{name} goes on in {topic} from", rows)
+        _show(f"offsets of group {name} in topic {topic}", rows)
+
+
+@group_app.command("rm")
+def remove_group(
+    name: GroupName, yes: YesOption = False, cluster: Cluster = None, kafka: Servers = None, as_json: JsonOption = False
+) -> None:
+    """Delete a group and its committed offsets. The group must have no members.
+
+    Example: loggos group rm billing --yes
+    """
+    from loggos.client import kafka_admin
+
+    servers = _bootstrap_servers(cluster, kafka)
+    if not yes:
+        typer.confirm(f"Delete group {name} at {servers}, with its committed offsets?", abort=True, err=True)
+    with _kafka(None, servers, group=name) as found:
+        kafka_admin.delete_group(found, name)
+    if as_json:
+        print(json.dumps({"group": name, "deleted": True}))

@@ -202,8 +202,8 @@ class ClusterSupervisor:
         child.served, child.error, child.is_config_error, child.refuses_writes = False, "", False, ""
 
     def _run_child(self, child: ChildNode, report_to: int) -> None:
-        """Run the node in the forked process, and exit. This must never return, or the process would continue as a second parent."""
-        code = EXIT_FAILED
+        """Run the node in the forked process, and exit. If this returned, the process would continue as a second parent."""
+        code: int = EXIT_FAILED
         try:
             for number in stop_signals():
                 signal.signal(number, signal.SIG_DFL)

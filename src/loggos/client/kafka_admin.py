@@ -225,6 +225,17 @@ def _consumer_group(coordinator: Any, name: str) -> Any:
     return None if response.error_code else response
 
 
+def delete_group(kafka: Kafka, name: str) -> None:
+    """Delete a group and its committed offsets. Raises KafkaFailure if it has members or does not exist."""
+
+    def delete() -> None:
+        (result,) = kafka.coordinator(name).ask("DeleteGroups", {"groups_names": [name]}).results
+        reason = "it has members: stop them first" if result.error_code == Code.NON_EMPTY_GROUP else None
+        raise_for_error(result.error_code, f"cannot delete group {name}", reason)
+
+    kafka.retry(delete, _COORDINATOR_NOT_READY)
+
+
 def positions(kafka: Kafka, name: str) -> dict[tuple[str, int], int]:
     """Return a group's committed offsets, by topic and partition."""
     return kafka.retry(lambda: _committed(kafka.coordinator(name), name), _COORDINATOR_NOT_READY)

@@ -59,7 +59,7 @@ def backend_for(job: str, cluster: str) -> LedgerBackend:
     return ClusterBackend(cluster)
 
 
-def _cluster_of(urls: Sequence[str]) -> str:
+def cluster_of(urls: Sequence[str]) -> str:
     ours = [url.split("/")[2] if url[0] == "l" else "" for url in urls if url.startswith(("loggos://", "topic://"))]
     return next(filter(None, ours), os.environ.get("LOGGOS_CLUSTER") or (DEFAULT_CLUSTER if ours else ""))
 
@@ -115,7 +115,7 @@ def run(
     """
     job = id or f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"  # Hadoop's format, which tools search for
     name = "+".join([step.name for stage in stages for step in stage.steps])
-    cluster = cluster or _cluster_of([output, *inputs, *map(os.fspath, settings.get("side_files", {}).values())])
+    cluster = cluster or cluster_of([output, *inputs, *map(os.fspath, settings.get("side_files", {}).values())])
     engine = create_engine(engine, workers) if isinstance(engine, str) else engine
     with closing(engine), closing(backend_for(job, cluster)) as backend:
         ledger = Ledger(backend, job, on_entry=told or on_entry)

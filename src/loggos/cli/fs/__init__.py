@@ -1,1 +1,1 @@
-"""`loggos fs` and `hadoop fs`: one set of verbs, with the flags and output of `hdfs dfs`."""
+"""`loggos fs` and `loggos hadoop fs`: one set of file commands, with the flags and output of `hdfs dfs`."""

@@ -1,78 +1,117 @@
-"""Verbs for snapshots, and for the health of the cluster."""
+"""The file commands for operators: snapshots, health checks, balancing and taking nodes out of service."""
 
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import Annotated, Final
+
+from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
-from loggos.cli.fs.shell import FsShell, format_size, parse_number, verb
+from loggos.cli.fs.app import fs_command
+from loggos.cli.fs.shell import FsShell, format_size
 from loggos.cli.tables import show
 
+_PANEL: Final = "Operate"
 _DIFF_MARKS: Final = {"MODIFY": "M", "CREATE": "+", "DELETE": "-", "RENAME": "R"}
 _POLL_INTERVAL_S: Final = 0.5
 
+Node = Annotated[int, Argument(metavar="NODE", min=0, help="The node's id")]
 
-@verb("snapshot", "ACTION FOLDER [NAMES...]")
-def _snapshot(shell: FsShell, args: Any) -> None:
-    """allow, disallow, create [NAME], ls, diff OLD [NEW], rename OLD NEW, rm NAME. Read one as FOLDER/.snapshot/NAME."""
-    api, directory = shell.api, shell.path(args.folder)
-    match args.action, *args.names:
-        case ["allow" | "disallow" as action]:
-            api.set(f"{action.upper()}SNAPSHOT", directory)
+
+@fs_command("snapshot", _PANEL)
+def _snapshot(
+    shell: FsShell,
+    action: Annotated[str, Argument(metavar="ACTION", help="allow, disallow, create, ls, diff, rename or rm")],
+    directory: Annotated[str, Argument(metavar="DIRECTORY", help="Directory in the cluster")],
+    names: Annotated[list[str] | None, Argument(metavar="NAME", help="Snapshot names, depending on the action")] = None,
+) -> None:
+    """Manage the snapshots of a directory.
+
+    `create` takes an optional name, `rm` one name, and `rename` the old and the new name. `diff` compares two snapshots, or one
+    with the current state. A snapshot can be read at DIRECTORY/.snapshot/NAME.
+
+    Example: loggos fs snapshot allow /data
+
+    Example: loggos fs snapshot create /data monday
+    """
+    api = shell.api
+    path = shell.path(directory)
+    match action, *(names or ()):
+        case ["allow" | "disallow"]:
+            api.set(f"{action.upper()}SNAPSHOT", path)
         case ["create", *name] if len(name) < 2:
-            print("Created snapshot", shell.fs.create_snapshot(directory, *name))
+            print("Created snapshot", shell.fs.create_snapshot(path, *name))
         case ["ls"]:
-            for each in api.get("GETSNAPSHOTLIST", directory):
+            for each in api.get("GETSNAPSHOTLIST", path):
                 print(each["fullPath"])
         case ["diff", old, *new] if len(new) < 2:
-            for each in api.get("GETSNAPSHOTDIFF", directory, oldsnapshotname=old, snapshotname="".join(new))["diffList"]:
-                paths = [f"./{each[name]}".removesuffix("/") for name in ("sourcePath", "targetPath") if name in each]
+            for each in api.get("GETSNAPSHOTDIFF", path, oldsnapshotname=old, snapshotname="".join(new))["diffList"]:
+                paths = [f"./{each[key]}".removesuffix("/") for key in ("sourcePath", "targetPath") if key in each]
                 print(_DIFF_MARKS[each["type"]], " -> ".join(paths), sep="\t")
-        case ["rename", old, later]:
-            api.once("RENAMESNAPSHOT", directory, oldsnapshotname=old, snapshotname=later)
+        case ["rename", old, renamed]:
+            api.once("RENAMESNAPSHOT", path, oldsnapshotname=old, snapshotname=renamed)
         case ["rm", old]:
-            shell.fs.delete_snapshot(directory, old)
+            shell.fs.delete_snapshot(path, old)
         case _:
-            raise ConfigError("that is nothing to do with a snapshot: see `loggos fs snapshot --help`")
+            raise ConfigError("unknown snapshot action, or wrong number of names: see `loggos fs snapshot --help`")
 
 
-@verb("fsck", "[--json] [PATH]")
-def _fsck(shell: FsShell, args: Any) -> None:
-    """Files with missing blocks, and how many replicas lack. Exits with 1 if any is missing."""
-    report = shell.api.get("FSCK", path := shell.path(args.path or "/"))
+@fs_command("fsck", _PANEL, has_json=True)
+def _fsck(shell: FsShell, path: Annotated[str, Argument(metavar="PATH", help="Subtree to check")] = "/") -> None:
+    """Report missing blocks and replicas. Exit with 1 if a block is missing.
+
+    Example: loggos fs fsck /data
+    """
+    path = shell.path(path or "/")
+    report = shell.api.get("FSCK", path)
     lines = [f"{each['path']}: block {each['block']} is missing" for each in report["missing"]]
-    lines.append("{files:,} files in {folders:,} folders, {bytes:,} bytes in {blocks:,} blocks".format_map(report))
-    lines.append("{underReplicated:,} blocks lack replicas, {damagedReplicas:,} replicas are damaged".format_map(report))
-    advice = f"has {report['missingFiles']:,} files that cannot be read whole: bring back nodes that are down, or restore them"
+    lines.append("{files:,} files in {folders:,} directories, {bytes:,} bytes in {blocks:,} blocks".format_map(report))
+    lines.append("{underReplicated:,} blocks are under-replicated, {damagedReplicas:,} replicas are damaged".format_map(report))
+    advice = f"has {report['missingFiles']:,} files with missing blocks: restart the nodes that are down, or restore the files"
     shell.emit("\n".join([*lines, f"{path} {'is healthy' if report['healthy'] else advice}"]), report)
     shell.exit_code = int(not report["healthy"])
 
 
-@verb("nodes", "[--json]")
-def _nodes(shell: FsShell, args: Any) -> None:
-    """What each node holds, and what it has scrubbed, found damaged and repaired since it started."""
-    nodes, rows = shell.api.get("GETNODES"), []
+@fs_command("nodes", _PANEL, has_json=True)
+def _nodes(shell: FsShell) -> None:
+    """Show each node's blocks and space, and its scrubs and repairs since it started.
+
+    Example: loggos fs nodes
+    """
+    nodes = shell.api.get("GETNODES")
+    if shell.as_json:
+        shell.emit("", nodes)
+        return
+    rows = []
     for each in nodes:
         state = (each["mode"] if each["live"] else f"{each['mode']}, down").removeprefix("service, ")
         sizes = [format_size(each[name]) for name in ("used", "free", "scrubbedBytes")]
         rows.append([str(each["node"]), state, f"{each['blocks']:,}", *sizes, str(each["damageFound"]), str(each["repaired"])])
-    columns = "node", "state", "blocks", "used", "free", "scrubbed", "damage", "repaired"
-    shell.emit("", nodes) if args.json else show("files", columns, rows)
+    show("files", ("node", "state", "blocks", "used", "free", "scrubbed", "damage", "repaired"), rows)
 
 
-@verb("scrub")
-def _scrub(shell: FsShell, args: Any) -> None:
-    """Let all nodes verify their replicas."""
+@fs_command("scrub", _PANEL)
+def _scrub(shell: FsShell) -> None:
+    """Make all nodes verify the checksums of their replicas.
+
+    Example: loggos fs scrub
+    """
     shell.api.set("SCRUB")
-    print("the nodes have begun; `loggos fs nodes` shows how far they are")
+    print("scrubbing has begun; `loggos fs nodes` shows its progress")
 
 
-@verb("balance", "[--threshold PERCENT]")
-def _balance(shell: FsShell, args: Any) -> None:
-    """Move blocks until all disks are about equally full. Within 10 percent, unless told."""
+@fs_command("balance", _PANEL)
+def _balance(
+    shell: FsShell,
+    threshold: Annotated[str | None, Option(metavar="PERCENT", help="Tolerated difference in disk use [default: 10]")] = None,
+) -> None:
+    """Move blocks until all disks are about equally full.
+
+    Example: loggos fs balance --threshold 5
+    """
     last = None
-    while (moving := shell.api.set("BALANCE", threshold=args.threshold))["moving"]:
+    while (moving := shell.api.set("BALANCE", threshold=threshold))["moving"]:
         if moving != last:
             print(f"moving {moving['moving']} blocks, {format_size(moving['bytes'])}B", flush=True)
         last = moving
@@ -80,26 +119,38 @@ def _balance(shell: FsShell, args: Any) -> None:
     print("balanced, as far as whole blocks allow")
 
 
-@verb("maintenance", "NODE")
-def _maintenance(shell: FsShell, args: Any) -> None:
-    """Give a node no blocks, and do not replace it while it is away."""
-    shell.api.set("SETNODE", node=parse_number(args.node), mode="maintenance")
+@fs_command("maintenance", _PANEL)
+def _maintenance(shell: FsShell, node: Node) -> None:
+    """Place no blocks on a node, and do not replace its replicas while it is down.
+
+    Example: loggos fs maintenance 2
+    """
+    shell.api.set("SETNODE", node=node, mode="maintenance")
 
 
-@verb("recommission", "NODE")
-def _recommission(shell: FsShell, args: Any) -> None:
-    """End a node's maintenance or decommission."""
-    shell.api.set("SETNODE", node=parse_number(args.node), mode="service")
+@fs_command("recommission", _PANEL)
+def _recommission(shell: FsShell, node: Node) -> None:
+    """Return a node to service after maintenance or decommissioning.
+
+    Example: loggos fs recommission 2
+    """
+    shell.api.set("SETNODE", node=node, mode="service")
 
 
-@verb("decommission", "NODE")
-def _decommission(shell: FsShell, args: Any) -> None:
-    """Move all replicas off a node, and wait for that. It goes on if you stop waiting."""
-    shell.api.set("SETNODE", node=(node := parse_number(args.node)), mode="decommission")
+@fs_command("decommission", _PANEL)
+def _decommission(shell: FsShell, node: Node) -> None:
+    """Move all replicas off a node, and wait until that is done.
+
+    The cluster continues if you interrupt the command. It never finishes for files whose replication factor is above the number
+    of remaining nodes.
+
+    Example: loggos fs decommission 4
+    """
+    shell.api.set("SETNODE", node=node, mode="decommission")
     last = None
     while needed := next(each["needed"] for each in shell.api.get("GETNODES") if each["node"] == node):
         if needed != last:
-            print(f"{needed:,} blocks need node {node}; those with more replicas than other nodes serve always will", flush=True)
+            print(f"{needed:,} blocks need node {node}; a block with more replicas than remaining nodes always will", flush=True)
         last = needed
         time.sleep(_POLL_INTERVAL_S)
     print(f"no file needs node {node}")

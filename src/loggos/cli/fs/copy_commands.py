@@ -1,4 +1,4 @@
-"""Verbs that move bytes. Each file appears whole or not at all, and none is replaced without -f."""
+"""The file commands that copy data. Each copy appears whole or not at all, and no file is overwritten without -f."""
 
 from __future__ import annotations
 
@@ -11,27 +11,41 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from functools import partial
 from itertools import chain, filterfalse
-from typing import Any
+from typing import Annotated, Any, Final
 
-from loggos.cli.fs.shell import FsShell, format_size, is_directory, parse_number, verb
+from typer import Argument, Option
+
+from loggos.cli.fs.app import fs_command
+from loggos.cli.fs.shell import FsShell, format_size, is_directory, parse_number
 from loggos.cli.fs.transfers import open_transfers
+from loggos.cli.probe import require_cluster
 from loggos.client.files.atomic_write import atomic_local_file, is_temporary
 from loggos.client.files.errors import os_error
-from loggos.client.files.limits import PIECE_BYTES
+from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
 from loggos.client.files.mirror import DirectoryMirror
+
+_PANEL: Final = "Copy"
+
+Sources = Annotated[list[str], Argument(metavar="SOURCE", help="Paths or glob patterns in the cluster")]
+LocalSources = Annotated[list[str], Argument(metavar="SOURCE", help="Local paths, or - for standard input")]
+Target = Annotated[str, Argument(metavar="TARGET", help="Path in the cluster")]
+Force = Annotated[bool, Option("-f", help="Overwrite existing files")]
+Threads = Annotated[
+    str | None, Option("-t", metavar="N", help=f"Small files to copy concurrently [default: {IDLE_CONNECTIONS_MAX}]")
+]
 
 
 def pair_with_targets(sources: list[str], target: str, is_into: bool) -> Iterator[tuple[str, str]]:
-    """Into a folder, or the one source under that name."""
+    """Pair each source with its target path: inside the directory `target` if `is_into`, and otherwise `target` itself."""
     if len(sources) > 1 and not is_into:
-        raise os_error(errno.ENOTDIR, target, "several sources need a folder: make it, or end its name with /")
+        raise os_error(errno.ENOTDIR, target, "several sources need a target directory: create it, or end its name with /")
     return ((source, posixpath.join(target, posixpath.basename(source)) if is_into else target) for source in sources)
 
 
 def cluster_targets(shell: FsShell, sources: list[str], text: str) -> Iterator[tuple[str, str]]:
-    return pair_with_targets(
-        sources, shell.path(text), text.endswith(("/", "/.")) or text == "." or shell.fs.isdir(shell.path(text))
-    )
+    """Pair each source with its target path in the cluster, given the target as the user typed it."""
+    is_into = text.endswith(("/", "/.")) or text == "." or shell.fs.isdir(shell.path(text))
+    return pair_with_targets(sources, shell.path(text), is_into)
 
 
 def _local_path(text: str) -> str:
@@ -39,7 +53,7 @@ def _local_path(text: str) -> str:
 
 
 def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, str, int]]:
-    """Its files with their targets and sizes; the folders are made on the way."""
+    """Yield the source, target and size of each file of a local tree, and create the target directories on the way."""
     with shell.reporting_errors(source):
         if not os.path.isdir(source):
             yield source, target, os.path.getsize(source) if os.path.isfile(source) else _stream_size(source)
@@ -52,116 +66,174 @@ def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...]
 
 
 def _stream_size(path: str) -> int:
-    """A pipe or a device may go on for long, so it counts as large."""
+    """Return a size for a pipe or device. Its length is unknown, so it counts as a large file."""
     os.stat(path)
     return PIECE_BYTES + 1
 
 
-@verb("put copyFromLocal", "[-f] [-t THREADS] [--replication N] [--blocksize BYTES] SOURCES... TARGET")
-def _put(shell: FsShell, args: Any) -> None:
-    """Local files and folders into the cluster. The source - is stdin."""
-    options: dict[str, Any] = {name: parse_number(vars(args)[name]) for name in ("replication", "blocksize") if vars(args)[name]}
-    if args.sources == ["-"]:
-        with shell.fs.open(shell.path(args.target), "wb" if args.f else "xb", **options) as file:
+@fs_command("put", _PANEL, alias="copyFromLocal")
+def _put(
+    shell: FsShell,
+    sources: LocalSources,
+    target: Target,
+    force: Force = False,
+    threads: Threads = None,
+    replication: Annotated[str | None, Option(metavar="N", help="Replication factor [default: the cluster's]")] = None,
+    blocksize: Annotated[str | None, Option(metavar="BYTES", help="Block size, such as 64m [default: the cluster's]")] = None,
+) -> None:
+    """Upload local files and directories.
+
+    Example: loggos fs put orders.csv /data/
+    """
+    given = {"replication": replication, "blocksize": blocksize}
+    options: dict[str, Any] = {name: parse_number(text) for name, text in given.items() if text}
+    if sources == ["-"]:
+        with shell.fs.open(shell.path(target), "wb" if force else "xb", **options) as file:
             shutil.copyfileobj(sys.stdin.buffer, file, PIECE_BYTES)
         return
-    options["mode"] = "overwrite" if args.f else "create"
-    roots = cluster_targets(shell, list(map(_local_path, args.sources)), args.target)
-    with open_transfers(shell, args.t) as transfers:
-        found = [each for top in roots for each in _walk_local(shell, *top)]
+    options["mode"] = "overwrite" if force else "create"
+    roots = cluster_targets(shell, list(map(_local_path, sources)), target)
+    with open_transfers(shell, threads) as transfers:
+        found = [each for root in roots for each in _walk_local(shell, *root)]
         transfers.total = sum([size for _, _, size in found])
-        for source, target, size in found:
-            transfers.add(source, target, size, partial(shell.fs.put_file, source, target, **options))
+        for source, destination, size in found:
+            transfers.add(source, destination, size, partial(shell.fs.put_file, source, destination, **options))
 
 
 def _copy_trees(
-    shell: FsShell, args: Any, roots: Iterable[tuple[str, str]], exists: Callable[[str], bool], copy: Callable[..., None]
+    shell: FsShell,
+    roots: Iterable[tuple[str, str]],
+    exists: Callable[[str], bool],
+    copy: Callable[..., None],
+    force: bool,
+    threads: str | None,
 ) -> None:
-    """`copy`: makes a folder, too."""
+    """Copy each source tree of the cluster to its target. `copy` copies one file, or creates one directory."""
 
-    def copy_file(path: str, to: str, callback: Any) -> None:
-        if not args.f and exists(to):
-            raise os_error(errno.EEXIST, to)
-        copy(path, to, callback)
+    def copy_file(path: str, destination: str, callback: Any) -> None:
+        if not force and exists(destination):
+            raise os_error(errno.EEXIST, destination)
+        copy(path, destination, callback)
 
-    with open_transfers(shell, args.t) as transfers:
+    with open_transfers(shell, threads) as transfers:
         for source, target in roots:
             found = [each for each in shell.expand([source], deep=True) if each[0] == source or not is_temporary(each[0])]
             transfers.total += sum([status["length"] for _, status in found])
             for path, status in found:
-                to = posixpath.normpath(f"{target}/{posixpath.relpath(path, source)}")
+                destination = posixpath.normpath(f"{target}/{posixpath.relpath(path, source)}")
                 if is_directory(status):
                     with shell.reporting_errors(path):
-                        copy(path, to)
+                        copy(path, destination)
                 else:
-                    transfers.add(path, to, status["length"], partial(copy_file, path, to))
+                    transfers.add(path, destination, status["length"], partial(copy_file, path, destination))
 
 
-@verb("get copyToLocal", "[-f] [-t THREADS] PATHS...")
-def _get(shell: FsShell, args: Any) -> None:
-    """Files and folders to this machine. The last of several paths is where to."""
-    text = args.paths.pop() if len(args.paths) > 1 else "."
-    sources = [path for path, _ in shell.expand(args.paths)]
-    roots = pair_with_targets(sources, _local_path(text), text.endswith("/") or os.path.isdir(_local_path(text)))
-    _copy_trees(shell, args, roots, os.path.isfile, shell.fs.get_file)
+@fs_command("get", _PANEL, alias="copyToLocal")
+def _get(
+    shell: FsShell,
+    paths: Annotated[list[str], Argument(metavar="PATH", help="Paths in the cluster, then the local target")],
+    force: Force = False,
+    threads: Threads = None,
+) -> None:
+    """Download files and directories.
+
+    A single path is downloaded into the working directory.
+
+    Example: loggos fs get /data/orders.csv downloads/
+    """
+    target = paths.pop() if len(paths) > 1 else "."
+    sources = [path for path, _ in shell.expand(paths)]
+    roots = pair_with_targets(sources, _local_path(target), target.endswith("/") or os.path.isdir(_local_path(target)))
+    _copy_trees(shell, roots, os.path.isfile, shell.fs.get_file, force, threads)
 
 
-@verb("cp", "[-f] [-t THREADS] SOURCES... TARGET")
-def _cp(shell: FsShell, args: Any) -> None:
-    """Copy within the cluster."""
-    roots = cluster_targets(shell, [path for path, _ in shell.expand(args.sources)], args.target)
-    _copy_trees(shell, args, roots, shell.fs.exists, shell.fs.cp_file)
+@fs_command("cp", _PANEL)
+def _cp(shell: FsShell, sources: Sources, target: Target, force: Force = False, threads: Threads = None) -> None:
+    """Copy files and directories within the cluster.
+
+    Example: loggos fs cp /data /backup
+    """
+    roots = cluster_targets(shell, [path for path, _ in shell.expand(sources)], target)
+    _copy_trees(shell, roots, shell.fs.exists, shell.fs.cp_file, force, threads)
 
 
-@verb("getmerge", "[-nl] SOURCES... TARGET")
-def _getmerge(shell: FsShell, args: Any) -> None:
-    """The files of folders, one after another, as one local file. -nl ends each with a line end."""
-    paths = [path for top, _ in shell.expand(args.sources) for path, status in shell.walk(top) if not is_directory(status)]
+@fs_command("getmerge", _PANEL)
+def _getmerge(
+    shell: FsShell,
+    sources: Sources,
+    target: Annotated[str, Argument(metavar="TARGET", help="Local file")],
+    newline: Annotated[bool, Option("-nl", help="Add a newline after each file")] = False,
+) -> None:
+    """Concatenate the files of directories into one local file.
+
+    Example: loggos fs getmerge /counts counts.txt
+    """
+    paths = [path for root, _ in shell.expand(sources) for path, status in shell.walk(root) if not is_directory(status)]
     if not shell.exit_code:
-        with atomic_local_file(_local_path(args.target)) as file:
+        with atomic_local_file(_local_path(target)) as file:
             for path in filterfalse(is_temporary, paths):
-                file.writelines(chain(shell.fs.stream(path), [b"\n"] * args.nl))
+                file.writelines(chain(shell.fs.stream(path), [b"\n"] * newline))
 
 
-@verb("append appendToFile", "SOURCES... TARGET")
-def _append(shell: FsShell, args: Any) -> None:
-    """Local files to the end of a file. The source - is stdin."""
-    for text in args.sources:
+@fs_command("append", _PANEL, alias="appendToFile")
+def _append(shell: FsShell, sources: LocalSources, target: Target) -> None:
+    """Append local files to a file in the cluster.
+
+    Example: loggos fs append today.log /logs/access.log
+    """
+    for text in sources:
         with (
             nullcontext(sys.stdin.buffer) if text == "-" else open(_local_path(text), "rb") as source,
-            shell.fs.open(shell.path(args.target), "ab") as file,
+            shell.fs.open(shell.path(target), "ab") as file,
         ):
             shutil.copyfileobj(source, file, PIECE_BYTES)
 
 
-@verb("mirror", "[--delete] [--dry-run] [--json] [-t THREADS] SOURCE TARGET")
-def _mirror(shell: FsShell, args: Any) -> None:
-    """Make a folder like another; each is a local path or any URL of fsspec's, such as loggos:///data. Every copy is read back
-    and compared. Run it again to go on. --delete removes the files and folders that the source lacks."""
-    root = shell.fs.unstrip_protocol("/")
-    source, target = (url.replace("loggos:///", root, 1) for url in (args.source, args.target))
-    mirror = DirectoryMirror(source, target, args.dry_run)
+def _resolve_url(shell: FsShell, url: str) -> str:
+    """Fill in the cluster of a loggos:/// URL. Raises UnreachableError if the URL's cluster does not respond."""
+    url = url.replace("loggos:///", shell.fs.unstrip_protocol("/"), 1)
+    if url.startswith("loggos://"):
+        require_cluster(url.split("/")[2] or shell.fs.cluster)
+    return url
+
+
+@fs_command("mirror", _PANEL, has_json=True, takes_urls=True)
+def _mirror(
+    shell: FsShell,
+    source: Annotated[str, Argument(metavar="SOURCE", help="A local directory, or any fsspec URL")],
+    target: Annotated[str, Argument(metavar="TARGET", help="A local directory, or any fsspec URL")],
+    delete: Annotated[bool, Option("--delete", help="Delete files and directories that the source lacks")] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only count what would change")] = False,
+    threads: Threads = None,
+) -> None:
+    """Make a directory match another, on any two file systems.
+
+    Every copy is read back and compared. Run the command again to resume.
+
+    Example: loggos fs mirror --delete loggos:///data ./backup
+    """
+    mirror = DirectoryMirror(_resolve_url(shell, source), _resolve_url(shell, target), dry_run)
     were_same: list[bool] = []
-    replaced = mirror.remove_conflicts(args.dry_run) if args.delete else 0
-    for directory in () if args.dry_run else mirror.missing_directories():
+    replaced = mirror.remove_conflicts(dry_run) if delete else 0
+    for directory in () if dry_run else mirror.missing_directories():
         with shell.reporting_errors(directory):
             mirror.make_directory(directory)
 
     def sync_file(name: str, callback: Any) -> None:
-        if not (is_same := mirror.is_same(name)) and not args.dry_run:
+        if not (is_same := mirror.is_same(name)) and not dry_run:
             mirror.copy(name, callback.relative_update)
         were_same.append(is_same)
 
-    with open_transfers(shell, args.t) as transfers:
+    with open_transfers(shell, threads) as transfers:
         transfers.total = total = sum(mirror.sizes.values())
         for name, size in mirror.sizes.items():
             transfers.add(name, name, size, partial(sync_file, name))
     counts = {"copied": were_same.count(False), "same": were_same.count(True), "deleted": replaced}
     if not shell.exit_code:
-        counts["deleted"] += len(mirror.surplus) if args.delete else 0
-        if not args.dry_run:
-            mirror.finish(args.delete)
-    elif args.delete and mirror.surplus:
+        counts["deleted"] += len(mirror.surplus) if delete else 0
+        if not dry_run:
+            mirror.finish(delete)
+    elif delete and mirror.surplus:
         shell.report_error(OSError("surplus files were not deleted, because some files were not copied"))
     summary = ", ".join([f"{count:,} {what}" for what, count in counts.items()])
-    shell.emit(f"{'would be: ' if args.dry_run else ''}{summary}; the source has {format_size(total)}B", counts)
+    shell.emit(f"{'dry run: ' if dry_run else ''}{summary}; the source has {format_size(total)}B", counts)

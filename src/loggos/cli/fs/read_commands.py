@@ -1,4 +1,4 @@
-"""Verbs that change nothing."""
+"""The file commands that only read."""
 
 from __future__ import annotations
 
@@ -9,12 +9,22 @@ import shutil
 import stat
 import sys
 from datetime import UTC, datetime
-from typing import Any
+from typing import Annotated, Final
 
-from loggos.cli.fs.shell import FsShell, format_size, is_directory, verb
+from typer import Argument, Option
+
+from loggos.cli.fs.app import Paths, Recursive, fs_command
+from loggos.cli.fs.shell import FsShell, format_size, is_directory
 from loggos.client.files.webhdfs import FileStatus
 
-_HEAD_TAIL_BYTES = 1024  # that head and tail show
+_PANEL: Final = "Read"
+_HEAD_TAIL_BYTES: Final = 1024
+
+OptionalPaths = Annotated[
+    list[str] | None, Argument(metavar="PATH", help="Paths or glob patterns [default: your home, or / without one]")
+]
+HumanReadable = Annotated[bool, Option("-h", help="Show sizes with units, such as 2.4 M")]
+Header = Annotated[bool, Option("-v", help="Print a header line")]
 
 
 def _mode_string(status: FileStatus) -> str:
@@ -22,136 +32,224 @@ def _mode_string(status: FileStatus) -> str:
 
 
 def _listing_line(path: str, status: FileStatus, human_readable: bool) -> str:
-    mode, when = _mode_string(status) + ("+" if status.get("aclBit") else " "), datetime.fromtimestamp(_timestamp_s(status))
-    who, size = (
-        f"{status['replication'] or '-':>3} {status['owner']} {status['group']}",
-        format_size(status["length"], human_readable),
-    )
-    return f"{mode}{who} {size:>10} {when:%Y-%m-%d %H:%M} {path}"
+    mode = _mode_string(status) + ("+" if status.get("aclBit") else " ")
+    owner = f"{status['replication'] or '-':>3} {status['owner']} {status['group']}"
+    size = format_size(status["length"], human_readable)
+    return f"{mode}{owner} {size:>10} {datetime.fromtimestamp(_timestamp_s(status)):%Y-%m-%d %H:%M} {path}"
 
 
 def _timestamp_s(status: FileStatus, which: str = "modificationTime") -> int:
     return min(int(status[which]) // 1000, 250_000_000_000)  # datetime ends with the year 9999
 
 
-@verb("ls", "[-R] [-d] [-h] [-C] [-t] [-S] [-r] [--json] [PATHS...]")
-def _ls(shell: FsShell, args: Any) -> None:
-    """List. -R all below, -d folders themselves, -h sizes for people, -C only paths; by -t time or -S size, -r reversed."""
-    for top in shell.expand(args.paths):
-        opens = is_directory(top[1]) and not args.d
-        found = list(shell.walk(top[0], deep=args.R)) if opens else [top]
-        if args.t or args.S:
-            found.sort(key=lambda each: -each[1]["modificationTime" if args.t else "length"])
-        if opens and found and not args.R and not args.C:
+@fs_command("ls", _PANEL, has_json=True)
+def _ls(
+    shell: FsShell,
+    paths: OptionalPaths = None,
+    recursive: Recursive = False,
+    directories: Annotated[bool, Option("-d", help="List directories themselves, not their contents")] = False,
+    human_readable: HumanReadable = False,
+    only_paths: Annotated[bool, Option("-C", help="Print only the paths")] = False,
+    by_time: Annotated[bool, Option("-t", help="Sort by modification time, newest first")] = False,
+    by_size: Annotated[bool, Option("-S", help="Sort by size, largest first")] = False,
+    reverse: Annotated[bool, Option("-r", help="Reverse the order")] = False,
+) -> None:
+    """List files and directories.
+
+    Example: loggos fs ls -h /data
+    """
+    for root in shell.expand(paths or []):
+        lists_contents = is_directory(root[1]) and not directories
+        found = list(shell.walk(root[0], deep=recursive)) if lists_contents else [root]
+        if by_time or by_size:
+            found.sort(key=lambda each: -each[1]["modificationTime" if by_time else "length"])
+        if lists_contents and found and not recursive and not only_paths:
             shell.emit(f"Found {len(found)} items")
-        for path, status in found[:: -1 if args.r else 1]:
-            shell.emit(path if args.C else _listing_line(path, status, args.h), {"path": path, **status})
+        for path, status in reversed(found) if reverse else found:
+            shell.emit(path if only_paths else _listing_line(path, status, human_readable), {"path": path, **status})
 
 
-@verb("find", "PATHS... [-name PATTERN] [-iname PATTERN] [-type KIND] [-print] [-print0]")
-def _find(shell: FsShell, args: Any) -> None:
-    """All paths below whose names match. KIND is f or d."""
-    for path, status in shell.expand(args.paths, deep=True):
-        name, is_kind = posixpath.basename(path), args.type in (None, "d" if is_directory(status) else "f")
-        if is_kind and fnmatch.fnmatch(name, args.name or "*") and fnmatch.fnmatch(name.lower(), (args.iname or "*").lower()):
-            print(path, end="\0" if args.print0 else "\n")
+@fs_command("find", _PANEL)
+def _find(
+    shell: FsShell,
+    paths: Paths,
+    pattern: Annotated[str | None, Option("-name", metavar="PATTERN", help="Glob pattern for the name")] = None,
+    folded_pattern: Annotated[str | None, Option("-iname", metavar="PATTERN", help="Glob pattern that ignores case")] = None,
+    kind: Annotated[str | None, Option("-type", metavar="f|d", help="Only files, or only directories")] = None,
+    print_lines: Annotated[bool, Option("-print", help="End each path with a newline, as by default")] = False,
+    print_nul: Annotated[bool, Option("-print0", help="End each path with a NUL byte")] = False,
+) -> None:
+    """Find paths by name and type.
+
+    Example: loggos fs find /data -name '*.csv'
+    """
+    for path, status in shell.expand(paths, deep=True):
+        name = posixpath.basename(path)
+        is_kind = kind in (None, "d" if is_directory(status) else "f")
+        if is_kind and fnmatch.fnmatch(name, pattern or "*") and fnmatch.fnmatch(name.lower(), (folded_pattern or "*").lower()):
+            print(path, end="\0" if print_nul else "\n")
 
 
 def _write_contents(shell: FsShell, paths: list[str], start: int | None = None, end: int | None = None) -> None:
     shell.for_each(paths, lambda path, _: sys.stdout.buffer.writelines(shell.fs.stream(path, start, end)))
 
 
-@verb("cat", "PATHS...")
-def _cat(shell: FsShell, args: Any) -> None:
-    """Write files to stdout."""
-    _write_contents(shell, args.paths)
+@fs_command("cat", _PANEL)
+def _cat(shell: FsShell, paths: Paths) -> None:
+    """Write files to standard output.
+
+    Example: loggos fs cat '/counts/part-*'
+    """
+    _write_contents(shell, paths)
 
 
-@verb("text", "PATHS...")
-def _text(shell: FsShell, args: Any) -> None:
-    """As cat, and unpacked where a name ends as .gz or .bz2 do."""
-    for path, _ in shell.expand(args.paths):
+@fs_command("text", _PANEL)
+def _text(shell: FsShell, paths: Paths) -> None:
+    """Write files to standard output, decompressed according to their extension.
+
+    Example: loggos fs text /logs/access.log.gz
+    """
+    for path, _ in shell.expand(paths):
         with shell.reporting_errors(path), shell.fs.open(path, compression="infer") as file:
             shutil.copyfileobj(file, sys.stdout.buffer)
 
 
-@verb("head", "PATHS...")
-def _head(shell: FsShell, args: Any) -> None:
-    """The first kilobyte."""
-    _write_contents(shell, args.paths, end=_HEAD_TAIL_BYTES)
+@fs_command("head", _PANEL)
+def _head(shell: FsShell, paths: Paths) -> None:
+    """Print the first 1,024 bytes of files.
+
+    Example: loggos fs head /data/orders.csv
+    """
+    _write_contents(shell, paths, end=_HEAD_TAIL_BYTES)
 
 
-@verb("tail", "PATHS...")
-def _tail(shell: FsShell, args: Any) -> None:
-    """The last kilobyte."""
-    _write_contents(shell, args.paths, start=-_HEAD_TAIL_BYTES)
+@fs_command("tail", _PANEL)
+def _tail(shell: FsShell, paths: Paths) -> None:
+    """Print the last 1,024 bytes of files.
+
+    Example: loggos fs tail /logs/access.log
+    """
+    _write_contents(shell, paths, start=-_HEAD_TAIL_BYTES)
 
 
-@verb("stat", "[--json] WORDS...")
-def _stat(shell: FsShell, args: Any) -> None:
-    """Paths, perhaps after a format. It has %a %A mode, %b size, %F kind, %u %g, %n name, %o, %r, %x %X %y %Y times."""
-    form = args.words.pop(0) if len(args.words) > 1 and "%" in args.words[0] else "%y"
-    names = {"a": "permission", "b": "length", "g": "group", "o": "blockSize", "r": "replication", "u": "owner"}
-    names |= {"X": "accessTime", "Y": "modificationTime"}
-    for path, status in shell.expand(args.words):
-        values = {letter: str(status[name]) for letter, name in names.items()}
-        values |= {each: f"{datetime.fromtimestamp(_timestamp_s(status, names[each.upper()]), UTC):%F %T}" for each in "xy"}
+@fs_command("stat", _PANEL, has_json=True)
+def _stat(
+    shell: FsShell, words: Annotated[list[str], Argument(metavar="[FORMAT] PATH", help="An optional format, then paths")]
+) -> None:
+    """Print the attributes of paths in a given format.
+
+    The format can contain %a and %A (permissions, octal and symbolic), %b (size), %F (type), %u (owner), %g (group), %n (name),
+    %o (block size), %r (replication), %x and %y (access and modification time in UTC), and %X and %Y (those times in
+    milliseconds). The default is %y.
+
+    Example: loggos fs stat '%n %b' /data/orders.csv
+    """
+    template = words.pop(0) if len(words) > 1 and "%" in words[0] else "%y"
+    keys = {"a": "permission", "b": "length", "g": "group", "o": "blockSize", "r": "replication", "u": "owner"}
+    keys |= {"X": "accessTime", "Y": "modificationTime"}
+    for path, status in shell.expand(words):
+        values = {letter: str(status[key]) for letter, key in keys.items()}
+        values |= {each: f"{datetime.fromtimestamp(_timestamp_s(status, keys[each.upper()]), UTC):%F %T}" for each in "xy"}
         values |= {"A": _mode_string(status)[1:], "F": "directory" if is_directory(status) else "regular file"}
         values["n"] = posixpath.basename(path)
-        parts = [values.get(part, part) if place % 2 else part for place, part in enumerate(re.split("%(.)", form))]
-        shell.emit("".join(parts), {"path": path, **status})
+        pieces = [values.get(piece, piece) if at % 2 else piece for at, piece in enumerate(re.split("%(.)", template))]
+        shell.emit("".join(pieces), {"path": path, **status})
 
 
-@verb("test", "[-e] [-d] [-f] [-s] [-z] [-r] [-w] PATH")
-def _test(shell: FsShell, args: Any) -> None:
-    """Exit with 0 if it exists. And is: -d a folder, -f a file, -s not empty, -z empty, -r readable, -w writable."""
-    found = [status for _, status in shell.glob(args.path)]
-    fails = [(args.f if is_directory(each) else args.d) or (args.z if each["length"] else args.s) for each in found]
-    shell.exit_code = int(not found or any(fails))
-    for path, _ in shell.glob(args.path) if args.r or args.w else ():
-        shell.api.get("CHECKACCESS", path, fsaction=f"{'-r'[args.r]}{'-w'[args.w]}-")
+@fs_command("test", _PANEL)
+def _test(
+    shell: FsShell,
+    path: Annotated[str, Argument(metavar="PATH", help="A path or glob pattern")],
+    exists: Annotated[bool, Option("-e", help="It exists, as by default")] = False,
+    directory: Annotated[bool, Option("-d", help="It is a directory")] = False,
+    file: Annotated[bool, Option("-f", help="It is a file")] = False,
+    not_empty: Annotated[bool, Option("-s", help="Its length is above 0")] = False,
+    empty: Annotated[bool, Option("-z", help="Its length is 0")] = False,
+    readable: Annotated[bool, Option("-r", help="You may read it")] = False,
+    writable: Annotated[bool, Option("-w", help="You may write it")] = False,
+) -> None:
+    """Exit with 0 if a path exists and passes the given checks, and otherwise with 1.
+
+    Example: loggos fs test -d /data
+    """
+    found = shell.glob(path)
+    has_wrong_type = any(file if is_directory(status) else directory for _, status in found)
+    has_wrong_length = any(empty if status["length"] else not_empty for _, status in found)
+    shell.exit_code = int(not found or has_wrong_type or has_wrong_length)
+    for each, _ in found if readable or writable else ():
+        shell.api.get("CHECKACCESS", each, fsaction=f"{'-r'[readable]}{'-w'[writable]}-")
 
 
-@verb("du", "[-s] [-h] [-v] [--json] [PATHS...]")
-def _du(shell: FsShell, args: Any) -> None:
-    """Size, and size with all replicas. Of each entry; -s of the whole. -v with a heading."""
-    if args.v:
+@fs_command("du", _PANEL, has_json=True)
+def _du(
+    shell: FsShell,
+    paths: OptionalPaths = None,
+    summarize: Annotated[bool, Option("-s", help="Print one total for each path, instead of its entries")] = False,
+    human_readable: HumanReadable = False,
+    header: Header = False,
+) -> None:
+    """Show sizes, without and with replicas.
+
+    Example: loggos fs du -s -h /data
+    """
+    if header:
         shell.emit("SIZE  DISK_SPACE_CONSUMED_WITH_ALL_REPLICAS  FULL_PATH_NAME")
-    for top in shell.expand(args.paths):
-        for path, _ in [top] if args.s else shell.walk(top[0]):
+    for root in shell.expand(paths or []):
+        for path, _ in [root] if summarize else shell.walk(root[0]):
             with shell.reporting_errors(path):
                 sums = shell.api.get("GETCONTENTSUMMARY", path)
-                sizes = [f"{format_size(sums[name], args.h):<7}" for name in ("length", "spaceConsumed")]
+                sizes = [f"{format_size(sums[name], human_readable):<7}" for name in ("length", "spaceConsumed")]
                 shell.emit("  ".join([*sizes, path]), {"path": path, **sums})
 
 
-@verb("count", "[-q] [-h] [-v] [--json] PATHS...")
-def _count(shell: FsShell, args: Any) -> None:
-    """Folders, files and bytes. With -q first the quotas for names and space, each with what is left. -v with a heading."""
-    if args.v:
-        names = "QUOTA REM_QUOTA SPACE_QUOTA REM_SPACE_QUOTA " * args.q + "DIR_COUNT FILE_COUNT CONTENT_SIZE"
+@fs_command("count", _PANEL, has_json=True)
+def _count(
+    shell: FsShell,
+    paths: Paths,
+    with_quotas: Annotated[bool, Option("-q", help="First show the name and space quotas, and what remains of each")] = False,
+    human_readable: HumanReadable = False,
+    header: Header = False,
+) -> None:
+    """Count directories, files and bytes.
+
+    Example: loggos fs count -q -v /data
+    """
+    if header:
+        names = "QUOTA REM_QUOTA SPACE_QUOTA REM_SPACE_QUOTA " * with_quotas + "DIR_COUNT FILE_COUNT CONTENT_SIZE"
         shell.emit(" ".join([*[f"{name:>12}" for name in names.split()], "PATHNAME"]))
-    for path, _ in shell.expand(args.paths):
-        sums, cells = shell.api.get("GETCONTENTSUMMARY", path), []
+    for path, _ in shell.expand(paths):
+        sums = shell.api.get("GETCONTENTSUMMARY", path)
         quotas = (sums["quota"], sums["directoryCount"] + sums["fileCount"]), (sums["spaceQuota"], sums["spaceConsumed"])
-        for quota, used in quotas if args.q else ():
-            cells += ["none", "inf"] if quota < 0 else [format_size(quota, args.h), format_size(quota - used, args.h)]
-        cells += [format_size(sums[name], args.h) for name in ("directoryCount", "fileCount", "length")]
-        shell.emit(" ".join([*[f"{cell:>12}" for cell in cells], path]), {"path": path, **sums})
+        columns = []
+        for quota, used in quotas if with_quotas else ():
+            columns += ["none", "inf"] if quota < 0 else [format_size(size, human_readable) for size in (quota, quota - used)]
+        columns += [format_size(sums[name], human_readable) for name in ("directoryCount", "fileCount", "length")]
+        shell.emit(" ".join([*[f"{column:>12}" for column in columns], path]), {"path": path, **sums})
 
 
-@verb("df", "[-h] [--json] [PATH]")
-def _df(shell: FsShell, args: Any) -> None:
-    """Space of all nodes together."""
-    space, name = shell.api.get("GETSTATUS"), f"loggos://{shell.fs.cluster}"
-    sizes = "".join([f"{format_size(space[each], args.h):>16}" for each in ("capacity", "used", "remaining")])
+@fs_command("df", _PANEL, has_json=True)
+def _df(
+    shell: FsShell,
+    path: Annotated[str | None, Argument(metavar="PATH", help="Accepted for compatibility with Hadoop")] = None,
+    human_readable: HumanReadable = False,
+) -> None:
+    """Show the capacity, used space and free space of the cluster.
+
+    Example: loggos fs df -h
+    """
+    space = shell.api.get("GETSTATUS")
+    name = f"loggos://{shell.fs.cluster}"
+    sizes = "".join([f"{format_size(space[each], human_readable):>16}" for each in ("capacity", "used", "remaining")])
     shell.emit(f"{'Filesystem':<{len(name)}}{'Size':>16}{'Used':>16}{'Available':>16}  Use%")
     shell.emit(f"{name}{sizes}  {space['used'] / max(space['capacity'], 1):4.0%}", space)
 
 
-@verb("checksum", "PATHS...")
-def _checksum(shell: FsShell, args: Any) -> None:
-    """As Hadoop gives it for the same bytes and block size."""
-    for path, _ in shell.expand(args.paths):
+@fs_command("checksum", _PANEL)
+def _checksum(shell: FsShell, paths: Paths) -> None:
+    """Print the checksum that Hadoop computes for the same bytes and block size.
+
+    Example: loggos fs checksum /data/orders.csv
+    """
+    for path, _ in shell.expand(paths):
         total = shell.api.get("GETFILECHECKSUM", path)
         print(path, total["algorithm"], total["bytes"][: 2 * total["length"]], sep="\t")

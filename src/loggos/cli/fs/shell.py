@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import errno
 import json
 import os
@@ -12,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from glob import has_magic
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from loggos.base.errors import ConfigError
 from loggos.base.fs_glob import glob_entries
@@ -24,36 +23,6 @@ from loggos.client.files.webhdfs import FileStatus
 PathStatus = tuple[str, FileStatus]
 _URL: Final = re.compile(r"(\w+)://([^/]*)(.*)")
 _CHOICE: Final = re.compile(r"\{([^{}]*)\}")
-_WORD: Final = re.compile(r"\[(-[\w-]+)(?: (\w+))?\]|(\[)?([A-Z]+)(\.\.\.)?\]?")
-
-
-class Verb(NamedTuple):
-    """`usage` is its grammar, too: [-f], [-t VALUE], NAME, [NAME], NAMES..."""
-
-    names: list[str]
-    usage: str
-    run: Callable[[FsShell, Any], object]
-
-    def parser(self, program: str) -> argparse.ArgumentParser:
-        parser = argparse.ArgumentParser(program, f"%(prog)s {self.usage}", self.run.__doc__, add_help=False, allow_abbrev=False)
-        parser.add_argument("--help", action="help", help=argparse.SUPPRESS)
-        parser.add_argument("--cluster", default="", metavar="HOST:PORT", help="of any node; else $LOGGOS_CLUSTER")
-        for flag, value, optional, name, many in _WORD.findall(self.usage):
-            if flag:
-                parser.add_argument(flag, action="store" if value else "store_true", help=argparse.SUPPRESS)
-            elif many or optional:
-                parser.add_argument(name.lower(), nargs="?" if not many else "*" if optional else "+", help=argparse.SUPPRESS)
-            else:
-                parser.add_argument(name.lower(), help=argparse.SUPPRESS)
-        return parser
-
-
-VERBS: Final[dict[str, Verb]] = {}
-
-
-def verb(names: str, usage: str = "") -> Callable[[Callable[[FsShell, Any], object]], None]:
-    """The first name is ours, the others are Hadoop's."""
-    return lambda run: VERBS.update(dict.fromkeys(names.split(), Verb(names.split(), usage, run)))
 
 
 def format_size(size: int, human_readable: bool = True) -> str:
@@ -65,7 +34,7 @@ def format_size(size: int, human_readable: bool = True) -> str:
 def parse_number(text: str) -> int:
     """Parse a whole number with an optional binary suffix k, m, g or t. Raises ConfigError."""
     if (match := re.fullmatch(r"(\d+)([kmgt]?)(?:i?b)?", text.lower())) is None:
-        raise ConfigError(f"{text!r} is no whole number: write it as 3, 4096 or 10g")
+        raise ConfigError(f"{text!r} is not a whole number: write it as 3, 4096 or 10g")
     return int(match[1]) << 10 * " kmgt".index(match[2] or " ")
 
 
@@ -78,7 +47,9 @@ class FsShell:
     """The state of one file command. After a path fails, the command continues with the next one and ends with exit code 1."""
 
     def __init__(self, name: str, cluster: str, as_json: bool) -> None:
-        self.name, self.exit_code, self._as_json = name, 0, as_json
+        self.name = name
+        self.exit_code = 0
+        self.as_json = as_json
         self.fs = LoggosFileSystem(cluster)
         self.api = self.fs.api
 
@@ -94,9 +65,10 @@ class FsShell:
 
     def report_error(self, error: OSError, path: str = "") -> None:
         """Print an error about a path on standard error, and make the command fail."""
-        self.exit_code, path = 1, error.filename or path
-        why = os.strerror(errno.EEXIST) if isinstance(error, FileExistsError) else str(error.strerror or error)
-        print(printable(f"{self.name}: " + (f"`{path}': " if path else "") + why), file=sys.stderr)
+        self.exit_code = 1
+        path = error.filename or path
+        reason = os.strerror(errno.EEXIST) if isinstance(error, FileExistsError) else str(error.strerror or error)
+        print(printable(f"{self.name}: " + (f"`{path}': " if path else "") + reason), file=sys.stderr)
 
     @contextmanager
     def reporting_errors(self, path: str) -> Iterator[None]:
@@ -164,5 +136,5 @@ class FsShell:
 
     def emit(self, text: str, value: object = None) -> None:
         """Print `text`, or with --json print `value` on one line. Text without a value is left out of JSON output."""
-        if not self._as_json or value is not None:
-            print(json.dumps(value) if self._as_json else text)
+        if not self.as_json or value is not None:
+            print(json.dumps(value) if self.as_json else text)

@@ -89,7 +89,7 @@ def open_transfers(shell: FsShell, threads: str | None) -> Iterator[TransferQueu
     """Yield a queue of copies, and wait for them all at the end of the block. `threads` is the value of -t as typed."""
     count = parse_number(threads) if threads else IDLE_CONNECTIONS_MAX
     if not 1 <= count <= _THREADS_MAX:
-        raise ConfigError(f"-t {threads} is no number of threads: give 1 to {_THREADS_MAX}")
+        raise ConfigError(f"-t {threads} is not a valid number of threads: give 1 to {_THREADS_MAX}")
     pool = ThreadPoolExecutor(count)
     try:
         with _progress_bar() as show:

@@ -1,37 +1,63 @@
-"""Verbs that change names and attributes."""
+"""The file commands that change names, permissions and attributes."""
 
 from __future__ import annotations
 
 import errno
 import re
 import time
-from typing import Any, Final
+from typing import Annotated, Final
+
+from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
-from loggos.cli.fs.copy_commands import cluster_targets
-from loggos.cli.fs.shell import FsShell, is_directory, parse_number, verb
+from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.fs.app import Paths, Recursive, fs_command
+from loggos.cli.fs.copy_commands import Sources, Target, cluster_targets
+from loggos.cli.fs.shell import FsShell, is_directory, parse_number
 from loggos.client.files.errors import os_error
 from loggos.client.files.webhdfs import FileStatus
 
+_CHANGE: Final = "Create, move and delete"
+_ATTRIBUTES: Final = "Permissions and attributes"
 _MODE_CLASSES: Final = {"u": 0o700, "g": 0o070, "o": 0o1007, "a": 0o1777}
 
+NewPaths = Annotated[list[str], Argument(metavar="PATH", help="Paths in the cluster")]
 
-@verb("mkdir", "[-p] PATHS...")
-def _mkdir(shell: FsShell, args: Any) -> None:
-    """Make folders. -p with their parents, and no complaint if they exist."""
-    for path in map(shell.path, args.paths):
+
+@fs_command("mkdir", _CHANGE)
+def _mkdir(
+    shell: FsShell,
+    paths: NewPaths,
+    parents: Annotated[bool, Option("-p", help="Create missing parents, and accept an existing directory")] = False,
+) -> None:
+    """Create directories.
+
+    Example: loggos fs mkdir -p /data/2026
+    """
+    for path in map(shell.path, paths):
         with shell.reporting_errors(path):
-            shell.fs.makedirs(path, exist_ok=True) if args.p else shell.fs.mkdir(path, create_parents=False)
+            if parents:
+                shell.fs.makedirs(path, exist_ok=True)
+            else:
+                shell.fs.mkdir(path, create_parents=False)
 
 
-@verb("touch touchz", "[-m] [-t TIME] PATHS...")
-def _touch(shell: FsShell, args: Any) -> None:
-    """Make empty files, or set when they were modified. TIME is as 20250131:235959."""
+@fs_command("touch", _CHANGE, alias="touchz")
+def _touch(
+    shell: FsShell,
+    paths: NewPaths,
+    only_modification: Annotated[bool, Option("-m", help="Change only the modification time, as by default")] = False,
+    timestamp: Annotated[str | None, Option("-t", metavar="TIME", help="Local time, as 20250131:235959 [default: now]")] = None,
+) -> None:
+    """Create empty files, or set the modification time of existing ones.
+
+    Example: loggos fs touch /data/_READY
+    """
     try:
-        at_s = time.mktime(time.strptime(args.t, "%Y%m%d:%H%M%S")) if args.t else None
+        at_s = time.mktime(time.strptime(timestamp, "%Y%m%d:%H%M%S")) if timestamp else None
     except ValueError:
-        raise ConfigError(f"{args.t!r} is no time: write it as 20250131:235959") from None
-    for path in map(shell.path, args.paths):
+        raise ConfigError(f"{timestamp!r} is not a time: write it as 20250131:235959") from None
+    for path in map(shell.path, paths):
         with shell.reporting_errors(path):
             if shell.name == "touchz" and (shell.api.look(path) or {}).get("length"):
                 raise os_error(errno.EINVAL, path, "Not a zero-length file")
@@ -40,139 +66,227 @@ def _touch(shell: FsShell, args: Any) -> None:
                 shell.api.set("SETTIMES", path, modificationtime=int(at_s) * 1000)
 
 
-@verb("mv", "SOURCES... TARGET")
-def _mv(shell: FsShell, args: Any) -> None:
-    """Rename, each in one step. Nothing is replaced."""
-    for source, target in cluster_targets(shell, [path for path, _ in shell.expand(args.sources)], args.target):
+@fs_command("mv", _CHANGE)
+def _mv(shell: FsShell, sources: Sources, target: Target) -> None:
+    """Move or rename paths, each atomically. An existing file is never replaced.
+
+    Example: loggos fs mv /incoming/orders.csv /data/
+    """
+    for source, destination in cluster_targets(shell, [path for path, _ in shell.expand(sources)], target):
         with shell.reporting_errors(source):
-            shell.fs.rename_atomically(source, target)
+            shell.fs.rename_atomically(source, destination)
 
 
-@verb("rm rmr", "[-r] [-R] [-f] [-skipTrash] PATHS...")
-def _rm(shell: FsShell, args: Any) -> None:
-    """Delete, into the trash if the cluster keeps one. -r folders too, -f no complaint about what is not there."""
-    trash = "" if args.skipTrash or not shell.api.get("GETSERVERDEFAULTS")["trashInterval"] else shell.api.get("GETTRASHROOT")
+def _move_to_trash(shell: FsShell, path: str, trash: str) -> str:
+    """Move a path to the same path below the trash, and return that. A name that is taken gets a timestamp, as in Hadoop."""
+    destination = f"{trash}/Current"
+    stamp = str(time.time_ns() // 1_000_000)
+    *directories, name = path[1:].split("/")
+    for directory in directories:
+        destination += f"/{directory}{stamp if shell.fs.isfile(f'{destination}/{directory}') else ''}"
+    shell.api.set("MKDIRS", destination, permission=700)
+    destination += f"/{name}{stamp if shell.fs.exists(f'{destination}/{name}') else ''}"
+    shell.fs.rename_atomically(path, destination)
+    return destination
+
+
+@fs_command("rm", _CHANGE, alias="rmr")
+def _rm(
+    shell: FsShell,
+    paths: Paths,
+    recursive: Annotated[bool, Option("-r", "-R", help="Delete directories with their contents")] = False,
+    force: Annotated[bool, Option("-f", help="Ignore paths that do not exist")] = False,
+    skip_trash: Annotated[bool, Option("-skipTrash", help="Delete permanently")] = False,
+) -> None:
+    """Delete paths, or move them to the trash if the cluster has one.
+
+    Example: loggos fs rm -r /tmp/scratch
+    """
+    uses_trash = not skip_trash and shell.api.get("GETSERVERDEFAULTS")["trashInterval"]
+    trash = shell.api.get("GETTRASHROOT") if uses_trash else ""
 
     def remove(path: str, status: FileStatus) -> None:
-        if is_directory(status) and not (args.r or args.R or shell.name == "rmr"):
+        if is_directory(status) and not (recursive or shell.name == "rmr"):
             raise os_error(errno.EISDIR, path)
         if not trash or f"{path}/".startswith(f"{trash}/") or path == "/":
             shell.api.delete(path, recursive=True)
             print(f"Deleted {path}")
-            return
-        destination, stamp = f"{trash}/Current", str(time.time_ns() // 1_000_000)
-        *directories, name = path[1:].split("/")
-        for directory in directories:
-            destination += f"/{directory}{stamp if shell.fs.isfile(f'{destination}/{directory}') else ''}"
-        shell.api.set("MKDIRS", destination, permission=700)
-        destination += f"/{name}{stamp if shell.fs.exists(f'{destination}/{name}') else ''}"
-        shell.fs.rename_atomically(path, destination)
-        print(f"Moved: '{path}' to trash at: {destination}")
+        else:
+            print(f"Moved: '{path}' to trash at: {_move_to_trash(shell, path, trash)}")
 
-    if paths := [text for text in args.paths if not args.f or shell.glob(text)]:
-        shell.for_each(paths, remove)
+    if wanted := [text for text in paths if not force or shell.glob(text)]:
+        shell.for_each(wanted, remove)
 
 
-@verb("rmdir", "PATHS...")
-def _rmdir(shell: FsShell, args: Any) -> None:
-    """Delete folders that are empty."""
-    shell.for_each(args.paths, lambda path, _: shell.fs.rmdir(path))
+@fs_command("rmdir", _CHANGE)
+def _rmdir(shell: FsShell, paths: Paths) -> None:
+    """Delete empty directories.
+
+    Example: loggos fs rmdir /data/2025
+    """
+    shell.for_each(paths, lambda path, _: shell.fs.rmdir(path))
 
 
-@verb("expunge", "[-immediate]")
-def _expunge(shell: FsShell, args: Any) -> None:
-    """Make a checkpoint of your trash, which the cluster deletes in time. -immediate empties it."""
+@fs_command("expunge", _CHANGE)
+def _expunge(shell: FsShell, immediate: Annotated[bool, Option("-immediate", help="Empty the trash at once")] = False) -> None:
+    """Checkpoint your trash. The cluster deletes a checkpoint when it expires.
+
+    Example: loggos fs expunge -immediate
+    """
     for trash, _ in shell.glob(shell.api.get("GETTRASHROOT")):
         for path, _ in list(shell.walk(trash)):
-            if args.immediate:
+            if immediate:
                 shell.api.delete(path, recursive=True)
             elif path == f"{trash}/Current":
                 shell.fs.rename_atomically(path, f"{trash}/{time.strftime('%y%m%d%H%M%S', time.gmtime())}")
 
 
-@verb("truncate", "[-w] LENGTH PATHS...")
-def _truncate(shell: FsShell, args: Any) -> None:
-    """Cut files to a length."""
-    for path, _ in shell.expand(args.paths):
+@fs_command("truncate", _CHANGE)
+def _truncate(
+    shell: FsShell,
+    length: Annotated[str, Argument(metavar="LENGTH", help="Bytes to keep, such as 4096 or 10m")],
+    paths: Paths,
+    wait: Annotated[bool, Option("-w", help="Accepted for compatibility with Hadoop")] = False,
+) -> None:
+    """Truncate files to a length.
+
+    Example: loggos fs truncate 0 /logs/access.log
+    """
+    length_bytes = parse_number(length)
+    for path, _ in shell.expand(paths):
         with shell.reporting_errors(path):
-            shell.fs.truncate(path, length := parse_number(args.length))
-            print(f"Truncated {path} to length: {length}")
+            shell.fs.truncate(path, length_bytes)
+            print(f"Truncated {path} to length: {length_bytes}")
 
 
-@verb("concat", "TARGET SOURCES...")
-def _concat(shell: FsShell, args: Any) -> None:
-    """Move the bytes of other files of its folder to a file's end."""
-    shell.fs.concat(shell.path(args.target), list(map(shell.path, args.sources)))
+@fs_command("concat", _CHANGE)
+def _concat(
+    shell: FsShell,
+    target: Target,
+    sources: Annotated[list[str], Argument(metavar="SOURCE", help="Files in the target's directory")],
+) -> None:
+    """Move the contents of files to the end of another file, and delete them.
+
+    Example: loggos fs concat /data/all /data/part-1 /data/part-2
+    """
+    shell.fs.concat(shell.path(target), list(map(shell.path, sources)))
 
 
 def _parse_mode(text: str, status: FileStatus) -> int:
+    """Return the permissions that an octal or symbolic mode gives to a path with this status."""
     if re.fullmatch("[01]?[0-7]{3}", text):
         return int(text, 8)
     mode = int(status["permission"], 8)
     for clause in text.split(","):
         if (match := re.fullmatch("([ugoa]*)([-+=])([rwxXt]*)", clause)) is None:
-            raise ConfigError(f"{text!r} is no mode: write it as 750, or as u+w,go-rx")
-        what = {"r": 0o444, "w": 0o222, "x": 0o111, "t": 0o1000, "X": 0o111 if is_directory(status) or mode & 0o111 else 0}
-        who = min(sum({_MODE_CLASSES[letter] for letter in match[1] or "a"}), _MODE_CLASSES["a"])
-        bits = who & sum({what[letter] for letter in match[3]})
-        mode = {"+": mode | bits, "-": mode & ~bits, "=": mode & ~who | bits}[match[2]]
+            raise ConfigError(f"{text!r} is not a mode: write it as 750, or as u+w,go-rx")
+        rights = {"r": 0o444, "w": 0o222, "x": 0o111, "t": 0o1000, "X": 0o111 if is_directory(status) or mode & 0o111 else 0}
+        classes = min(sum({_MODE_CLASSES[letter] for letter in match[1] or "a"}), _MODE_CLASSES["a"])
+        bits = classes & sum({rights[letter] for letter in match[3]})
+        mode = {"+": mode | bits, "-": mode & ~bits, "=": mode & ~classes | bits}[match[2]]
     return mode
 
 
-@verb("chmod", "[-R] MODE PATHS...")
-def _chmod(shell: FsShell, args: Any) -> None:
-    """Set permissions, as 750 or u+w,go-rx."""
-    shell.for_each(args.paths, lambda path, status: shell.fs.chmod(path, _parse_mode(args.mode, status)), deep=args.R)
+@fs_command("chmod", _ATTRIBUTES)
+def _chmod(
+    shell: FsShell,
+    mode: Annotated[str, Argument(metavar="MODE", help="Octal as 750, or symbolic as u+w,go-rx")],
+    paths: Paths,
+    recursive: Recursive = False,
+) -> None:
+    """Change permissions.
+
+    Example: loggos fs chmod -R 750 /data
+    """
+    shell.for_each(paths, lambda path, status: shell.fs.chmod(path, _parse_mode(mode, status)), deep=recursive)
 
 
-@verb("chown chgrp", "[-R] OWNER PATHS...")
-def _chown(shell: FsShell, args: Any) -> None:
-    """Set OWNER, OWNER:GROUP or :GROUP."""
-    owner, _, group = (f":{args.owner}" if shell.name == "chgrp" else args.owner).partition(":")
-    shell.for_each(args.paths, lambda path, _: shell.fs.chown(path, owner or None, group or None), deep=args.R)
+@fs_command("chown", _ATTRIBUTES, alias="chgrp")
+def _chown(
+    shell: FsShell,
+    owner: Annotated[str, Argument(metavar="OWNER", help="OWNER, OWNER:GROUP or :GROUP; for chgrp, the group")],
+    paths: Paths,
+    recursive: Recursive = False,
+) -> None:
+    """Change the owner, the group, or both.
+
+    Example: loggos fs chown -R etl:staff /data
+    """
+    user, _, group = (f":{owner}" if shell.name == "chgrp" else owner).partition(":")
+    shell.for_each(paths, lambda path, _: shell.fs.chown(path, user or None, group or None), deep=recursive)
 
 
-@verb("setrep", "[-R] [-w] COUNT PATHS...")
-def _setrep(shell: FsShell, args: Any) -> None:
-    """Set the replication of all files below. -w waits until they have it."""
-    count = parse_number(args.count)
-    for path, _ in shell.expand(args.paths, deep=True):
+@fs_command("setrep", _ATTRIBUTES)
+def _setrep(
+    shell: FsShell,
+    replication: Annotated[str, Argument(metavar="N", help="Replication factor")],
+    paths: Paths,
+    recursive: Annotated[bool, Option("-R", help="Accepted for compatibility with Hadoop")] = False,
+    wait: Annotated[bool, Option("-w", help="Wait until the files have that many replicas")] = False,
+) -> None:
+    """Set the replication factor of files, and of all files below directories.
+
+    Example: loggos fs setrep -w 2 /data
+    """
+    count = parse_number(replication)
+    for path, _ in shell.expand(paths, deep=True):
         with shell.reporting_errors(path):
             if shell.api.set("SETREPLICATION", path, replication=count):
                 print(f"Replication {count} set: {path}")
-    for path, _ in shell.expand(args.paths) if args.w else ():
+    for path, _ in shell.expand(paths) if wait else ():
         while shell.api.get("FSCK", path)["underReplicated"]:
             if count > sum([node["live"] and node["mode"] == "service" for node in shell.api.get("GETNODES")]):
-                raise ConfigError(f"fewer than {count} nodes serve: the replication is set, and is reached when there are more")
+                message = f"fewer than {count} nodes serve: the replication factor is set, and is reached when more nodes do"
+                raise CommandError(Situation.NEGATIVE_RESULT, message)
             time.sleep(0.5)
 
 
-@verb("setfacl", "[-R] [-b] [-k] [-m ENTRIES] [-x ENTRIES] [--set ENTRIES] PATHS...")
-def _setfacl(shell: FsShell, args: Any) -> None:
-    """Change ACLs, as with -m user:bob:rw-. -x removes entries, -k the defaults, -b all."""
-    edits = {"b": "REMOVEACL", "k": "REMOVEDEFAULTACL", "m": "MODIFYACLENTRIES", "x": "REMOVEACLENTRIES", "set": "SETACL"}
-    if len(chosen := [flag for flag in edits if vars(args)[flag]]) != 1:
-        raise ConfigError("setfacl takes one of -b, -k, -m, -x and --set")
-    entries = (args.m or args.x or args.set or "").split(",")
-    entries = [each + ":" * (2 - each.removeprefix("default:").count(":")) for each in entries] if args.x else entries
+@fs_command("setfacl", _ATTRIBUTES)
+def _setfacl(
+    shell: FsShell,
+    paths: Paths,
+    recursive: Recursive = False,
+    remove_all: Annotated[bool, Option("-b", help="Remove all ACL entries")] = False,
+    remove_default: Annotated[bool, Option("-k", help="Remove the default ACL")] = False,
+    modify: Annotated[str | None, Option("-m", metavar="ENTRIES", help="Add or change entries")] = None,
+    remove: Annotated[str | None, Option("-x", metavar="ENTRIES", help="Remove entries")] = None,
+    replace: Annotated[str | None, Option("--set", metavar="ENTRIES", help="Replace the whole ACL")] = None,
+) -> None:
+    """Change access control lists.
+
+    Example: loggos fs setfacl -m user:etl:rw- /data/orders.csv
+    """
+    operations = {"REMOVEACL": remove_all, "REMOVEDEFAULTACL": remove_default}
+    operations |= {"MODIFYACLENTRIES": bool(modify), "REMOVEACLENTRIES": bool(remove), "SETACL": bool(replace)}
+    chosen = [operation for operation, is_given in operations.items() if is_given]
+    if len(chosen) != 1:
+        raise ConfigError("setfacl takes exactly one of -b, -k, -m, -x and --set")
+    entries = (modify or remove or replace or "").split(",")
+    if remove:  # WebHDFS expects all three fields, also where the permissions are empty
+        entries = [each + ":" * (2 - each.removeprefix("default:").count(":")) for each in entries]
 
     def edit(path: str, status: FileStatus) -> None:
-        if own := [each for each in entries if is_directory(status) or not args.R or not each.startswith("default:")]:
-            shell.api.set(edits[chosen[0]], path, aclspec=",".join(own) or None)
+        skips_defaults = recursive and not is_directory(status)  # only directories have default entries
+        if own := [each for each in entries if not (skips_defaults and each.startswith("default:"))]:
+            shell.api.set(chosen[0], path, aclspec=",".join(own) or None)
 
-    shell.for_each(args.paths, edit, deep=args.R)
+    shell.for_each(paths, edit, deep=recursive)
 
 
 def _with_effective_permissions(entry: str, mask: str) -> str:
-    left = "".join([letter if letter in mask else "-" for letter in entry[-3:]])
-    return entry if entry.endswith(left) else f"{entry}\t#effective:{left}"
+    effective = "".join([letter if letter in mask else "-" for letter in entry[-3:]])
+    return entry if entry.endswith(effective) else f"{entry}\t#effective:{effective}"
 
 
-@verb("getfacl", "[-R] PATHS...")
-def _getfacl(shell: FsShell, args: Any) -> None:
-    """Show ACLs."""
-    for path, status in shell.expand(args.paths, deep=args.R):
-        entries, digits = shell.api.get("GETACLSTATUS", path)["entries"], map(int, status["permission"].zfill(3)[-3:])
+@fs_command("getfacl", _ATTRIBUTES)
+def _getfacl(shell: FsShell, paths: Paths, recursive: Recursive = False) -> None:
+    """Show access control lists.
+
+    Example: loggos fs getfacl /data
+    """
+    for path, status in shell.expand(paths, deep=recursive):
+        entries = shell.api.get("GETACLSTATUS", path)["entries"]
+        digits = map(int, status["permission"].zfill(3)[-3:])
         user, group, other = ("-r"[bits >> 2] + "-w"[bits >> 1 & 1] + "-x"[bits & 1] for bits in digits)
         access = [_with_effective_permissions(each, group) for each in entries if not each.startswith("default:")]
         lines = [
@@ -185,26 +299,55 @@ def _getfacl(shell: FsShell, args: Any) -> None:
         print(f"# file: {path}", f"# owner: {status['owner']}", f"# group: {status['group']}", *lines, "", sep="\n")
 
 
-@verb("setfattr", "[-n NAME] [-v VALUE] [-x NAME] PATHS...")
-def _setfattr(shell: FsShell, args: Any) -> None:
-    """Set an extended attribute, as with -n user.colour -v red. -x removes one."""
-    options = {"xattr.name": args.x or args.n, "xattr.value": args.v, "flag": "CREATE,REPLACE"}
-    shell.for_each(args.paths, lambda path, _: shell.api.once("REMOVEXATTR" if args.x else "SETXATTR", path, **options))
+@fs_command("setfattr", _ATTRIBUTES)
+def _setfattr(
+    shell: FsShell,
+    paths: Paths,
+    name: Annotated[str | None, Option("-n", metavar="NAME", help="Attribute to set")] = None,
+    value: Annotated[str | None, Option("-v", metavar="VALUE", help="Value to set")] = None,
+    remove: Annotated[str | None, Option("-x", metavar="NAME", help="Attribute to remove")] = None,
+) -> None:
+    """Set or remove an extended attribute.
+
+    Example: loggos fs setfattr -n user.source -v crm /data/orders.csv
+    """
+    options = {"xattr.name": remove or name, "xattr.value": value, "flag": "CREATE,REPLACE"}
+    shell.for_each(paths, lambda path, _: shell.api.once("REMOVEXATTR" if remove else "SETXATTR", path, **options))
 
 
-@verb("getfattr", "[-R] [-d] [-n NAME] [-e ENCODING] PATHS...")
-def _getfattr(shell: FsShell, args: Any) -> None:
-    """Show extended attributes. As text, hex or base64."""
-    for path, _ in shell.expand(args.paths, deep=args.R):
-        found = shell.api.get("GETXATTRS", path, encoding=args.e or "text", **{"xattr.name": args.n})
+@fs_command("getfattr", _ATTRIBUTES)
+def _getfattr(
+    shell: FsShell,
+    paths: Paths,
+    recursive: Recursive = False,
+    dump: Annotated[bool, Option("-d", help="Show all attributes, as by default")] = False,
+    name: Annotated[str | None, Option("-n", metavar="NAME", help="Show only this attribute")] = None,
+    encoding: Annotated[str, Option("-e", metavar="ENCODING", help="text, hex or base64")] = "text",
+) -> None:
+    """Show extended attributes.
+
+    Example: loggos fs getfattr -d /data/orders.csv
+    """
+    for path, _ in shell.expand(paths, deep=recursive):
+        found = shell.api.get("GETXATTRS", path, encoding=encoding, **{"xattr.name": name})
         lines = [each["name"] + (f"={each['value']}" if each["value"] else "") for each in found]
         print(f"# file: {path}", *[line if line.isprintable() else repr(line)[1:-1] for line in lines], sep="\n")
 
 
-@verb("quota", "[--names COUNT] [--space BYTES] PATHS...")
-def _quota(shell: FsShell, args: Any) -> None:
-    """Limit folders. Space counts all replicas; `none` lifts a quota; `count -q` shows them."""
-    names, space = (None if text is None else -1 if text == "none" else parse_number(text) for text in (args.names, args.space))
+@fs_command("quota", _ATTRIBUTES)
+def _quota(
+    shell: FsShell,
+    paths: Paths,
+    names: Annotated[str | None, Option(metavar="COUNT", help="Limit of files and directories, or none")] = None,
+    space: Annotated[str | None, Option(metavar="BYTES", help="Limit of bytes, counting all replicas, or none")] = None,
+) -> None:
+    """Set or clear the quotas of directories. `count -q` shows them.
+
+    Example: loggos fs quota --space 10g /data
+    """
     if names is None and space is None:
         raise ConfigError("quota takes --names, --space or both; `count -q` shows them")
-    shell.for_each(args.paths, lambda path, _: shell.api.set("SETQUOTA", path, namespacequota=names, storagespacequota=space))
+    name_quota, space_quota = (None if text is None else -1 if text == "none" else parse_number(text) for text in (names, space))
+    shell.for_each(
+        paths, lambda path, _: shell.api.set("SETQUOTA", path, namespacequota=name_quota, storagespacequota=space_quota)
+    )

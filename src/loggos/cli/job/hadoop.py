@@ -10,17 +10,21 @@ import shlex
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
 
 from loggos import __version__
 from loggos.base.errors import ConfigError
+from loggos.cli.framework import PASS_THROUGH, command_group
 
 if TYPE_CHECKING:
     from loggos.jobs.ledger.entries import JobState, LedgerEntry
 
 VERSION: Final = "3.5.0"  # the Hadoop release whose behaviour is imitated
-USAGE: Final = "usage: loggos hadoop version | fs … | jar hadoop-streaming.jar … | install FOLDER"
-_MARK: Final = "# Loggos in the place of Hadoop"
+_MARK: Final = "# Loggos in the place of Hadoop"  # identifies installed scripts, so it must not change
+
+hadoop_app = command_group("Stand in for the `hadoop` command, as far as streaming scripts and mrjob use it.")
 
 
 def _log(level: str, text: str, source: str = "mapreduce.Job") -> None:
@@ -45,15 +49,16 @@ def _log_progress(entry: LedgerEntry, state: JobState) -> None:
 
 
 def _run_streaming(words: list[str]) -> int:
+    from loggos.cli.job.preflight import check_run_cluster
     from loggos.jobs.hadoop_streaming import parse_streaming_args, to_cluster_url
     from loggos.jobs.records import JobError
 
     try:
         job, inputs, output, settings = parse_streaming_args(words)
         engine = os.environ.get("LOGGOS_ENGINE") or "local"
-        result = job.run(
-            list(map(to_cluster_url, inputs)), to_cluster_url(output), on_entry=_log_progress, engine=engine, **settings
-        )
+        input_urls = list(map(to_cluster_url, inputs))
+        check_run_cluster(input_urls, to_cluster_url(output), settings)
+        result = job.run(input_urls, to_cluster_url(output), on_entry=_log_progress, engine=engine, **settings)
     except (JobError, OSError) as error:
         _log("ERROR", f"Job not successful! {error}\nStreaming Command Failed!", "streaming.StreamJob")
         return 1
@@ -67,38 +72,68 @@ def _run_streaming(words: list[str]) -> int:
     return 0
 
 
-def _install(home: Path) -> int:
+def _install(home: Path) -> None:
     """Create a HADOOP_HOME whose scripts call Loggos. Its jar is empty, because tools only look for its name."""
     scripts, jars = [home / "bin" / name for name in ("hadoop", "hdfs", "mapred")], home / "share/hadoop/tools/lib"
     try:
         if any(script.exists() and _MARK.encode() not in script.read_bytes() for script in scripts):
-            raise ConfigError(f"{home} has a Hadoop, which is left as it is: name another folder")
-        for folder in (home / "bin", jars):
-            folder.mkdir(parents=True, exist_ok=True)
+            raise ConfigError(f"{home} already contains a Hadoop, which was not changed: name another directory")
+        for directory in (home / "bin", jars):
+            directory.mkdir(parents=True, exist_ok=True)
         (jars / f"hadoop-streaming-{VERSION}.jar").touch()
         for script in scripts:
             script.write_text(f'#!/bin/sh\n{_MARK}\nexec {shlex.quote(sys.executable)} -P -m loggos hadoop "$@"\n')
             script.chmod(0o755)
     except OSError as error:
-        raise ConfigError(f"{home} cannot be written: {error.strerror}; name another folder") from None
+        raise ConfigError(f"cannot write to {home}: {error.strerror}: name another directory") from None
     print(f'export HADOOP_HOME={shlex.quote(str(home))} PATH={shlex.quote(str(home / "bin"))}:"$PATH"')
-    return 0
 
 
-def main(words: list[str]) -> int:
-    match words:
-        case ["version"]:
-            print(f"Hadoop {VERSION}\nThis is Loggos {__version__} in its place")
-            return 0
-        case ["fs" | "dfs", *rest]:
-            from loggos.cli.fs.main import main as fs
+@hadoop_app.command()
+def install(directory: Annotated[Path, typer.Argument(help="The directory that becomes HADOOP_HOME")]) -> None:
+    """Create a HADOOP_HOME whose scripts call Loggos, and print the shell command that activates it.
 
-            return fs(rest, "hadoop fs")
-        case ["jar", jar, *_] if "streaming" not in os.path.basename(jar):
-            raise ConfigError(f"Not a valid JAR: {jar}: only streaming is here, and no Java is run")
-        case ["jar", _, *rest] | ["streaming", *rest]:
-            return _run_streaming(rest)
-        case ["install", folder]:
-            return _install(Path(folder).absolute())
-    print(USAGE)
-    return 0 if words in ([], ["--help"]) else 2
+    Example: loggos hadoop install ./hadoop-home
+    """
+    _install(directory.absolute())
+
+
+@hadoop_app.command()
+def version() -> None:
+    """Print the Hadoop version that Loggos imitates.
+
+    Example: loggos hadoop version
+    """
+    print(f"Hadoop {VERSION}\nThis is Loggos {__version__}, standing in for Hadoop")
+
+
+@hadoop_app.command("dfs", context_settings=PASS_THROUGH, add_help_option=False, hidden=True)
+@hadoop_app.command("fs", context_settings=PASS_THROUGH, add_help_option=False)
+def fs(context: typer.Context) -> None:
+    """Run a file command, as `loggos fs` does. `dfs` is another name for this.
+
+    Example: loggos hadoop fs -ls /
+    """
+    from loggos.cli.fs.main import main as run_fs
+
+    raise typer.Exit(run_fs(context.args, "hadoop fs"))
+
+
+@hadoop_app.command(context_settings=PASS_THROUGH)
+def streaming(context: typer.Context) -> None:
+    """Run a Hadoop Streaming job on paths in the cluster, as `mapred streaming` does.
+
+    Example: loggos hadoop streaming -input in -output out -mapper cat
+    """
+    raise typer.Exit(_run_streaming(context.args))
+
+
+@hadoop_app.command(context_settings=PASS_THROUGH)
+def jar(context: typer.Context, path: Annotated[str, typer.Argument(help="The streaming jar; only its name is read")]) -> None:
+    """Run a Hadoop Streaming job, as `hadoop jar hadoop-streaming.jar` does.
+
+    Example: loggos hadoop jar streaming.jar -input in -output out -mapper cat
+    """
+    if "streaming" not in os.path.basename(path):
+        raise ConfigError(f"Not a valid JAR: {path}: Loggos runs only streaming jobs, and no Java")
+    raise typer.Exit(_run_streaming(context.args))

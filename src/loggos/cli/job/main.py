@@ -10,19 +10,21 @@ from typing import Annotated, Any
 import typer
 from typer import Argument, Option
 
-job_app = typer.Typer(help="MapReduce that resumes: on this machine's cores, or on Dask.", no_args_is_help=True)
-PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True}  # commands with a parser of their own
+from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, PASS_THROUGH, JsonOption, command_group
 
-Id = Annotated[str, Argument(help="As `loggos job ls` shows it")]
-Cluster = Annotated[str, Option(envvar="LOGGOS_CLUSTER", help="HOST:PORT[,…] of the cell that keeps the job's state")]
-Json = Annotated[bool, Option("--json", help="JSON for programs")]
+job_app = command_group("Run and manage resumable MapReduce jobs, on this machine's cores or on Dask.")
+
+Id = Annotated[str, Argument(help="The job's id, as `loggos job ls` shows it")]
+Cluster = Annotated[
+    str, Option(envvar=CLUSTER_VARIABLE, metavar=ADDRESSES, help="ZooKeeper address of the cluster that stores the job's state")
+]
 Engine = Annotated[str, Option(envvar="LOGGOS_ENGINE", help="local, inline, dask, or dask://HOST:PORT[?shuffle=files]")]
-Workers = Annotated[int, Option(min=0, show_default=False, help="Processes; one for each core unless told")]
-Attempts = Annotated[int | None, Option(min=1, help="Of one task; 4 unless told")]
-Skip = Annotated[int | None, Option(min=0, help="So many records may fail, and are left out")]
-Timeout = Annotated[float | None, Option(min=0, help="Seconds without progress; 600 unless told, 0 for no limit")]
-Memory = Annotated[int | None, Option(min=1, help="Of one worker; its share of the machine's unless told")]
-Encoding = Annotated[str | None, Option(help="Of text that is not UTF-8, -16 or -32")]
+Workers = Annotated[int, Option(min=0, show_default=False, help="Worker processes [default: one per core]")]
+Attempts = Annotated[int | None, Option(min=1, help="Attempts per task [default: 4]")]
+Skip = Annotated[int | None, Option(min=0, help="Failing records that may be skipped [default: 0]")]
+Timeout = Annotated[float | None, Option(min=0, help="Seconds that a task may make no progress; 0 is no limit [default: 600]")]
+Memory = Annotated[int | None, Option(min=1, help="Memory limit per worker, in MiB [default: its share of the machine's]")]
+Encoding = Annotated[str | None, Option(help="Encoding of input text that is not UTF-8, UTF-16 or UTF-32")]
 
 
 def _job_settings(**settings: Any) -> dict[str, Any]:
@@ -33,18 +35,20 @@ def _job_settings(**settings: Any) -> dict[str, Any]:
 
 @job_app.command()
 def run(
-    job: Annotated[str, Argument(metavar="FILE.py:NAME", help="Or `sort`")],
-    input: Annotated[list[str], Option(help="A file, folder, pattern or URL; topic://NAME. May be repeated")],
-    output: Annotated[str, Option(help="A folder that does not exist")],
-    id: Annotated[str, Option(help="Your own name for it; run again, it goes on")] = "",
-    format: Annotated[str | None, Option(help="text, bytes, jsonl, csv, tsv, parquet, records:SIZE; else the job's")] = None,
-    reducers: Annotated[int | None, Option(min=1, help="One for each 128 MiB of input unless told")] = None,
-    side_file: Annotated[list[str] | None, Option(metavar="URL[#NAME]", help="For self.side(NAME)")] = None,
-    param: Annotated[list[str] | None, Option(metavar="NAME=VALUE", help="For self.params")] = None,
-    snapshot: Annotated[bool | None, Option("--snapshot", help="Read loggos:// input as it is at the start")] = None,
-    speculate: Annotated[bool | None, Option(help="A second attempt at a slow task; on unless told")] = None,
-    split_mb: Annotated[int | None, Option(min=1, help="Input for one task; 64 unless told")] = None,
-    spill_mb: Annotated[int | None, Option(min=1, help="What a mapper gathers; 128 unless told")] = None,
+    job: Annotated[str, Argument(metavar="FILE.py:NAME", help="The job in a Python file, or `sort` for the built-in sort")],
+    input: Annotated[list[str], Option(help="File, directory, pattern, URL or topic://NAME; repeatable")],
+    output: Annotated[str, Option(help="Output directory, which must not exist")],
+    id: Annotated[str, Option(help="Id for the job. Running with the same id resumes it")] = "",
+    format: Annotated[
+        str | None, Option(help="text, bytes, jsonl, csv, tsv, parquet or records:SIZE [default: the job's]")
+    ] = None,
+    reducers: Annotated[int | None, Option(min=1, help="Reduce tasks [default: one per 128 MiB of input]")] = None,
+    side_file: Annotated[list[str] | None, Option(metavar="URL[#NAME]", help="File for self.side(NAME); repeatable")] = None,
+    param: Annotated[list[str] | None, Option(metavar="NAME=VALUE", help="Entry of self.params; repeatable")] = None,
+    snapshot: Annotated[bool | None, Option("--snapshot", help="Read loggos:// input from a snapshot")] = None,
+    speculate: Annotated[bool | None, Option(help="Start a second attempt at slow tasks [default: on]")] = None,
+    split_mb: Annotated[int | None, Option(min=1, help="Input per map task, in MiB [default: 64]")] = None,
+    spill_mb: Annotated[int | None, Option(min=1, help="Output that a mapper buffers, in MiB [default: 128]")] = None,
     engine: Engine = "local",
     workers: Workers = 0,
     attempts: Attempts = None,
@@ -53,7 +57,7 @@ def run(
     memory_mb: Memory = None,
     encoding: Encoding = None,
     cluster: Cluster = "",
-    as_json: Json = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Run a job, and wait until it ends.
 
@@ -76,9 +80,9 @@ def run(
         raise typer.Exit(run_with_progress(load_job([job]), input, output, {**settings, "engine": started}, as_json))
 
 
-@job_app.command(context_settings=PASS_ON)
+@job_app.command(context_settings=PASS_THROUGH)
 def stream(
-    context: typer.Context, engine: Engine = "local", workers: Workers = 0, cluster: Cluster = "", as_json: Json = False
+    context: typer.Context, engine: Engine = "local", workers: Workers = 0, cluster: Cluster = "", as_json: JsonOption = False
 ) -> None:
     """Run shell commands as a job, with the options of Hadoop Streaming.
 
@@ -106,7 +110,7 @@ def retry(
     memory_mb: Memory = None,
     encoding: Encoding = None,
     cluster: Cluster = "",
-    as_json: Json = False,
+    as_json: JsonOption = False,
 ) -> None:
     """Resume a failed or interrupted job, with the current version of its code.
 
@@ -126,7 +130,10 @@ def retry(
 
 @job_app.command()
 def replay(
-    id: Id, task: str, pdb: Annotated[bool, Option("--pdb", help="Debug where it raises")] = False, cluster: Cluster = ""
+    id: Id,
+    task: Annotated[str, Argument(help="The task, as a failure names it")],
+    pdb: Annotated[bool, Option("--pdb", help="Start the debugger where the task raises")] = False,
+    cluster: Cluster = "",
 ) -> None:
     """Run one task in this process for debugging, and discard its output.
 
@@ -138,7 +145,7 @@ def replay(
 
 
 @job_app.command()
-def ls(cluster: Cluster = "", as_json: Json = False) -> None:
+def ls(cluster: Cluster = "", as_json: JsonOption = False) -> None:
     """List the jobs of this machine, and of the given or last used cluster.
 
     Example: loggos job ls --cluster 127.0.0.1:2181
@@ -149,7 +156,7 @@ def ls(cluster: Cluster = "", as_json: Json = False) -> None:
 
 
 @job_app.command()
-def show(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
+def show(id: Id, cluster: Cluster = "", as_json: JsonOption = False) -> None:
     """Show a job's steps, failures, skipped records and task logs.
 
     Example: loggos job show nightly
@@ -160,7 +167,7 @@ def show(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
 
 
 @job_app.command()
-def counters(id: Id, cluster: Cluster = "", as_json: Json = False) -> None:
+def counters(id: Id, cluster: Cluster = "", as_json: JsonOption = False) -> None:
     """Show the counters of a job's committed tasks.
 
     Example: loggos job counters nightly --json

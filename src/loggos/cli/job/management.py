@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import sys
@@ -12,7 +13,10 @@ from typing import Any
 
 import msgspec
 
+from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.job.preflight import check_ledger_cluster
 from loggos.cli.job.progress import escape_controls, print_counters
+from loggos.cli.probe import require_cluster
 from loggos.cli.tables import show
 from loggos.jobs.coordinator import clean_up, describe_failure, kill
 from loggos.jobs.ledger.cluster import ClusterBackend
@@ -30,14 +34,18 @@ _FAILURES_SHOWN = 10  # the limit applies separately to failures and to skipped 
 @contextmanager
 def open_ledger(job: str, cluster: str, *, is_trusted: bool = False) -> Iterator[Ledger]:
     """Yield the ledger of a job. Raises CommandError if there is no such job, or its cluster cannot be reached."""
-    with closing(backend_for(job, cluster)) as book:
-        if not (ledger := Ledger(book, job, is_trusted=is_trusted)).length:
-            where = f"in the cluster at {book.cluster}" if book.cluster else "on this machine"
-            raise JobError(f"there is no job {job} {where}: see `loggos job ls`, or name its --cluster")
+    check_ledger_cluster(job, cluster)
+    with closing(backend_for(job, cluster)) as backend:
+        if not (ledger := Ledger(backend, job, is_trusted=is_trusted)).length:
+            where = f"in the cluster at {backend.cluster}" if backend.cluster else "on this machine"
+            error = Situation.NOT_FOUND.error(kind="job", name=job, command="loggos job ls")
+            raise CommandError(error.situation, f"{error}; it was looked for {where}")
         try:
             yield ledger
-        except OSError as error:
-            raise JobError(f"the folder of the job {job} cannot be used: {error}") from None
+        except OSError as cause:
+            if cause.filename is None and cause.errno in (errno.EPIPE, errno.ENOSPC):
+                raise  # writing the output failed
+            raise JobError(f"cannot use the work directory of job {job}: {cause}") from None
 
 
 def enter_directory(spec: JobSpec) -> None:
@@ -59,28 +67,30 @@ def _summary(ledger: Ledger) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _summaries(book: LedgerBackend) -> list[dict[str, Any]]:
-    with closing(book):
-        return [_summary(ledger) for job in book.jobs() if (ledger := Ledger(book, job, is_trusted=False)).length]
+def _summaries(backend: LedgerBackend) -> list[dict[str, Any]]:
+    with closing(backend):
+        return [_summary(ledger) for job in backend.jobs() if (ledger := Ledger(backend, job, is_trusted=False)).length]
 
 
 def list_jobs(cluster: str, as_json: bool) -> None:
     """Print the jobs of this machine, and those of the given cluster or else of the one used last."""
     local = LocalBackend()
-    used, jobs = list(local.cluster_jobs().values()), _summaries(local)
-    try:
-        jobs += (
-            _summaries(ClusterBackend(cluster)) if cluster else _summaries(ClusterBackend(used[-1], connect_s=1)) if used else []
-        )
-    except JobError as error:
-        if cluster:
-            raise
-        print(f"only this machine's jobs are shown: {error}", file=sys.stderr)
+    used_clusters = list(local.cluster_jobs().values())
+    jobs = _summaries(local)
+    if cluster:
+        require_cluster(cluster)
+        jobs += _summaries(ClusterBackend(cluster))
+    elif used_clusters:
+        try:
+            jobs += _summaries(ClusterBackend(used_clusters[-1], connect_s=1))
+        except JobError as error:
+            print(f"only this machine's jobs are shown: {error}", file=sys.stderr)
     jobs.sort(key=lambda job: job["began"])
-    columns = "id", "name", "status", "began"
-    print(json.dumps(jobs)) if as_json else show(
-        "jobs", columns, [[escape_controls(job[name]) for name in columns] for job in jobs]
-    )
+    if as_json:
+        print(json.dumps(jobs))
+    else:
+        columns = "id", "name", "status", "began"
+        show("jobs", columns, [[escape_controls(job[name]) for name in columns] for job in jobs])
 
 
 def show_job(job: str, cluster: str, as_json: bool) -> None:
@@ -100,11 +110,9 @@ def show_job(job: str, cluster: str, as_json: bool) -> None:
     for what, those in failures.items():
         for failure in list(dict.fromkeys(those))[-_FAILURES_SHOWN:]:
             explanation = describe_failure(failure, job)
-            print(
-                escape_controls(
-                    f"\n{what} in " + (explanation.rpartition("\n")[0] if state.status is JobStatus.SUCCEEDED else explanation)
-                )
-            )
+            if state.status is JobStatus.SUCCEEDED:  # the last line suggests a replay, which is then pointless
+                explanation = explanation.rpartition("\n")[0]
+            print(escape_controls(f"\n{what} in {explanation}"))
     for task, log in logs.items():
         print(escape_controls(f"\nlog of task {task}:\n{log.rstrip()}"))
 
@@ -122,15 +130,15 @@ def kill_job(job: str, cluster: str) -> None:
         try:
             clean_up(Ledger(ledger.backend, job).state.spec)
         except JobError:
-            print("its folder is left to whoever started it", file=sys.stderr)
-    print(f"{job} is killed")
+            print("its work directory is kept, because another user started the job", file=sys.stderr)
+    print(f"killed job {job}")
 
 
 def remove_job(job: str, cluster: str) -> None:
     """Delete the ledger and the work directory of a job. Raises JobError if the job is running."""
     with open_ledger(job, cluster, is_trusted=True) as ledger, closing(LocalBackend()) as local:
         if ledger.backend.has_coordinator(job):
-            raise JobError(f"the job {job} runs: kill it first")
+            raise JobError(f"job {job} is running: kill it first")
         if ledger.state.status is JobStatus.RUNNING:  # fence a coordinator that only hangs
             kill(ledger)
         clean_up(ledger.state.spec)
@@ -143,9 +151,8 @@ def replay(job: str, cluster: str, task: str, use_pdb: bool) -> int:
     with open_ledger(job, cluster, is_trusted=True) as ledger:
         enter_directory(ledger.state.spec)
         failure = replay_task(ledger, task, use_pdb)
-    print(
-        escape_controls(describe_failure(failure, job).rpartition("\n")[0])
-        if failure
-        else f"task {task} succeeds: loggos job retry {job}"
-    )
-    return int(failure is not None)
+    if failure is None:
+        print(f"task {task} succeeds: loggos job retry {job}")
+        return 0
+    print(escape_controls(describe_failure(failure, job).rpartition("\n")[0]))
+    return 1

@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from loggos.cli.exit_codes import ExitCode
+from loggos.cli.job.preflight import check_run_cluster
 from loggos.jobs.ledger.entries import AttemptFailed, JobClaimed, JobState, LedgerEntry, StepPlanned, TaskCommitted
 from loggos.jobs.model import Job
 from loggos.jobs.records import SKIPPED, Counters, JobError
@@ -59,22 +61,24 @@ class _ProgressDisplay:
 
 def run_with_progress(job: Job, inputs: list[str], output: str, options: dict[str, Any], as_json: bool) -> int:
     """Run a job while showing its progress, print its result, and return the exit code."""
-    display, began_s = _ProgressDisplay(), time.monotonic()
+    check_run_cluster(inputs, output, options)
+    display = _ProgressDisplay()
+    began_s = time.monotonic()
     try:
         result = job.run(inputs, output, on_entry=display.on_entry, **options)
     except KeyboardInterrupt:
-        display.write("interrupted" + (f"; go on with: loggos job retry {display.job}" if display.job else ""))
-        return 130
+        display.write("interrupted" + (f"; resume with: loggos job retry {display.job}" if display.job else ""))
+        return ExitCode.INTERRUPTED
     except (JobError, OSError) as error:
         display.write(str(error))
-        return 1
+        return ExitCode.FAILED
     if as_json:
         print(json.dumps(msgspec.to_builtins(result._asdict())))
-        return 0
+        return ExitCode.OK
     print(
         f"{result.output} has {len(result.files):,} file{'s' * (len(result.files) != 1)} after {time.monotonic() - began_s:.1f} s"
     )
     print_counters(result.counters)
     if SKIPPED in result.counters:
         print(f"see the skipped records: loggos job show {result.id}")
-    return 0
+    return ExitCode.OK

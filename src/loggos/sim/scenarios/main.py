@@ -6,17 +6,21 @@ report.py. Output goes to stdout, progress to stderr; with --json, stdout holds 
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final, NamedTuple
+
+import typer
+from typer import Option
 
 from loggos.base.errors import ConfigError
 from loggos.base.limits import SIM_SEEDS_MAX, SIM_SHRINK_RUNS_MAX, SIM_SHRUNK_FAILURES_MAX
+from loggos.cli.exit_codes import ExitCode, warn
+from loggos.cli.framework import JsonOption, choice_option, run_command
 from loggos.lib.report_files import check_report_path, write_report
 from loggos.lib.tabular.text import decode_text
 from loggos.sim.environment.nemesis import FaultSchedule
@@ -36,92 +40,90 @@ from loggos.sim.scenarios.shrinking import Shrinker, ShrinkResult
 
 TRACE_LINES: Final = 400
 TRACE_FILE: Final = "--trace-file"
-EPILOG: Final = f"""\
-A seed decides everything: the faults, the clients, every delay. Without --scenario seeds take turns through
-{", ".join(dict.fromkeys(DEFAULT_ROTATION))}.
-
-  loggos sim --seeds 0..299                              what a release has to pass
-  loggos sim --seeds 17..17 --scenario disks --trace     one run, step by step
-  loggos sim --seeds 17..17 --scenario disks --schedule sim-failures/17-disks.json --trace
-"""
+_SCENARIO_HELP: Final = f"Scenario for all seeds [default: a rotation through {', '.join(dict.fromkeys(DEFAULT_ROTATION))}]"
 
 
 def parse_seeds(text: str) -> list[int]:
-    """ "3", "0..299", "1,5,10..20". ArgumentTypeError when it is none of that."""
+    """Parse "3", "0..299" or "1,5,10..20" into distinct seeds. Raises ConfigError."""
     seeds: list[int] = []
     for piece in text.split(","):
         first, dots, last = piece.partition("..")
         if not first.isdecimal() or (dots and not last.isdecimal()):
-            raise argparse.ArgumentTypeError(f"{piece!r} is neither a seed (17) nor a range (0..299)")
+            raise ConfigError(f"--seeds: {piece!r} is neither a seed (17) nor a range (0..299)")
         low, high = int(first), int(last or first)
         if high < low or high - low + len(seeds) >= SIM_SEEDS_MAX:
-            raise argparse.ArgumentTypeError(f"{piece!r} holds no seeds, or too many (at most {SIM_SEEDS_MAX:,d} in all)")
+            raise ConfigError(f"--seeds: {piece!r} holds no seeds, or too many (at most {SIM_SEEDS_MAX:,d} in all)")
         seeds.extend(range(low, high + 1))
     return list(dict.fromkeys(seeds))
 
 
-def _at_least_one(text: str) -> int:
-    if not text.isdecimal() or int(text) < 1:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number from 1 up")
-    return int(text)
+class SimOptions(NamedTuple):
+    """The options of `loggos sim` that control how its tasks are run and reported."""
+
+    jobs: int
+    once: bool
+    trace: bool
+    trace_lines: int
+    trace_file: Path | None
+    no_shrink: bool
+    shrink_runs: int
+    save: Path
+    json: bool
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog="loggos sim",
-        description="Run whole clusters in the simulator, one per seed, under faults, and judge what clients saw.",
-        epilog=EPILOG,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    add = parser.add_argument
-    add("--seeds", type=parse_seeds, required=True, metavar="A..B", help="A to B, both included; N is one seed; also 1,5,10..20")
-    add("--scenario", choices=sorted(SCENARIOS), metavar="NAME", help=f"the same for all seeds: {', '.join(SCENARIOS)}")
-    add("--jobs", type=_at_least_one, default=os.cpu_count() or 1, metavar="N", help="processes at a time (default: all cores)")
-    add("--once", action="store_true", help="run no seed a second time, to check that its hash is the same; else one in eight is")
-    add("--schedule", type=Path, metavar="FILE", help="faults from this file (as saved for a failure) instead of the seed's own")
-    add("--plant", default="", metavar="MODULE:NAME", help="nodes made of other parts: a planted bug that should be found")
-    add("--trace", action="store_true", help="explain one seed step by step")
-    add("--trace-lines", type=_at_least_one, default=TRACE_LINES, metavar="N", help=f"how long at most (default {TRACE_LINES})")
-    add(TRACE_FILE, type=Path, metavar="FILE", help="also write every line to this file")
-    add("--no-shrink", action="store_true", help="do not search for a smaller schedule that fails alike")
-    add("--shrink-runs", type=_at_least_one, default=SIM_SHRINK_RUNS_MAX, metavar="N", help="runs spent on that, per failure")
-    add("--save", type=Path, default=Path("sim-failures"), metavar="DIR", help="where those schedules go (default sim-failures)")
-    add("--json", action="store_true", help="one JSON document on stdout, for programs")
-    return parser
+def sim(
+    seeds: Annotated[str, Option(metavar="A..B", help="Seeds to run: 17, 0..299 (inclusive), or 1,5,10..20")],
+    scenario: Annotated[str | None, choice_option(sorted(SCENARIOS), _SCENARIO_HELP)] = None,
+    jobs: Annotated[int | None, Option(min=1, help="Concurrent processes [default: one per core]")] = None,
+    once: Annotated[bool, Option("--once", help="Skip the determinism check, which runs one seed in eight twice")] = False,
+    schedule: Annotated[Path | None, Option(metavar="FILE", help="Take the faults from a saved schedule, not the seed")] = None,
+    plant: Annotated[str, Option(metavar="MODULE:NAME", help="Build nodes from components with a planted bug")] = "",
+    trace: Annotated[bool, Option("--trace", help="Explain one seed step by step")] = False,
+    trace_lines: Annotated[int, Option(min=1, help="Maximum length of the printed trace")] = TRACE_LINES,
+    trace_file: Annotated[Path | None, Option(metavar="FILE", help="Also write the whole trace to this file")] = None,
+    no_shrink: Annotated[bool, Option("--no-shrink", help="Do not search for a smaller schedule that fails alike")] = False,
+    shrink_runs: Annotated[int, Option(min=1, help="Runs to spend on shrinking each failure")] = SIM_SHRINK_RUNS_MAX,
+    save: Annotated[Path, Option(metavar="DIR", help="Directory for the schedules of failures")] = Path("sim-failures"),
+    as_json: JsonOption = False,
+) -> None:
+    """Simulate one cluster per seed under faults, and check what its clients observed.
+
+    A seed determines everything: the faults, the clients and every delay. A failure prints the command that replays it.
+
+    Example: loggos sim --seeds 0..299
+
+    Example: loggos sim --seeds 17 --scenario disks --trace
+    """
+    options = SimOptions(jobs or os.cpu_count() or 1, once, trace, trace_lines, trace_file, no_shrink, shrink_runs, save, as_json)
+    processes = ProcessRunner()
+    try:
+        tasks = _tasks(parse_seeds(seeds), scenario, plant, schedule)
+        if trace and len(tasks) != 1:
+            raise ConfigError("--trace explains one seed: give for example --seeds 17")
+        if trace_file is not None:
+            check_report_path(trace_file, option=TRACE_FILE)
+        code = _Command(options, tasks, processes).run()
+    except ConfigError as error:
+        warn(str(error))
+        code = ExitCode.USAGE
+    except KeyboardInterrupt:
+        processes.stop()
+        warn("interrupted")
+        code = ExitCode.INTERRUPTED
+    raise typer.Exit(code)
 
 
 def main(arguments: Sequence[str]) -> int:
-    """The command. Gives its exit code."""
-    parser = _parser()
-    try:
-        options = parser.parse_args(list(arguments))
-        tasks = _tasks(options)
-        if options.trace and len(tasks) != 1:
-            parser.error("--trace explains one seed: --seeds 17")
-        if options.trace_file is not None:
-            check_report_path(options.trace_file, option=TRACE_FILE)
-    except SystemExit as end:  # argparse has said why
-        return int(end.code or 0)
-    except ConfigError as error:
-        print(f"loggos sim: {error}", file=sys.stderr)
-        return 2
-    processes = ProcessRunner()
-    try:
-        return _Command(options, tasks, processes).run()
-    except ConfigError as error:  # a file that could not be written after all
-        print(f"loggos sim: {error}", file=sys.stderr)
-        return 2
-    except KeyboardInterrupt:
-        processes.stop()
-        print("loggos sim: interrupted", file=sys.stderr)
-        return 130
+    """Run `loggos sim` in this process, and return its exit code."""
+    app = typer.Typer(add_completion=False)
+    app.command()(sim)
+    return run_command(app, arguments, "loggos sim")
 
 
-def _tasks(options: argparse.Namespace) -> list[SeedTask]:
-    load_components(options.plant)
-    scenario = SCENARIOS[options.scenario] if options.scenario else None
-    schedule = read_schedule(options.schedule) if options.schedule else None
-    return [SeedTask(seed, scenario, options.plant, schedule) for seed in options.seeds]
+def _tasks(seeds: list[int], scenario: str | None, plant: str, schedule: Path | None) -> list[SeedTask]:
+    load_components(plant)  # raises ConfigError before any seed runs
+    faults = read_schedule(schedule) if schedule else None
+    return [SeedTask(seed, SCENARIOS[scenario] if scenario else None, plant, faults) for seed in seeds]
 
 
 def read_schedule(path: Path) -> FaultSchedule:
@@ -137,7 +139,7 @@ def read_schedule(path: Path) -> FaultSchedule:
 class _Command:
     """One call, its options understood."""
 
-    def __init__(self, options: argparse.Namespace, tasks: list[SeedTask], processes: ProcessRunner) -> None:
+    def __init__(self, options: SimOptions, tasks: list[SeedTask], processes: ProcessRunner) -> None:
         self.options, self.tasks, self.processes = options, tasks, processes
         self.totals = report.Totals()
         self.failures: list[SeedResult] = []

@@ -1,0 +1,120 @@
+"""The exit codes of all commands, and the wording of the errors that several commands share.
+
+`Situation` is the whole list: each situation has one exit code and, where commands share it, one message. Messages go to standard
+error, after "loggos: ".
+"""
+
+from __future__ import annotations
+
+import sys
+from enum import Enum, IntEnum
+
+from loggos.base.errors import LoggosError
+
+
+class ExitCode(IntEnum):
+    """The exit status of a command."""
+
+    OK = 0
+    FAILED = 1
+    USAGE = 2
+    UNREACHABLE = 3
+    INTERRUPTED = 130
+    HADOOP_USAGE = 255
+
+
+_START_HINT = "Start a cluster with `loggos up`, or give its address with {option}"
+
+
+class Situation(Enum):
+    """A way in which a command can end. `template` is its message, or "" if the message depends on the command."""
+
+    SUCCESS = ExitCode.OK, "The command succeeded, or a signal stopped `up` or `node`."
+    NOT_FOUND = (
+        ExitCode.FAILED,
+        "The znode, topic, group or job does not exist. `fs` reports a missing path in the words of `hdfs dfs`.",
+        "{kind} {name} does not exist. List what exists with `{command}`",
+    )
+    REJECTED = ExitCode.FAILED, "The cluster rejected the operation, or the answer to a confirmation prompt was no."
+    OUTCOME_UNKNOWN = ExitCode.FAILED, "The connection was lost during a write, which may or may not have been applied."
+    NEGATIVE_RESULT = ExitCode.FAILED, "A job, check, benchmark or simulation failed, or no plan satisfies the intent."
+    UNHEALTHY = ExitCode.FAILED, "`status` found a node or service down, or a node failed because of its own data or disk."
+    OUTPUT_FAILED = (
+        ExitCode.FAILED,
+        "The output cannot be written. A closed pipe ends the command without a message.",
+        "cannot write the output: {reason}",
+    )
+    INVALID_INPUT = (
+        ExitCode.USAGE,
+        "The command line, the configuration or an input file is invalid, a port is in use, or the state of a job does not allow "
+        "the command.",
+    )
+    NO_CLUSTER = (
+        ExitCode.UNREACHABLE,
+        "No node responds at the given addresses.",
+        "cannot connect to {address}: {reason}. " + _START_HINT,
+    )
+    WRONG_PORT = (
+        ExitCode.UNREACHABLE,
+        "The address is a port of another protocol.",
+        "cannot connect to {address}: {reason}. Give {option} a {protocol} address; `loggos status` lists them",
+    )
+    NO_LEADER = (
+        ExitCode.UNREACHABLE,
+        "The nodes respond, but the cluster has no leader.",
+        "the cluster at {address} has no leader. Start a majority of its nodes; node.log names the missing ones",
+    )
+    NO_SERVICE = (
+        ExitCode.UNREACHABLE,
+        "The cluster runs, but does not serve the protocol that the command needs.",
+        "the cluster at {address} does not serve {protocol}. Add a [{section}] section to the configuration of its nodes",
+    )
+    INTERRUPTED = ExitCode.INTERRUPTED, "Ctrl-C interrupted the command."
+    UNKNOWN_HADOOP_COMMAND = (
+        ExitCode.HADOOP_USAGE,
+        "`loggos hadoop fs` does not know the command. The code is Hadoop's.",
+        "{name}: Unknown command",
+    )
+
+    def __init__(self, exit_code: ExitCode, description: str, template: str = "") -> None:
+        self.exit_code = exit_code
+        self.description = description
+        self.template = template
+
+    def error(self, **fields: object) -> CommandError:
+        """Return the error for this situation, with the fields of its template filled in."""
+        return CommandError(self, self.template.format(**fields))
+
+
+class CommandError(LoggosError):
+    """A command ends in `situation`, with this message."""
+
+    def __init__(self, situation: Situation, message: str) -> None:
+        super().__init__(message)
+        self.situation = situation
+
+
+def situation_of(error: LoggosError) -> Situation:
+    """Classify an error that ended a command."""
+    if isinstance(error, CommandError):
+        return error.situation
+    # Imported here, because only a command that fails should pay for them.
+    from loggos.client.errors import ConnectError, OutcomeUnknown
+    from loggos.client.streams.records import TopicError
+    from loggos.protocols.kafka.client import KafkaFailure
+
+    if isinstance(error, ConnectError):
+        return Situation.NO_CLUSTER
+    if isinstance(error, OutcomeUnknown):
+        return Situation.OUTCOME_UNKNOWN
+    if isinstance(error, KafkaFailure | TopicError):
+        return Situation.REJECTED
+    return Situation.INVALID_INPUT
+
+
+def warn(line: str) -> None:
+    """Print one line on standard error, after "loggos: "."""
+    try:
+        print(f"loggos: {line}", file=sys.stderr, flush=True)
+    except OSError:
+        pass  # a closed terminal must not stop a cluster

@@ -1,0 +1,94 @@
+"""What all commands share on top of Typer: common options, the layout of help, and running a command in this process.
+
+A command's docstring is its help. The first paragraph is the summary, and the last ones begin with "Example:". A default that is
+not the parameter's own value is written into the option's help as "[default: …]".
+"""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import sys
+from collections.abc import Sequence
+from typing import Annotated, Any, Final
+
+import typer
+from typer.core import TyperGroup
+
+DEFAULT_CLUSTER: Final = "127.0.0.1:2181"
+CLUSTER_VARIABLE: Final = "LOGGOS_CLUSTER"
+ADDRESSES: Final = "HOST:PORT[,…]"
+PASS_THROUGH: Final = {"allow_extra_args": True, "ignore_unknown_options": True}  # for options in Hadoop's syntax
+
+ClusterOption = Annotated[
+    str, typer.Option("--cluster", envvar=CLUSTER_VARIABLE, metavar=ADDRESSES, help="ZooKeeper address of any node")
+]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON")]
+YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation")]
+
+
+class CommandGroup(TyperGroup):
+    """Lists commands under their panels, with whole summaries, also when help is plain text."""
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        panels: dict[str, list[tuple[str, str]]] = {}
+        for name in self.list_commands(ctx):
+            command = self.commands[name]
+            if not command.hidden:
+                panel = getattr(command, "rich_help_panel", None)
+                summary = command.short_help or inspect.cleandoc(command.help or "").partition("\n\n")[0]
+                panels.setdefault(panel if isinstance(panel, str) else "Commands", []).append((name, " ".join(summary.split())))
+        for title, rows in panels.items():
+            with formatter.section(title):
+                formatter.write_dl(rows)
+
+
+def command_group(help: str, cls: type[CommandGroup] = CommandGroup) -> typer.Typer:
+    """Return an empty group of commands."""
+    return typer.Typer(cls=cls, help=help, no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
+
+
+def choice_option(choices: Sequence[str], help: str) -> Any:
+    """Return an option whose value, or each of whose values, must be one of `choices`."""
+
+    def check(value: Any) -> Any:
+        for each in [value] if isinstance(value, str) else value or ():
+            if each not in choices:
+                raise typer.BadParameter(f"invalid choice {each!r}: choose from {', '.join(choices)}")
+        return value
+
+    return typer.Option(
+        metavar="NAME", help=f"{help}. One of: {', '.join(choices)}", callback=check, autocompletion=lambda: choices
+    )
+
+
+def narrowed(group: typer.Typer, words: Sequence[str]) -> typer.Typer:
+    """Return the group with only the command that `words` begin with, or unchanged if they name none.
+
+    Typer builds the options of every command before it parses anything, which would slow down each start.
+    """
+    name = words[0].lstrip("-") if words else ""  # Hadoop's spelling is `fs -ls`
+    chosen = [each for each in group.registered_commands if (each.name or getattr(each.callback, "__name__", "")) == name]
+    if not chosen:
+        return group
+    smaller = copy.copy(group)
+    smaller.registered_commands = chosen
+    return smaller
+
+
+def use_terminal_style(app: typer.Typer) -> None:
+    """Draw help and usage errors in boxes on a terminal, and as plain text elsewhere."""
+    is_terminal = sys.stdout.isatty() and sys.stderr.isatty()
+    app.rich_markup_mode = "markdown" if is_terminal else None  # Rich's own markup would swallow "[default: …]"
+
+
+def run_command(app: typer.Typer, words: Sequence[str], program: str) -> int:
+    """Run a command line in this process and return its exit code. A LoggosError is left to the caller."""
+    use_terminal_style(app)
+    is_group = len(app.registered_commands) > 1
+    command = typer.main.get_group(narrowed(app, words)) if is_group else typer.main.get_command(app)
+    try:
+        command.main(list(words), program)
+    except SystemExit as end:
+        return int(end.code or 0)
+    return 0

@@ -1,0 +1,26 @@
+"""Checks that a job's cluster responds, before the job's own client would retry for a long time."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from typing import Any
+
+from loggos.cli.probe import require_cluster
+from loggos.jobs.ledger.local import LocalBackend
+from loggos.jobs.runner import cluster_of
+
+
+def check_ledger_cluster(job: str, cluster: str) -> None:
+    """Raise UnreachableError if the job's ledger is in a cluster that does not respond. `job` is "" for a job without an id."""
+    if job:
+        with closing(LocalBackend()) as local:
+            cluster = "" if job in local.jobs() else cluster or local.cluster_jobs().get(job, "")
+    if cluster:
+        require_cluster(cluster)
+
+
+def check_run_cluster(inputs: Sequence[str], output: str, settings: Mapping[str, Any]) -> None:
+    """Raise UnreachableError if a job with these paths and settings needs a cluster that does not respond."""
+    urls = [output, *inputs, *settings.get("side_files", {}).values()]
+    check_ledger_cluster(settings.get("id", ""), settings.get("cluster") or cluster_of(urls))

@@ -1,0 +1,162 @@
+"""Checks that an address speaks the expected protocol before a command uses it.
+
+Client libraries retry for a long time, which suits an application but hides a mistyped port from a person. A probe is one small
+request. If the response is not the expected one, further probes find out which protocol the port does speak.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from loggos.base.errors import ConfigError
+from loggos.cli.exit_codes import CommandError, Situation
+
+# Every address first gets a short time, so that one hung node delays a command only briefly. Silent ones then get a longer one.
+QUICK_TIMEOUT_S: Final = 0.5
+PATIENT_TIMEOUT_S: Final = 5.0
+NOT_SERVING: Final = "not currently serving requests"  # the response of Loggos and Apache ZooKeeper without a leader
+_RESPONSE_BYTES: Final = 4096
+_CORRELATION_ID: Final = b"prob"
+
+
+class Protocol(NamedTuple):
+    """A request that changes nothing, and a test for the first bytes of its response."""
+
+    name: str
+    default_port: int
+    request: bytes
+    matches: Callable[[bytes], bool]
+
+
+def _is_zookeeper(response: bytes) -> bool:
+    return any(mark in response for mark in (b"clientPort=", NOT_SERVING.encode(), b"whitelist"))
+
+
+ZOOKEEPER: Final = Protocol("ZooKeeper", 2181, b"conf", _is_zookeeper)
+_API_VERSIONS: Final = struct.pack(">ihh4sh", 10, 18, 0, _CORRELATION_ID, 0)  # version 0, with an empty client id
+KAFKA: Final = Protocol("Kafka", 9092, _API_VERSIONS, lambda response: response[4:8] == _CORRELATION_ID)
+HTTP: Final = Protocol("HTTP", 80, b"OPTIONS / HTTP/1.0\r\n\r\n", lambda response: response.startswith(b"HTTP/"))
+
+
+class Failure(NamedTuple):
+    """Why a probe failed. `is_timeout` means that a longer wait might still succeed."""
+
+    reason: str
+    situation: Situation = Situation.NO_CLUSTER
+    is_timeout: bool = False
+
+
+class UnreachableError(CommandError):
+    """None of the addresses responds in the expected protocol. `failures` has the reason for each."""
+
+    def __init__(self, failures: dict[str, Failure], protocol: Protocol, option: str) -> None:
+        is_wrong_port = any(failure.situation is Situation.WRONG_PORT for failure in failures.values())
+        situation = Situation.WRONG_PORT if is_wrong_port else Situation.NO_CLUSTER
+        reason = "; ".join(dict.fromkeys(failure.reason for failure in failures.values()))
+        fields = {"address": ",".join(failures), "reason": reason, "option": option, "protocol": protocol.name}
+        super().__init__(situation, situation.template.format(**fields))
+        self.failures = failures
+
+
+def split_address(address: str, default_port: int) -> tuple[str, int]:
+    """Return the host and port of "HOST[:PORT]". Raises ConfigError if it is not an address."""
+    try:
+        if address.count(":") > 1 and "[" not in address and "/" not in address:  # IPv6 without brackets
+            host, _, last = address.rpartition(":")
+            return (address, default_port) if host.endswith(":") else (host, int(last))
+        parts = urlsplit(address if "://" in address else f"//{address}")
+        if parts.hostname and parts.hostname.encode("idna"):
+            return parts.hostname, parts.port or default_port
+    except ValueError:
+        pass
+    raise ConfigError(f"the address {address!r} is not host:port: write for example 127.0.0.1:{default_port}")
+
+
+def describe_os_error(error: OSError) -> str:
+    """Return the reason for a failed connection, in lower case."""
+    reason = str(error.strerror or error)
+    return reason[:1].lower() + reason[1:]
+
+
+def _exchange(endpoint: tuple[str, int], protocol: Protocol, timeout_s: float) -> bytes:
+    """Return the start of the response, or b"" if the server closes the connection. Raises OSError."""
+    with socket.create_connection(endpoint, timeout_s) as connection:
+        try:
+            connection.sendall(protocol.request)
+            response = connection.recv(_RESPONSE_BYTES)
+            while 0 < len(response) < 8 and (more := connection.recv(_RESPONSE_BYTES)):
+                response += more
+        except ConnectionError:
+            return b""
+    return response
+
+
+def _identify(endpoint: tuple[str, int], expected: Protocol, timeout_s: float) -> Protocol | None:
+    for protocol in (HTTP, KAFKA, ZOOKEEPER):
+        try:
+            if protocol is not expected and protocol.matches(_exchange(endpoint, protocol, timeout_s)):
+                return protocol
+        except OSError:
+            continue
+    return None
+
+
+def probe(address: str, protocol: Protocol, timeout_s: float) -> Failure | None:
+    """Return None if the address responds in the protocol within `timeout_s`, and otherwise the reason."""
+    endpoint = split_address(address, protocol.default_port)
+    try:
+        if protocol.matches(_exchange(endpoint, protocol, timeout_s)):
+            return None
+        failure = Failure(f"the port does not speak the {protocol.name} protocol", Situation.WRONG_PORT)
+    except TimeoutError:
+        failure = Failure(f"no response within {timeout_s:g} s", is_timeout=True)
+    except OSError as error:
+        return Failure(describe_os_error(error))
+    actual = _identify(endpoint, protocol, min(timeout_s, QUICK_TIMEOUT_S))
+    if actual is None:
+        return failure
+    return Failure(f"the port speaks {actual.name}, not {protocol.name}", Situation.WRONG_PORT)
+
+
+def _require(addresses: str, protocol: Protocol, option: str) -> None:
+    pending = [address.strip() for address in addresses.split(",") if address.strip()]
+    if not pending:
+        raise ConfigError(f"{option} names no address: write for example 127.0.0.1:{protocol.default_port}")
+    failures: dict[str, Failure] = {}
+    for timeout_s in (QUICK_TIMEOUT_S, PATIENT_TIMEOUT_S):
+        for address in pending:
+            failure = probe(address, protocol, timeout_s)
+            if failure is None:
+                return
+            failures[address] = failure
+        pending = [address for address in pending if failures[address].is_timeout]
+    raise UnreachableError(failures, protocol, option)
+
+
+def require_cluster(cluster: str) -> None:
+    """Raise UnreachableError unless one address of "HOST:PORT[,…][/CHROOT]" speaks the ZooKeeper protocol."""
+    _require(cluster if "://" in cluster else cluster.partition("/")[0], ZOOKEEPER, "--cluster")
+
+
+def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
+    """Raise CommandError if the cluster is unreachable, has no leader, or lists no address under this key of `conf`."""
+    require_cluster(cluster)
+    responses = []
+    for address in filter(str.strip, cluster.partition("/")[0].split(",")):
+        with suppress(OSError, ConfigError):
+            responses.append(_exchange(split_address(address.strip(), ZOOKEEPER.default_port), ZOOKEEPER, PATIENT_TIMEOUT_S))
+    serving = [response for response in responses if response and NOT_SERVING.encode() not in response]
+    if not serving:
+        raise Situation.NO_LEADER.error(address=cluster)
+    if not any(f"\n{key}=".encode() in response for response in serving):
+        raise Situation.NO_SERVICE.error(address=cluster, protocol=protocol, section=section)
+
+
+def require_brokers(servers: str, option: str = "--kafka") -> None:
+    """Raise UnreachableError unless one address of "HOST:PORT[,…]" speaks the Kafka protocol."""
+    _require(servers, KAFKA, option)

@@ -1,0 +1,329 @@
+"""`loggos znode`: read, write and watch znodes, on Loggos or on Apache ZooKeeper."""
+
+from __future__ import annotations
+
+import base64
+import json
+import logging
+import os
+import posixpath
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
+from typing import Annotated, Any, Final, NamedTuple
+
+from kazoo import exceptions
+from kazoo.client import KazooClient
+from kazoo.handlers.threading import KazooTimeoutError
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
+from loggos.cli.probe import require_cluster
+
+znode_app = command_group("Read, write and watch znodes, on Loggos or on Apache ZooKeeper.")
+
+ZnodePath = Annotated[str, Argument(metavar="PATH", help="Absolute path of the znode")]
+Version = Annotated[int | None, Option("--version", min=0, help="Fail unless the znode's data has this version")]
+Auth = Annotated[
+    str, Option("--auth", envvar="LOGGOS_AUTH", metavar="USER:PASSWORD", help="Digest credentials, for znodes with an ACL")
+]
+
+CONNECT_TIMEOUT_S: Final = 10.0  # long enough for an election
+VALUE_BYTES_MAX: Final = 1_000_000  # servers close the connection on a request above 1 MiB
+_ANY_VERSION: Final = -1
+_CONNECTION_ERRORS: Final = (exceptions.ConnectionLoss, exceptions.SessionExpiredError, exceptions.OperationTimeoutError)
+_REJECTIONS: Final = {
+    exceptions.NodeExistsError: "it already exists. Change its value with `loggos znode set`",
+    exceptions.NotEmptyError: "it has children. Add --recursive to delete them too",
+    exceptions.BadVersionError: "its version differs from --version. Read it again with `loggos znode get --json`",
+    exceptions.NoAuthError: "its ACL does not allow that. Give credentials with --auth",
+    exceptions.NoChildrenForEphemeralsError: "its parent is ephemeral, and cannot have children",
+    exceptions.BadArgumentsError: "the path is invalid or reserved",
+}
+
+
+@contextmanager
+def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooClient]:
+    """Yield a connected client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
+    if not path.startswith("/") or not path.isprintable() or {".", ".."} & set(path.split("/")):
+        raise ConfigError(f"{path!r} is not a znode path: write an absolute path without . and .., such as /app/config")
+    if auth and ":" not in auth:
+        raise ConfigError("--auth is not USER:PASSWORD")
+    require_cluster(cluster)
+    silent = logging.Logger("loggos.cli.znode", logging.CRITICAL + 1)
+    client = KazooClient(cluster, auth_data=[("digest", auth)] if auth else None, logger=silent)
+    try:
+        client.start(CONNECT_TIMEOUT_S)
+        yield client
+    except KazooTimeoutError:
+        raise Situation.NO_LEADER.error(address=cluster) from None
+    except exceptions.NoNodeError:
+        raise Situation.NOT_FOUND.error(kind="znode", name=path, command="loggos znode tree") from None
+    except _CONNECTION_ERRORS:
+        if action == "read":
+            raise Situation.NO_CLUSTER.error(address=cluster, reason="the connection was lost", option="--cluster") from None
+        message = f"the connection was lost while trying to {action} znode {path}. Check the outcome with `loggos znode get`"
+        raise CommandError(Situation.OUTCOME_UNKNOWN, message) from None
+    except exceptions.KazooException as error:
+        reason = _REJECTIONS.get(type(error), f"the server responded with {type(error).__name__}. See `loggos status`")
+        raise CommandError(Situation.REJECTED, f"cannot {action} znode {path}: {reason}") from None
+    finally:
+        client.stop()
+        client.close()
+
+
+def _read_value(value: str) -> bytes:
+    data = sys.stdin.buffer.read(VALUE_BYTES_MAX + 1) if value == "-" else os.fsencode(value)
+    if len(data) > VALUE_BYTES_MAX:
+        raise ConfigError(f"the value is larger than {VALUE_BYTES_MAX:,} bytes: store large data with `loggos fs put`")
+    return data
+
+
+def _value_fields(data: bytes | None) -> dict[str, Any]:
+    """Return a value for JSON. One that is not UTF-8 is also given exactly, as `value_base64`."""
+    if data is None:
+        return {"value": None}
+    text = data.decode("utf-8", "replace")
+    return {"value": text} if text.encode() == data else {"value": text, "value_base64": base64.b64encode(data).decode()}
+
+
+def _stat_fields(stat: Any) -> dict[str, int]:
+    return {
+        "version": stat.version,
+        "children_version": stat.cversion,
+        "acl_version": stat.aversion,
+        "created_zxid": stat.czxid,
+        "modified_zxid": stat.mzxid,
+        "created_ms": stat.ctime,
+        "modified_ms": stat.mtime,
+        "ephemeral_owner": stat.ephemeralOwner,
+        "bytes": stat.dataLength,
+        "child_count": stat.numChildren,
+    }
+
+
+@znode_app.command("ls")
+def list_children(
+    path: ZnodePath = "/", cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False
+) -> None:
+    """List the children of a znode.
+
+    Example: loggos znode ls /app
+    """
+    with _session(cluster, auth, "read", path) as client:
+        children = sorted(client.get_children(path))
+    for line in [json.dumps({"path": path, "children": children})] if as_json else children:
+        print(line)
+
+
+@znode_app.command("get")
+def get_value(path: ZnodePath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False) -> None:
+    """Print the value of a znode.
+
+    A pipe or file receives the exact bytes. With --json, the output also has the znode's versions and times.
+
+    Example: loggos znode get /app/config
+    """
+    with _session(cluster, auth, "read", path) as client:
+        data, stat = client.get(path)
+    if as_json:
+        print(json.dumps({"path": path, **_value_fields(data), **_stat_fields(stat)}))
+    elif sys.stdout.isatty():
+        text = (data or b"").decode("utf-8", "replace").removesuffix("\n")
+        print("".join(letter if letter.isprintable() or letter in "\n\t" else repr(letter)[1:-1] for letter in text))
+    else:
+        sys.stdout.buffer.write(data or b"")
+
+
+@znode_app.command("set")
+def set_value(
+    path: ZnodePath,
+    value: Annotated[str, Argument(metavar="VALUE", help="The value, or - to read it from standard input")],
+    version: Version = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Replace the value of an existing znode.
+
+    Example: loggos znode set /app/config blue --version 0
+    """
+    data = _read_value(value)
+    with _session(cluster, auth, "set", path) as client:
+        stat = client.set(path, data, _ANY_VERSION if version is None else version)
+    if as_json:
+        print(json.dumps({"path": path, **_stat_fields(stat)}))
+
+
+@znode_app.command("create")
+def create(
+    path: ZnodePath,
+    value: Annotated[str, Argument(metavar="VALUE", help="The value, or - to read it from standard input")] = "",
+    parents: Annotated[bool, Option("--parents", "-p", help="Create missing parents")] = False,
+    sequential: Annotated[bool, Option("--sequential", help="Append a sequence number to the name")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Create a persistent znode with an open ACL, and print its path.
+
+    Example: loggos znode create --parents /app/config green
+    """
+    data = _read_value(value)
+    with _session(cluster, auth, "create", path) as client:
+        try:
+            created = client.create(path, data, sequence=sequential, makepath=parents)
+        except exceptions.NoNodeError:
+            message = f"cannot create znode {path}: its parent does not exist. Add --parents to create it"
+            raise CommandError(Situation.REJECTED, message) from None
+    print(json.dumps({"path": created}) if as_json else created)
+
+
+def _walk(client: KazooClient, root: str, depth_max: int | None = None) -> Iterator[tuple[str, int, bool]]:
+    """Yield the path, depth and readability of each znode of a subtree, parents first. Znodes that vanish are skipped."""
+    stack = [(root, 0)]
+    while stack:
+        path, depth = stack.pop()
+        try:
+            children = client.get_children(path)
+        except (exceptions.NoNodeError, exceptions.NoAuthError) as error:
+            if depth == 0:
+                raise
+            if isinstance(error, exceptions.NoAuthError):
+                yield path, depth, False
+            continue
+        yield path, depth, True
+        if depth != depth_max:
+            stack += [(posixpath.join(path, child), depth + 1) for child in sorted(children, reverse=True)]
+
+
+@znode_app.command("rm")
+def remove(
+    path: ZnodePath,
+    recursive: Annotated[bool, Option("--recursive", "-r", help="Also delete all znodes below it, one by one")] = False,
+    version: Version = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Delete a znode.
+
+    Example: loggos znode rm --recursive /app
+    """
+    if not path.strip("/") and path:
+        raise ConfigError("the root znode cannot be deleted: name a znode below it")
+    if recursive and version is not None:
+        raise ConfigError("--version cannot guard a recursive delete, which is not atomic: give only one of the two")
+    with _session(cluster, auth, "delete", path) as client:
+        descendants = [each for each, depth, _ in _walk(client, path) if depth] if recursive else []
+        deleted = 1
+        for descendant in reversed(descendants):
+            with suppress(exceptions.NoNodeError):
+                client.delete(descendant)
+                deleted += 1
+        client.delete(path, _ANY_VERSION if version is None else version)
+    if as_json:
+        print(json.dumps({"path": path, "deleted": deleted}))
+
+
+@znode_app.command("tree")
+def tree(
+    path: ZnodePath = "/",
+    depth: Annotated[int | None, Option(min=0, help="Levels to descend [default: all]")] = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Show a znode and all znodes below it.
+
+    Example: loggos znode tree /app --depth 2
+    """
+    with _session(cluster, auth, "read", path) as client:
+        found = list(_walk(client, path, depth))
+    if as_json:
+        unreadable = [each for each, _, is_readable in found if not is_readable]
+        print(json.dumps({"paths": [each for each, _, _ in found], "unreadable": unreadable}))
+        return
+    for each, level, is_readable in found:
+        print("  " * level + (posixpath.basename(each) if level else each) + ("" if is_readable else "  (not readable)"))
+
+
+class _Snapshot(NamedTuple):
+    data: bytes | None
+    stat: Any
+    children: list[str]
+
+
+def _events(before: _Snapshot | None, after: _Snapshot | None) -> list[str]:
+    """Return the events that lead from one state of a znode to the next. None is a znode that does not exist."""
+    if before is None:
+        return [] if after is None else ["created"]
+    if after is None:
+        return ["deleted"]
+    if before.stat.czxid != after.stat.czxid:
+        return ["deleted", "created"]
+    changes = {"changed": before.stat.mzxid != after.stat.mzxid, "children": before.children != after.children}
+    return [event for event, has_happened in changes.items() if has_happened]
+
+
+def _snapshots(client: KazooClient, path: str) -> Iterator[_Snapshot | None]:
+    """Yield the state of a znode at the start, and again after each notification and each reconnection."""
+    notified = threading.Event()
+
+    def wake(_: object) -> None:
+        notified.set()
+
+    client.add_listener(wake)  # a watch does not survive its session
+    while True:
+        notified.clear()
+        try:
+            if client.exists(path, wake) is None:
+                yield None
+            else:
+                data, stat = client.get(path)
+                yield _Snapshot(data, stat, sorted(client.get_children(path, wake)))
+        except exceptions.NoNodeError:
+            continue  # deleted between two reads
+        except _CONNECTION_ERRORS:
+            pass  # the listener fires when the client has reconnected
+        notified.wait()
+
+
+def _changes(client: KazooClient, path: str) -> Iterator[dict[str, Any]]:
+    snapshots = _snapshots(client, path)
+    state = next(snapshots)
+    events = ["absent" if state is None else "exists"]
+    while True:
+        for event in events:
+            change: dict[str, Any] = {"event": event, "path": path}
+            if state is not None and event != "deleted":
+                change |= {**_value_fields(state.data), "version": state.stat.version, "children": state.children}
+            yield change
+        previous, state = state, next(snapshots)
+        events = _events(previous, state)
+
+
+@znode_app.command("watch")
+def watch(
+    path: ZnodePath,
+    count: Annotated[int | None, Option(min=1, help="Exit after this many changes [default: run until Ctrl-C]")] = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Print the state of a znode, and then one line for each change.
+
+    The first line is `exists` or `absent`. Changes are `created`, `changed`, `children` and `deleted`. Changes in quick
+    succession may appear as one. The command reconnects if its node fails.
+
+    Example: loggos znode watch /app/config --json
+    """
+    with _session(cluster, auth, "read", path) as client:
+        for change in islice(_changes(client, path), None if count is None else count + 1):
+            key = "children" if change["event"] == "children" else "value"
+            detail = f" {json.dumps(change[key], ensure_ascii=False)}" if key in change else ""
+            print(json.dumps(change) if as_json else f"{change['event']} {path}{detail}", flush=True)

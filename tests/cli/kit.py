@@ -1,0 +1,38 @@
+"""Runs `loggos` as a process of its own."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from typing import Any
+
+from loggos.host.processes import child_environment
+
+LOGGOS = [sys.executable, "-m", "loggos"]
+DEADLINE_S = 300
+
+
+def environment(**more: str) -> dict[str, str]:
+    """The environment for a command, without the variables that would point it at the developer's own cluster."""
+    inherited = {name: value for name, value in child_environment().items() if name not in ("LOGGOS_CLUSTER", "LOGGOS_KAFKA")}
+    return inherited | more
+
+
+def loggos(*words: str, code: int = 0, stdin: bytes = b"", **variables: str) -> subprocess.CompletedProcess[bytes]:
+    """Run a command to its end, and check its exit code."""
+    done = subprocess.run(
+        [*LOGGOS, *words], input=stdin, capture_output=True, env=environment(**variables), timeout=DEADLINE_S, check=False
+    )
+    assert done.returncode == code, done
+    return done
+
+
+def loggos_json(*words: str, code: int = 0, **variables: str) -> Any:
+    return json.loads(loggos(*words, "--json", code=code, **variables).stdout)
+
+
+def error_line(*words: str, code: int, **variables: str) -> str:
+    """The one line that a failing command prints."""
+    (line,) = loggos(*words, code=code, **variables).stderr.decode().splitlines()
+    return line

@@ -1,0 +1,64 @@
+"""Help and shell completion of all commands."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import typer.main
+
+from loggos.__main__ import TOOLS
+from loggos.cli.main import COMMANDS, build_app
+from tests.cli.kit import environment, loggos
+
+
+def leaves(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    if not hasattr(command, "commands"):
+        yield path, command
+    for name, child in getattr(command, "commands", {}).items():
+        if not child.hidden:
+            yield from leaves(child, (*path, name))
+
+
+def test_every_command_has_help_for_each_parameter_and_an_example_that_parses() -> None:
+    found = dict(leaves(typer.main.get_command(build_app(TOOLS))))
+    assert len(found) > 80
+    for path, command in found.items():
+        assert [each.name for each in command.params if not each.help and not each.hidden] == [], path
+        examples = re.findall(r"^Example: (.*)$", command.help, re.M)
+        assert examples, path
+        for example in examples:
+            words = shlex.split(example.rpartition(" | ")[2].partition(" > ")[0])
+            assert words[: len(path) + 1] == ["loggos", *path]
+            command.make_context(path[-1], words[len(path) + 1 :])
+
+
+@pytest.mark.process
+def test_plain_help_is_grouped_and_cuts_no_summary() -> None:
+    text = " ".join(loggos("--help").stdout.decode().split())
+    assert all(f"{command.name} {command.summary}" in text for command in (*COMMANDS, *TOOLS))
+    assert text.index("Run a cluster:") < text.index("Use a cluster:") < text.index("Tools: tour")
+    for group in ("fs", "job", "topic"):
+        assert not re.search(r"[a-z,]\.\.\.$", loggos(group, "--help").stdout.decode(), re.M)
+    assert b"--cell" not in loggos("node", "--help").stdout and b"--copies" not in loggos("topic", "create", "--help").stdout
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("typed", "offered"),
+    [("zn", "znode"), ("znode wa", "watch"), ("fs ", "getmerge"), ("fs rm -sk", "-skipTrash"), ("sim --scenario cal", "calm")],
+)
+def test_the_shell_completes(typed: str, offered: str) -> None:
+    variables = {"_LOGGOS_COMPLETE": "complete_bash", "COMP_WORDS": f"loggos {typed}", "COMP_CWORD": str(typed.count(" ") + 1)}
+    assert offered in loggos(**variables).stdout.decode().split()
+
+
+@pytest.mark.process
+def test_a_script_installed_by_an_earlier_release_has_the_tools() -> None:
+    script = [sys.executable, "-c", "from loggos.cli.entry import main; main()", "sim", "--help"]
+    assert b"--seeds" in subprocess.run(script, env=environment(), capture_output=True, check=True).stdout

@@ -1,0 +1,118 @@
+"""`loggos znode`, as processes against a real cluster."""
+
+from __future__ import annotations
+
+import base64
+import json
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+from kazoo.client import KazooClient
+from kazoo.security import make_digest_acl
+
+from loggos.testing import Cluster, start_cluster
+from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, loggos_json
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with start_cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def at(cluster: Cluster) -> tuple[str, str]:
+    return "--cluster", cluster.hosts
+
+
+@contextmanager
+def connected(hosts: str) -> Iterator[KazooClient]:
+    client = KazooClient(hosts)
+    client.start(DEADLINE_S)
+    try:
+        yield client
+    finally:
+        client.stop()
+        client.close()
+
+
+@contextmanager
+def watching(hosts: str, path: str, count: int) -> Iterator[Iterator[dict[str, object]]]:
+    """The events of a watch, which must end by itself."""
+    words = [*LOGGOS, "znode", "watch", path, "--count", str(count), "--json", "--cluster", hosts]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, env=environment()) as process:
+        try:
+            assert process.stdout is not None
+            yield map(json.loads, process.stdout)
+            assert process.wait(DEADLINE_S) == 0
+        finally:
+            process.kill()
+
+
+def test_a_znode_is_created_read_changed_and_deleted(at: tuple[str, str]) -> None:
+    assert "Add --parents" in error_line("znode", "create", "/app/config", *at, code=1)
+    assert loggos("znode", "create", "-p", "/app/config", "green", *at).stdout == b"/app/config\n"
+    assert "already exists" in error_line("znode", "create", "/app/config", *at, code=1)
+    assert loggos_json("znode", "set", "/app/config", "blue", "--version", "0", *at)["version"] == 1
+    assert "differs from --version" in error_line("znode", "set", "/app/config", "red", "--version", "0", *at, code=1)
+    found = loggos_json("znode", "get", "/app/config", *at)
+    assert (found["value"], found["version"], found["bytes"]) == ("blue", 1, 4)
+    assert loggos_json("znode", "create", "/app/n-", "--sequential", *at) == {"path": "/app/n-0000000001"}
+    assert loggos("znode", "ls", "/app", *at).stdout == b"config\nn-0000000001\n"
+    assert "Add --recursive" in error_line("znode", "rm", "/app", *at, code=1)
+    assert loggos_json("znode", "rm", "-r", "/app", *at) == {"path": "/app", "deleted": 3}
+    assert error_line("znode", "get", "/app", *at, code=1).startswith("loggos: znode /app does not exist")
+
+
+def test_every_byte_of_a_value_survives(at: tuple[str, str]) -> None:
+    value = bytes(range(256))
+    loggos("znode", "create", "/binary", "-", *at, stdin=value)
+    assert loggos("znode", "get", "/binary", *at).stdout == value
+    assert base64.b64decode(loggos_json("znode", "get", "/binary", *at)["value_base64"]) == value
+    assert b"larger than" in loggos("znode", "set", "/binary", "-", *at, stdin=bytes(2_000_000), code=2).stderr
+
+
+def test_a_tree_shows_what_an_acl_hides(cluster: Cluster, at: tuple[str, str]) -> None:
+    with connected(cluster.hosts) as client:
+        client.create("/tree/a/deep", makepath=True)
+        client.create("/tree/b", b"secret", acl=[make_digest_acl("ops", "pw", all=True)])
+    assert loggos("znode", "tree", "/tree", *at).stdout == b"/tree\n  a\n    deep\n  b  (not readable)\n"
+    shallow = loggos_json("znode", "tree", "/tree", "--depth", "1", *at)
+    assert shallow == {"paths": ["/tree", "/tree/a", "/tree/b"], "unreadable": ["/tree/b"]}
+    assert "--auth" in error_line("znode", "get", "/tree/b", *at, code=1)
+    assert loggos("znode", "get", "/b", "--cluster", f"{cluster.hosts}/tree", LOGGOS_AUTH="ops:pw").stdout == b"secret"
+
+
+@pytest.mark.parametrize("words", ["get relative", "ls /a/../b", "rm -r /", "rm -r /a --version 1", "get /a --auth name"])
+def test_invalid_input_is_a_usage_error(at: tuple[str, str], words: str) -> None:
+    error_line("znode", *words.split(), *at, code=2)
+
+
+def test_a_watch_follows_a_znode_from_before_its_creation_to_its_deletion(cluster: Cluster) -> None:
+    with connected(cluster.hosts) as client, watching(cluster.hosts, "/watched", 5) as events:
+        assert next(events) == {"event": "absent", "path": "/watched"}
+        client.create("/watched", b"1")
+        assert next(events) == {"event": "created", "path": "/watched", "value": "1", "version": 0, "children": []}
+        client.set("/watched", b"2")
+        assert next(events) == {"event": "changed", "path": "/watched", "value": "2", "version": 1, "children": []}
+        client.create("/watched/child")
+        assert next(events)["children"] == ["child"]
+        client.delete("/watched/child")
+        assert next(events)["event"] == "children"
+        client.delete("/watched")
+        assert next(events) == {"event": "deleted", "path": "/watched"}
+
+
+def test_a_watch_survives_a_restart_of_its_node() -> None:
+    with start_cluster() as cluster, watching(cluster.hosts, "/later", 1) as events:
+        assert next(events)["event"] == "absent"
+        faults = cluster.faults
+        faults.kill(1)
+        faults.heal()
+        with connected(cluster.hosts) as client:
+            client.create("/later")
+        assert next(events)["event"] == "created"
