@@ -47,7 +47,7 @@ def test_gauges_are_read_when_asked() -> None:
 
 @given(st.lists(st.floats(0, 200), min_size=1, max_size=50))
 def test_a_histogram_keeps_what_it_saw(seconds: list[float]) -> None:
-    histogram = Histogram("x", "X")
+    histogram = Histogram()
     for one in seconds:
         histogram.observe(one)
     assert histogram.count == len(seconds) and histogram.maximum == max(seconds)
@@ -61,4 +61,4 @@ def test_a_histogram_keeps_what_it_saw(seconds: list[float]) -> None:
 
 
 def test_an_empty_histogram() -> None:
-    assert Histogram("x", "X").quantile(0.99) == 0.0
+    assert Histogram().quantile(0.99) == 0.0

@@ -12,6 +12,7 @@ from typing import Any
 
 from loggos import __version__
 from loggos.app.connection_limits import ConnectionLimits
+from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
 from loggos.app.services.base import DataService, NodeService, ServiceContext
 from loggos.app.services.coordination import CoordinationNodeService
 from loggos.app.services.members import MembersNodeService
@@ -84,13 +85,7 @@ class Node:
     def _attach(self, replica: Replica) -> None:
         for service in self.services:
             service.attach(replica)
-        metrics = self.member.metrics
-        metrics.gauge("log_index", "Operations applied", lambda: replica.index)
-        metrics.gauge("log_slot", "Slots applied", lambda: replica.registry.slot)
-        metrics.gauge(
-            "writes_refused", "1 while writes are refused: /status says why", lambda: bool(replica.write_rejection_reason)
-        )
-        metrics.gauge("leader", "Whom this node believes to lead; 0 for none", lambda: replica.leader)
+        self.member.metrics.add(REPLICA_METRICS, lambda: ReplicaMetrics(replica, self.member.volume_bytes))
 
     @property
     def machine(self) -> CoordinationStateMachine:

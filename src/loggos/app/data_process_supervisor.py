@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from loggos.app.data_process import KIND, arguments, data_process, import_name
 from loggos.app.lock_binding import CODEC, COORDINATION
+from loggos.app.node_metrics import DATA_PROCESS_METRICS, DataProcessMetrics
 from loggos.app.services.base import DataService, NodeService, ServiceContext
 from loggos.app.services.members import MembersNodeService
 from loggos.base.ids import NodeId
@@ -63,8 +64,10 @@ class DataProcessService(NodeService):
         self._supervisor = ProcessSupervisor(
             context.env, self._members.failure_detector, KIND, data_process, self._arguments, context.log
         )
-        context.metrics.child_metrics = MetricsReceiver(context, replica).newest
-        context.metrics.counter("data_process_starts", "Starts of this node's data process", lambda: self._supervisor.starts)
+        receiver = MetricsReceiver(context, replica)
+        context.metrics.child_metrics = receiver.newest
+        is_up = lambda: self.is_serving and bool(receiver.newest())
+        context.metrics.add(DATA_PROCESS_METRICS, lambda: DataProcessMetrics(is_up(), self._supervisor.starts))
 
     def _arguments(self, incarnation: int) -> bytes:
         names = [import_name(type(service)) for service in self._served]

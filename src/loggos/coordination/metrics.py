@@ -6,11 +6,13 @@ conventions: the unit comes last, and a value that only grows is a counter.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Protocol
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
 
-from loggos.node.metrics import BUCKETS, Histogram
+from loggos.node.metric_specs import MetricSpec
+from loggos.node.metrics import BUCKETS, Histogram, MetricSet
 
 if TYPE_CHECKING:
     from loggos.coordination.service import CoordinationService
@@ -65,7 +67,7 @@ class Counters:
 
     def latencies(self) -> Histogram:
         """Return the latency histogram of all requests. A read that was answered immediately counts as 0 s."""
-        histogram = Histogram("loggos_request_latency_seconds", "From a request's arrival to its reply; 0 if answered at once")
+        histogram = Histogram()
         counts = self.latency_buckets
         histogram.counts = [*counts[: BUCKETS - 1], sum(counts[BUCKETS - 1 :])]
         histogram.counts[0] += self.latency_count - sum(counts)
@@ -78,63 +80,119 @@ class Counters:
         return {"write": float(self.writes), **kinds}
 
 
-class MetricSink(Protocol):
-    """A registry of metrics. It calls each `read` function when the metrics are scraped."""
+COUNTED: Final = (  # the field of Counters, the metric's name, and its help text
+    ("packets_received", "loggos_client_packets_received_total", "Requests and handshakes received from ZooKeeper clients."),
+    ("packets_sent", "loggos_client_packets_sent_total", "Responses, watch events and handshakes sent to ZooKeeper clients."),
+    ("bytes_received", "loggos_client_received_bytes_total", "Bytes received from ZooKeeper clients."),
+    ("bytes_sent", "loggos_client_sent_bytes_total", "Bytes sent to ZooKeeper clients."),
+    ("events_sent", "loggos_watch_events_sent_total", "Watch events sent to the clients of this node."),
+    (
+        "connections_accepted",
+        "loggos_client_connections_accepted_total",
+        "Connections from ZooKeeper clients that were accepted.",
+    ),
+    (
+        "connections_refused",
+        "loggos_client_connections_refused_total",
+        "Connections from ZooKeeper clients that arrived at a connection limit.",
+    ),
+    (
+        "connections_closed",
+        "loggos_client_connections_closed_total",
+        "Connections from ZooKeeper clients that either side has closed.",
+    ),
+    ("sessions_created", "loggos_sessions_created_total", "Sessions created through this node."),
+    ("sessions_resumed", "loggos_sessions_resumed_total", "Sessions that reconnected to this node or moved to it."),
+    (
+        "sessions_refused",
+        "loggos_sessions_refused_total",
+        "Connect requests rejected for an unknown session or a wrong password.",
+    ),
+    (
+        "sessions_ended",
+        "loggos_sessions_ended_total",
+        "Sessions of any node that were closed or expired, as applied by this node.",
+    ),
+    ("bad_frames", "loggos_client_bad_frames_total", "Connections closed because the client sent a malformed request."),
+    ("authentications_failed", "loggos_authentications_failed_total", "Authentication requests that were rejected."),
+    ("overloads", "loggos_log_overloads_total", "Writes that had to be retried because the replicated log was overloaded."),
+    ("interruptions", "loggos_client_interruptions_total", "Times that the outcome of clients' pending writes became unknown."),
+)
 
-    def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None:
-        """Register a gauge."""
+METRICS: Final[tuple[MetricSpec[CoordinationService], ...]] = (
+    MetricSpec(
+        "counter",
+        "loggos_requests_total",
+        "Requests from ZooKeeper clients.",
+        lambda service: service.counters.requests_by_kind(),
+        labels=("kind",),
+    ),
+    MetricSpec(
+        "histogram",
+        "loggos_request_latency_seconds",
+        "Time from the arrival of a ZooKeeper request until its response. A read that is answered at once counts as 0.",
+        lambda service: service.counters.latencies(),
+    ),
+    MetricSpec("gauge", "loggos_znodes", "Znodes in the whole cluster.", lambda service: len(service.machine.tree.nodes)),
+    MetricSpec("gauge", "loggos_sessions", "Sessions in the whole cluster.", lambda service: len(service.machine.sessions)),
+    MetricSpec("gauge", "loggos_clients", "Sessions that are connected to this node.", lambda service: len(service.clients)),
+    MetricSpec("gauge", "loggos_watches", "Watches set by the clients of this node.", lambda service: len(service.watches)),
+    MetricSpec(
+        "gauge",
+        "loggos_client_buffer_bytes",
+        "Memory in incomplete requests, waiting requests and unsent responses of ZooKeeper clients.",
+        lambda service: service.budget.total_bytes,
+        old_name="loggos_clients_held_bytes",
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_clients_throttled",
+        "Clients that this node has stopped reading from because of the memory that they use.",
+        lambda service: service.budget.throttled_count,
+        old_name="loggos_clients_held_back",
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_clients_evicted_total",
+        "Clients disconnected because of the memory that they used.",
+        lambda service: service.budget.evictions,
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_expiries_proposed_total",
+        "Sessions whose expiry this node has proposed as the leader.",
+        lambda service: service.session_tracker.expiries_proposed,
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_loop_stalls_total",
+        "Long pauses of the control process, as caused by CPU overload or swapping.",
+        lambda service: service.session_tracker.stalls,
+    ),
+    *[MetricSpec("counter", name, help_text, attrgetter(f"counters.{attribute}")) for attribute, name, help_text in COUNTED],
+)
 
-    def counter(self, name: str, help_text: str, read: Callable[[], float]) -> None:
-        """Register a counter."""
-
-    def counters_by(self, label: str, name: str, help_text: str, read: Callable[[], Mapping[str, float]]) -> None:
-        """Register a counter with one label. `read` returns the counts by label value."""
-
-    def histogram(self, read: Callable[[], Histogram]) -> None:
-        """Register a histogram."""
-
-
-COUNTED: Final = (  # (field of Counters, metric name, help text)
-    ("packets_received", "client_packets_received", "Requests and greetings from clients"),
-    ("packets_sent", "client_packets_sent", "Replies, events and greetings to clients"),
-    ("bytes_received", "client_received_bytes", "Bytes from clients"),
-    ("bytes_sent", "client_sent_bytes", "Bytes to clients"),
-    ("events_sent", "watch_events_sent", "Events of watches, to clients of this node"),
-    ("connections_accepted", "client_connections_accepted", "Connections taken up"),
-    ("connections_refused", "client_connections_refused", "Connections over a limit, closed at once"),
-    ("connections_closed", "client_connections_closed", "Connections ended, by either side"),
-    ("sessions_created", "sessions_created", "Sessions begun at this node"),
-    ("sessions_resumed", "sessions_resumed", "Sessions that came back, or moved to this node"),
-    ("sessions_refused", "sessions_refused", "Connect requests with an unknown session or a wrong password"),
-    ("sessions_ended", "sessions_ended", "Sessions of the cell that were closed or expired"),
-    ("bad_frames", "client_bad_frames", "Connections closed because of bytes that are no request"),
-    ("authentications_failed", "authentications_failed", "Authentication requests refused"),
-    ("overloads", "log_overloads", "Commands that the log did not take at the first try"),
-    ("interruptions", "client_interruptions", "Times at which the outcome of what was proposed became unknown"),
+SERVER_METRICS: Final[tuple[MetricSpec[ZooKeeperServer], ...]] = (
+    MetricSpec(
+        "gauge",
+        "loggos_client_connections",
+        "Open connections from ZooKeeper clients, with or without a session.",
+        lambda server: len(server.connections),
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_requests_outstanding",
+        "ZooKeeper requests that have been received and not yet answered.",
+        lambda server: server.outstanding(),
+    ),
 )
 
 
-def register(service: CoordinationService, metrics: MetricSink) -> None:
-    """Register the metrics of the coordination service."""
-    counters, machine = service.counters, service.machine
-    for attribute, name, help_text in COUNTED:
-        metrics.counter(name, help_text, lambda attribute=attribute: getattr(counters, attribute))  # type: ignore[misc]
-    metrics.counters_by("kind", "requests", "Requests taken", counters.requests_by_kind)
-    metrics.histogram(counters.latencies)
-    metrics.counter(
-        "expiries_proposed", "Sessions whose end this node proposed", lambda: service.session_tracker.expiries_proposed
-    )
-    metrics.counter("loop_stalls", "Times at which this process stood still for long", lambda: service.session_tracker.stalls)
-    metrics.counter("clients_evicted", "Clients disconnected for what they held", lambda: service.budget.evictions)
-    metrics.gauge("clients_held_back", "Clients not read from for what they hold", lambda: service.budget.throttled_count)
-    metrics.gauge("clients_held_bytes", "Half requests, waiting requests, unread output", lambda: service.budget.total_bytes)
-    metrics.gauge("clients", "Sessions with a connection to this node", lambda: len(service.clients))
-    metrics.gauge("watches", "Watches of clients of this node", lambda: len(service.watches))
-    metrics.gauge("znodes", "Znodes in the tree", lambda: len(machine.tree.nodes))
-    metrics.gauge("sessions", "Sessions in the cell", lambda: len(machine.sessions))
+def register(service: CoordinationService, metrics: MetricSet) -> None:
+    """Export the metrics of the coordination service."""
+    metrics.add(METRICS, lambda: service)
 
 
-def register_server(server: ZooKeeperServer, metrics: MetricSink) -> None:
-    """Register the metrics of the ZooKeeper server."""
-    metrics.gauge("client_connections", "Connections to this node, with a session or without", lambda: len(server.connections))
-    metrics.gauge("requests_outstanding", "Requests taken and not answered yet", server.outstanding)
+def register_server(server: ZooKeeperServer, metrics: MetricSet) -> None:
+    """Export the metrics of the ZooKeeper listener."""
+    metrics.add(SERVER_METRICS, lambda: server)

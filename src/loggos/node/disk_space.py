@@ -41,7 +41,7 @@ class DiskSpaceMonitor:
         self._disk, self._owner, self._clock, self.reserve_bytes = disk, owner, clock, reserve_bytes
         self._node, self._votes = node, votes
         self.is_low = False
-        self._free_bytes = 0
+        self.free_bytes = 0
         self._has_space: dict[NodeId, bool] = {node: True} if votes else {}  # as reported by each connected voter
         self._yields_s = 0.0  # the earliest time at which to yield leadership
 
@@ -55,7 +55,7 @@ class DiskSpaceMonitor:
             await asyncio.sleep(DISK_SPACE_CHECK_MS / 1000)
 
     def _update(self, free_bytes: int) -> None:
-        self._free_bytes = free_bytes
+        self.free_bytes = free_bytes
         was_low, self.is_low = self.is_low, self.is_below_reserve(free_bytes) or self._owner.last_write_found_no_space()
         if self.is_low != was_low:
             if self._votes:
@@ -75,8 +75,8 @@ class DiskSpaceMonitor:
     @property
     def shortage(self) -> str:
         """A description of the shortage, for messages."""
-        if self.is_low and not self.is_below_reserve(self._free_bytes):
-            return f"writes find none, though {self._free_bytes >> 20} MiB are free: see its quota, and its inodes by df -i"
+        if self.is_low and not self.is_below_reserve(self.free_bytes):
+            return f"writes find none, though {self.free_bytes >> 20} MiB are free: see its quota, and its inodes by df -i"
         return f"less than {self.reserve_bytes >> 20} MiB free"
 
     # --- the cluster ------------------------------------------------------------------------------------------------------------

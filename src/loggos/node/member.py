@@ -119,6 +119,7 @@ class ClusterMember:
     ) -> None:
         self.config, self.env, self.log = config, env, log
         self.metrics = Metrics()
+        self.volume_bytes = 0  # the size of the data directory's volume, measured by `start`
         self.replica: Replica | None = None
         self.may_start_empty = True  # False if the directory holds blocks or partitions that only a recovered state accounts for
         self._components = components or MemberComponents()
@@ -142,7 +143,8 @@ class ClusterMember:
         `attach(replica)` is called before the replica starts, so that services can subscribe. Raises ConfigError if the directory
         or an address is not usable, and DamageError if the cluster's only voter has damaged data.
         """
-        self._sizes = fit_to_volume(self._sizes, await self.env.disk.volume_bytes(), self.config.data)
+        self.volume_bytes = await self.env.disk.volume_bytes()
+        self._sizes = fit_to_volume(self._sizes, self.volume_bytes, self.config.data)
         identity = await self._load()
         if identity is None:
             check_free_space(await self.env.disk.free_bytes(), self.config.data)

@@ -1,26 +1,31 @@
-"""A node's counters, gauges and histograms. They are cheap to update, and are rendered as OpenMetrics only on request.
+"""The metrics of a node: cheap to update on the hot path, and rendered for Prometheus only when they are scraped.
 
-A histogram is an array of counts whose bucket bounds double, so an observation costs one bit_length and one addition. Names
-follow Prometheus's conventions: the unit comes last, and counters end in `_total`. This module does not serve HTTP.
+A service declares its metrics as `MetricSpec`s (metric_specs.py) and adds them to a `MetricSet`. The data process reads its sets
+periodically and sends the values to the control process, whose `Metrics` renders them with its own. This module knows nothing of
+HTTP.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
 
-BUCKETS: Final = 28  # upper bounds 1 us, 2 us, 4 us … about 134 s
+from loggos.node.metric_specs import EVENT_COUNTERS, MetricSpec, Source
+
+BUCKETS: Final = 28  # upper bounds 1 us, 2 us, 4 us … about 67 s, and infinity
+# A histogram with a label has a set of series per label value, so it exports only the bounds from 128 us to about 34 s.
+_LABELLED_BUCKETS: Final = range(7, 26)
+_SEPARATOR: Final = ","
 
 
 class Histogram:
-    """A histogram of durations in seconds. Its bucket bounds double, starting at one microsecond."""
+    """Durations in seconds. The bucket bounds double from one microsecond, so an observation costs one `bit_length`."""
 
-    __slots__ = ("counts", "help", "maximum", "name", "total")
+    __slots__ = ("counts", "maximum", "total")
 
-    def __init__(self, name: str, help_text: str) -> None:
-        self.name, self.help = name, help_text
+    def __init__(self) -> None:
         self.counts = [0] * BUCKETS
         self.total = 0.0
         self.maximum = 0.0
@@ -39,7 +44,7 @@ class Histogram:
         return sum(self.counts)
 
     def quantile(self, q: float) -> float:
-        """Return the upper bound, in seconds, of the bucket that holds the q-quantile, or 0 if there are no observations."""
+        """Return the upper bound in seconds of the bucket that holds the q-quantile, or 0 if the histogram is empty."""
         wanted = q * self.count
         seen = 0
         for bucket, count in enumerate(self.counts):
@@ -49,8 +54,17 @@ class Histogram:
         return 0.0
 
 
+def label_key(*values: str) -> str:
+    """Return the key of a series with these label values. Only the last value may contain a comma."""
+    return _SEPARATOR.join(values)
+
+
 class Metric(msgspec.Struct, frozen=True, array_like=True):
-    """One reading of a metric. `values` is keyed by the label's value, or by "". `counts` holds a histogram's buckets."""
+    """The values of one metric family at one moment.
+
+    `label` is the `label_key` of the label names, and `values` is keyed by that of the label values; both are "" without labels.
+    For a histogram, `values` holds the sums, and `counts` holds BUCKETS counts for each of them, in the same order.
+    """
 
     kind: str  # counter, gauge or histogram
     name: str
@@ -61,72 +75,70 @@ class Metric(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MetricSet:
-    """The metrics of one service, read on demand. Their names begin with `loggos_` and `prefix`."""
+    """The metrics of one service. Their values are read only when `read` is called."""
 
     def __init__(self, prefix: str = "") -> None:
         self._prefix = f"loggos_{prefix}"
-        self.counters: dict[str, int] = {}
-        self._gauges: dict[str, tuple[str, Callable[[], float]]] = {}
-        self._counters: dict[str, tuple[str, Callable[[], float]]] = {}
-        self._counters_by: dict[str, tuple[str, str, Callable[[], Mapping[str, float]]]] = {}
-        self._histograms: list[Callable[[], Histogram]] = []
+        self._tables: list[tuple[Sequence[MetricSpec[Any]], Callable[[], Any]]] = []
 
-    def count(self, name: str, by: int = 1) -> None:
-        """Increment a counter, creating it on first use."""
-        self.counters[name] = self.counters.get(name, 0) + by
+    def add(self, specs: Sequence[MetricSpec[Source]], source: Callable[[], Source]) -> None:
+        """Export these metrics. `source` is called once per reading, and returns the object that they are read from."""
+        self._tables.append((specs, source))
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None:
-        """Register a gauge whose value `read` returns."""
-        self._gauges[name] = (help_text, read)
+        """Export one gauge, with `loggos_` and this set's prefix before its name."""
+        self.add([MetricSpec("gauge", self._prefix + name, help_text, float)], read)
 
     def counter(self, name: str, help_text: str, read: Callable[[], float]) -> None:
-        """Register a counter whose value `read` returns. `name` omits the `_total` suffix."""
-        self._counters[name] = (help_text, read)
-
-    def counters_by(self, label: str, name: str, help_text: str, read: Callable[[], Mapping[str, float]]) -> None:
-        """Register a counter with one label. `read` returns a value for each value of the label."""
-        self._counters_by[name] = (label, help_text, read)
-
-    def histogram(self, read: Callable[[], Histogram]) -> None:
-        """Register the histogram that `read` returns. Its name is used without the prefix."""
-        self._histograms.append(read)
+        """Export one counter, with `loggos_` and this set's prefix before its name and `_total` after it."""
+        self.add([MetricSpec("counter", f"{self._prefix}{name}_total", help_text, float)], read)
 
     def read(self) -> Iterator[Metric]:
-        """Yield the current reading of every metric."""
-        prefix = self._prefix
-        for histogram in [read() for read in self._histograms]:
-            yield Metric("histogram", histogram.name, histogram.help, {"": histogram.total}, counts=tuple(histogram.counts))
-        for name in sorted(self.counters):
-            yield Metric("counter", prefix + name, name.replace("_", " "), {"": self.counters[name]})
-        for name in sorted(self._counters):
-            help_text, read = self._counters[name]
-            yield Metric("counter", prefix + name, help_text, {"": read()})
-        for name in sorted(self._counters_by):
-            label, help_text, read_all = self._counters_by[name]
-            yield Metric("counter", prefix + name, help_text, dict(read_all()), label)
-        for name in sorted(self._gauges):
-            help_text, read = self._gauges[name]
-            yield Metric("gauge", prefix + name, help_text, {"": read()})
+        """Yield the current values of all metrics."""
+        for specs, get_source in self._tables:
+            source = get_source()
+            for spec in specs:
+                metric = _metric(spec, spec.read(source))
+                yield metric
+                if spec.old_name:
+                    yield msgspec.structs.replace(metric, name=spec.old_name, help=f"The old name of {spec.name}.")
+
+
+def _metric(spec: MetricSpec[Any], reading: Any) -> Metric:
+    series = dict(reading) if spec.labels else {"": reading}
+    label = label_key(*spec.labels)
+    if spec.kind != "histogram":
+        return Metric(spec.kind, spec.name, spec.help, {key: float(value) for key, value in series.items()}, label)
+    counts: list[int] = []
+    for histogram in series.values():
+        counts += histogram.counts
+    sums = {key: histogram.total for key, histogram in series.items()}
+    return Metric(spec.kind, spec.name, spec.help, sums, label, tuple(counts))
 
 
 class Metrics(MetricSet):
-    """All metrics of one node. `child_metrics` returns those that its child processes have reported."""
+    """All metrics of one node. `child_metrics` returns the latest values that its data process has reported."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.loop_turn = Histogram("loggos_loop_turn_seconds", "Work done by the replica in one turn of the loop")
-        self.fdatasync = Histogram("loggos_fdatasync_seconds", "One journal batch: write and fdatasync")
-        self.histogram(lambda: self.loop_turn)
-        self.histogram(lambda: self.fdatasync)
+        self.counters: dict[str, int] = {}
+        self.loop_turn = Histogram()
+        self.fdatasync = Histogram()
         self.child_metrics: Callable[[], Iterable[Metric]] = tuple
+        self.add((*LATENCY_METRICS, *EVENT_METRICS), lambda: self)
+
+    def count(self, name: str, by: int = 1) -> None:
+        """Count an event. `name` is a key of EVENT_COUNTERS."""
+        assert name in EVENT_COUNTERS, name
+        self.counters[name] = self.counters.get(name, 0) + by
 
     def collect(self) -> Iterator[Any]:
-        """Yield the metric families, as prometheus_client expects from a collector."""
+        """Yield the metric families. This makes the object a collector for prometheus_client."""
         yield from map(_family, self.read())
         yield from map(_family, self.child_metrics())
 
     def render(self, *others: Any, as_text: bool = False) -> bytes:
-        """Render these metrics and those of other collectors as OpenMetrics, or with `as_text` in Prometheus's text format."""
+        """Return these metrics and those of the other collectors as OpenMetrics, or in Prometheus's text format."""
         from prometheus_client import CollectorRegistry, exposition
         from prometheus_client.openmetrics import exposition as openmetrics
 
@@ -137,18 +149,49 @@ class Metrics(MetricSet):
         return text
 
 
+def _event_spec(key: str) -> MetricSpec[Metrics]:
+    name, help_text = EVENT_COUNTERS[key]
+    old_name = f"loggos_{key}_total"
+    return MetricSpec(
+        "counter", name, help_text, lambda metrics: metrics.counters.get(key, 0), (), "" if old_name == name else old_name
+    )
+
+
+EVENT_METRICS: Final = tuple(map(_event_spec, EVENT_COUNTERS))
+LATENCY_METRICS: Final[tuple[MetricSpec[Metrics], ...]] = (
+    MetricSpec(
+        "histogram",
+        "loggos_fdatasync_seconds",
+        "Time to write one batch to the journal and sync it.",
+        lambda metrics: metrics.fdatasync,
+    ),
+    MetricSpec(
+        "histogram",
+        "loggos_loop_iteration_seconds",
+        "Time that the replicated log takes in one iteration of the event loop.",
+        lambda metrics: metrics.loop_turn,
+        old_name="loggos_loop_turn_seconds",
+    ),
+)
+
+
 def _family(metric: Metric) -> Any:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
-    if metric.kind == "histogram":
-        seen, buckets = 0, []
-        for bucket, count in enumerate(metric.counts):
-            seen += count
-            bound = "+Inf" if bucket == BUCKETS - 1 else repr((1 << bucket) / 1e6)
-            buckets.append((bound, float(seen)))
-        return HistogramMetricFamily(metric.name, metric.help, buckets=buckets, sum_value=metric.values[""])
-    kind = GaugeMetricFamily if metric.kind == "gauge" else CounterMetricFamily
-    family = kind(metric.name, metric.help, labels=[metric.label] if metric.label else [])
-    for value, read in metric.values.items():
-        family.add_metric([value] if metric.label else [], read)
+    labels = metric.label.split(_SEPARATOR) if metric.label else []
+    kinds = {"counter": CounterMetricFamily, "gauge": GaugeMetricFamily, "histogram": HistogramMetricFamily}
+    family: Any = kinds[metric.kind](metric.name, metric.help, labels=labels)
+    for number, (key, value) in enumerate(metric.values.items()):
+        label_values = key.split(_SEPARATOR, len(labels) - 1) if labels else []
+        if metric.kind == "histogram":
+            counts = metric.counts[number * BUCKETS : (number + 1) * BUCKETS]
+            family.add_metric(label_values, _buckets(counts, _LABELLED_BUCKETS if labels else range(BUCKETS - 1)), value)
+        else:
+            family.add_metric(label_values, value)
     return family
+
+
+def _buckets(counts: Sequence[int], exported: range) -> list[tuple[str, float]]:
+    """Return the upper bounds with their cumulative counts."""
+    finite = [(repr((1 << bucket) / 1e6), float(sum(counts[: bucket + 1]))) for bucket in exported]
+    return [*finite, ("+Inf", float(sum(counts)))]

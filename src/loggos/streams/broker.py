@@ -35,6 +35,7 @@ from loggos.streams.topics.creation import TopicSpec, plan_topic
 from loggos.streams.topics.records import TOPIC_ID_BYTES, PartitionKey, Replica, Topic
 from loggos.streams.topics.rules import DATA, CreateTopic
 from loggos.streams.topics.settings import settings_of
+from loggos.streams.traffic import TrafficByTopic
 from loggos.streams.transactions.coordinator import TransactionCoordinator
 
 REPLICAS = "replicas"  # the name of the replication protocol among a registration's addresses
@@ -127,6 +128,10 @@ class Broker(BaseLogListener):
         self._throttle = ReplicationThrottle()
         self._is_sweep_wanted = self._is_sweeping = False
         self.full_nodes: dict[int, None] = {}  # nodes whose disks are known to be full
+        self.traffic = TrafficByTopic()
+        self.isr_shrinks = 0
+        self.isr_expands = 0
+        self.disk_writes = 0
 
     async def open(self) -> None:
         """Open the partition store and start following the cluster log.
@@ -191,6 +196,9 @@ class Broker(BaseLogListener):
                 continue
             if partition is None:
                 partition = self.partitions[key] = self.PARTITION(self, row, self.store.log(*key), 1)
+                partition.traffic = self.traffic.counters_of(self.topics.topics[row.topic].name)
+            elif row.leader == self.node and row.isr != partition.row.isr:
+                self._count_isr_change(partition.row.in_sync, row.in_sync)
             settings = settings_of((*defaults, *self.topics.topics[row.topic].settings))
             replication_factor = len(row.replicas) - len(row.adding)  # a reassignment must not stop writes while it copies
             partition.min_isr = min(settings.min_insync_replicas, replication_factor)
@@ -201,6 +209,10 @@ class Broker(BaseLogListener):
             self.transactions.check_partition(key)
         for connection in self._follower_connections if keys else ():
             connection.on_partitions_changed()
+
+    def _count_isr_change(self, before: tuple[int, ...], after: tuple[int, ...]) -> None:
+        self.isr_shrinks += sum([node not in after for node in before])
+        self.isr_expands += sum([node not in before for node in after])
 
     def _sweep_soon(self) -> None:
         """Schedule the removal of the files of partitions that are not assigned to this node.
@@ -343,6 +355,7 @@ class Broker(BaseLogListener):
                 connection.send_welcome()
 
     def _on_written(self) -> None:
+        self.disk_writes += 1
         for connection in self._follower_connections:
             connection.send_acks()
         self._check_own_disk()

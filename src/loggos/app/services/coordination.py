@@ -85,7 +85,7 @@ class CoordinationNodeService(NodeService):
     async def open(self) -> None:
         assert self.service is not None
         context, config = self._context, self._context.config
-        self.listener = self._listener_type(self.service, lambda: context.metrics.count("client_connections_refused"))
+        self.listener = self._listener_type(self.service)
         server = await self.listener.listen(context.env.network, config.host, config.ports.zookeeper)
         self.port = server.port
         metrics.register_server(self.listener, context.metrics)

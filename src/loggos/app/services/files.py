@@ -18,13 +18,11 @@ from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.node.config import Ports
 from loggos.node.controller import Controller
 from loggos.node.members.state_machine import Address
-from loggos.node.metrics import MetricSet
 from loggos.node.replica import Replica
 
 if TYPE_CHECKING:  # the control process does not need these modules
     from loggos.files.maintenance.reconciler import BlockReconciler
     from loggos.files.service import FileService
-    from loggos.files.webhdfs.server import WebHdfsServer
 
 
 class FilesNodeService(DataService):
@@ -63,6 +61,7 @@ class FilesNodeService(DataService):
     def import_modules(cls) -> None:
         import loggos.files.maintenance.reconciler
         import loggos.files.maintenance.scrubber
+        import loggos.files.metrics
         import loggos.files.webhdfs.server  # noqa: F401
 
     @classmethod
@@ -77,12 +76,13 @@ class FilesNodeService(DataService):
     @classmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         from loggos.files.maintenance import compaction, scrubber, trash
+        from loggos.files.metrics import METRICS, FilesMetrics
         from loggos.files.webhdfs.server import WebHdfsServer
 
         files, reconciler = cls.parts(context)
         await files.block_store.open()
         listener = WebHdfsServer(files, context.connections_max)
-        _register_metrics(context.metrics, files, reconciler, listener)
+        context.metrics.add(METRICS, lambda: FilesMetrics(files, reconciler, listener))
         host, network = context.config.host, context.env.network
         web = await network.listen(host, context.section.port, listener.connection)
         blocks = await network.listen(host, context.section.block_port, files.peers.accept)
@@ -90,22 +90,3 @@ class FilesNodeService(DataService):
         for work in (*upkeep, listener.close_idle_connections()):
             context.env.spawner.spawn(work, "files")
         return context.address(WEBHDFS, web.port), context.address(BLOCKS, blocks.port)
-
-
-def _register_metrics(metrics: MetricSet, files: FileService, reconciler: BlockReconciler, listener: WebHdfsServer) -> None:
-    status = files.peers.status
-    metrics.gauge("connections", "WebHDFS clients' connections to this node", lambda: len(listener.connections))
-    metrics.counters_by("op", "calls", "Requests by operation", lambda: listener.calls)
-    metrics.counters_by("exception", "refusals", "Requests that were refused", lambda: listener.errors)
-    metrics.gauge("replicas", "Replicas on this node's disk", lambda: len(files.block_store.held))
-    metrics.gauge("free_bytes", "Room for further replicas on this node", lambda: files.block_store.free)
-    metrics.gauge(
-        "blocks_lacking", "The cluster's blocks with fewer live replicas than asked for", lambda: len(reconciler.under_replicated)
-    )
-    metrics.gauge(
-        "blocks_missing", "The cluster's blocks without a live replica", lambda: [*reconciler.under_replicated.values()].count(0)
-    )
-    metrics.counter("scrubbed_bytes", "Read and verified by the scrubber", lambda: status.scrubbed_bytes)
-    metrics.counter("scrub_passes", "Passes over all replicas of this node", lambda: status.scrub_passes)
-    metrics.counter("damage_found", "Damaged or lost replicas that this node reported", lambda: status.damage_found)
-    metrics.counter("repaired", "Replicas that this node fetched for blocks that lacked one", lambda: status.repaired)

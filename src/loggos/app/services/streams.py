@@ -127,7 +127,8 @@ class StreamsNodeService(DataService):
 
     @classmethod
     def import_modules(cls) -> None:
-        import loggos.streams.kafka.server  # noqa: F401
+        import loggos.streams.kafka.server
+        import loggos.streams.metrics  # noqa: F401
 
     @classmethod
     def broker(cls, context: DataServiceContext) -> Broker:
@@ -141,6 +142,7 @@ class StreamsNodeService(DataService):
         from loggos.streams.broker import REPLICAS  # imported late: the control process does not need it
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
         from loggos.streams.kafka.server import KafkaServer
+        from loggos.streams.metrics import METRICS, BrokerMetrics
 
         broker = cls.broker(context)
         try:
@@ -154,8 +156,7 @@ class StreamsNodeService(DataService):
             raise
         context.shutdown.push_async_callback(broker.store.close)
         listener = KafkaServer(broker, connections_max=context.connections_max)
-        context.metrics.gauge("connections", "Kafka clients' connections to this node", lambda: len(listener.connections))
-        context.metrics.counter("connections_displaced", "Closed, silent for longest, to make way", lambda: listener.displaced)
+        context.metrics.add(METRICS, BrokerMetrics(broker, listener).refreshed)
         host, network = context.config.host, context.env.network
         kafka = await network.listen(host, context.section.port, listener.connection)
         replicas = await network.listen(host, context.section.replica_port, broker.accept_leader)

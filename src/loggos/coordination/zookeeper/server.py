@@ -19,11 +19,10 @@ from loggos.coordination.zookeeper.states import CONNECTING, NO_EVENT, REFUSED
 
 
 class ZooKeeperServer:
-    """Accepts ZooKeeper clients. `on_refused()` is called for each connection that arrives above a connection limit."""
+    """Accepts ZooKeeper clients."""
 
-    def __init__(self, service: CoordinationService, on_refused: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, service: CoordinationService) -> None:
         self.service = service
-        self._on_refused = on_refused
         self.connections: dict[ZooKeeperConnection, None] = {}
         self.port = 0
         self.started_s = service.clock.monotonic()
@@ -79,7 +78,6 @@ class ZooKeeperServer:
         is_crowded = here >= options.connections_per_address_max
         if is_crowded or len(self.connections) > options.connections_max:
             self.service.counters.connections_refused += 1
-            self._on_refused()
             if not self._evict_idle(connection.address if is_crowded else None):
                 return False
         self.service.counters.connections_accepted += 1

@@ -20,6 +20,7 @@ from loggos.base.ids import Index
 from loggos.base.state_machine import Command
 from loggos.files.blocks import placement
 from loggos.files.blocks.records import Block
+from loggos.files.blocks.statistics import BlockStatistics
 from loggos.files.commands import JoinStore, ReplicaCopied, SealBlock, SetFull, TrimReplicas
 from loggos.files.context import paced
 from loggos.files.errors import FilesError
@@ -52,6 +53,7 @@ class BlockReconciler(BaseLogListener):
         self._changed = self._blocks.watch()
         self._stores_changed = self._stores.watch()
         self.under_replicated: dict[int, int] = {}
+        self.statistics = BlockStatistics(files.node)
         self._epoch = 0  # the epoch in which this process has joined
         self._must_join = asyncio.Event()
         self._down_since_s: dict[int, float] = {}
@@ -121,7 +123,9 @@ class BlockReconciler(BaseLogListener):
         retries = {number: None for number, (_, at_s) in self._failed.items() if at_s <= now_s}
         due = self._changed | self._block_store.arrived | retries
         if self._stores_changed or gone != self._gone:
-            due |= dict.fromkeys([*self._blocks.keys(), *self._block_store.held, *self.under_replicated])
+            due |= dict.fromkeys(
+                [*self._blocks.keys(), *self._block_store.held, *self.under_replicated, *self.statistics.counted()]
+            )
             self._gone = gone
             self._fetch_queue = []
             self._failed = {}
@@ -133,6 +137,7 @@ class BlockReconciler(BaseLogListener):
         """Queue a block for fetching or deletion if necessary. Returns a change for the log, or None."""
         block = self._blocks.get(number)
         stores = self._stores
+        self.statistics.update(number, block)
         self.under_replicated.pop(number, None)
         if number in self._block_store.held and self.is_garbage(number):
             self._garbage.setdefault(number, self._loop.time())

@@ -12,6 +12,7 @@ import re
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple, cast
@@ -170,6 +171,14 @@ def _announced(headers: dict[str, str]) -> int | None:
     raise FrameError("A body needs either one Content-Length, a number that is not negative, or Transfer-Encoding: chunked")
 
 
+@dataclass(slots=True)
+class HttpTraffic:
+    """The bytes that all connections of a server have received and sent."""
+
+    received_bytes: int = 0
+    sent_bytes: int = 0
+
+
 class HttpConnection(asyncio.Protocol):
     """One client connection.
 
@@ -183,12 +192,14 @@ class HttpConnection(asyncio.Protocol):
         answer: Callable[[HttpRequest], Awaitable[HttpResponse]],
         reject: Callable[[str], HttpResponse],
         all: dict[HttpConnection, None],
+        traffic: HttpTraffic | None = None,
     ) -> None:
         self._env = env
         self._loop = env.loop
         self._handle = answer
         self._reject = reject
         self._all = all
+        self._traffic = traffic or HttpTraffic()
         self.waits_since_s: float | None = None
         self.is_idle = True
         self._received: deque[bytes] = deque()
@@ -207,6 +218,7 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._received.append(data)
         self._received_bytes += len(data)
+        self._traffic.received_bytes += len(data)
         if (self._received_bytes > HTTP_READ_AHEAD_BYTES or len(self._received) > HTTP_CHUNKS_MAX) and not self._is_paused:
             self._is_paused = True
             self.transport.pause_reading()
@@ -291,6 +303,7 @@ class HttpConnection(asyncio.Protocol):
         """Send the buffers. Raises ClientDisconnected if the connection is closing."""
         if self.transport.is_closing():
             raise ClientDisconnected
+        self._traffic.sent_bytes += sum(map(len, buffers))
         self.transport.writelines(buffers)
 
     # --- requests --------------------------------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,7 +19,8 @@ from loggos.files.service import FileService
 from loggos.files.webhdfs import admin, attributes, reads, snapshots, transfers, unsupported, writes
 from loggos.files.webhdfs.authentication import Authenticator
 from loggos.files.webhdfs.call import PREFIX, Operations, WebHdfsCall, error_reply, invalid_parameter
-from loggos.files.webhdfs.http import HttpConnection, HttpRequest, HttpResponse
+from loggos.files.webhdfs.http import HttpConnection, HttpRequest, HttpResponse, HttpTraffic
+from loggos.node.metrics import Histogram
 from loggos.node.origin_check import OriginCheck
 
 logger = logging.getLogger(__name__)
@@ -49,6 +50,9 @@ class WebHdfsServer:
         self.connections: dict[HttpConnection, None] = {}
         self.calls = Counter[str]()
         self.errors = Counter[str]()
+        self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by operation
+        self.traffic = HttpTraffic()
+        self._monotonic = files.env.clock.monotonic
 
     def connection(self) -> asyncio.Protocol:
         """Return the protocol for an incoming connection.
@@ -61,9 +65,8 @@ class WebHdfsServer:
             if not waiting:
                 return _RejectedConnection()
             self._close(min(waiting, key=lambda each: (not each.is_idle, each.waits_since_s)))
-        return HttpConnection(
-            self._files.env, self._handle, lambda reason: error_reply(FilesError(ErrorKind.ARGUMENT, reason)), self.connections
-        )
+        reject = lambda reason: error_reply(FilesError(ErrorKind.ARGUMENT, reason))
+        return HttpConnection(self._files.env, self._handle, reject, self.connections, self.traffic)
 
     def _close(self, connection: HttpConnection) -> None:
         del self.connections[connection]
@@ -116,12 +119,16 @@ class WebHdfsServer:
         if (operation := OPERATIONS.get((method, call.op))) is None:
             raise _unknown_operation(call, method)
         self.calls[call.op] += 1
-        if method != "GET" and ("lock" in call.params or "locktoken" in call.params):
-            await self._fence(call)
-        if by_id := _BY_ID.fullmatch(call.path):
-            checks.check_superuser(call.by, "findInode")
-            call.path = paths.validate((await self._path_of(int(by_id[1]))).removesuffix("/") + (by_id[2] or "/"))
-        return await operation(call)
+        began_s = self._monotonic()
+        try:
+            if method != "GET" and ("lock" in call.params or "locktoken" in call.params):
+                await self._fence(call)
+            if by_id := _BY_ID.fullmatch(call.path):
+                checks.check_superuser(call.by, "findInode")
+                call.path = paths.validate((await self._path_of(int(by_id[1]))).removesuffix("/") + (by_id[2] or "/"))
+            return await operation(call)
+        finally:
+            self.durations[call.op].observe(self._monotonic() - began_s)
 
     async def _fence(self, call: WebHdfsCall) -> None:
         if not (token := call.number("locktoken", 0, 1)):

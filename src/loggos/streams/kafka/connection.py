@@ -46,7 +46,7 @@ class RawRequest:
     `body` starts after the client id. In flexible versions it therefore starts with the header's tagged fields.
     """
 
-    __slots__ = ("body", "chunks", "client", "connection", "correlation", "key", "size", "version")
+    __slots__ = ("began_s", "body", "chunks", "client", "connection", "correlation", "key", "size", "version")
 
     def __init__(self, connection: KafkaConnection, frame: memoryview) -> None:
         try:
@@ -58,6 +58,7 @@ class RawRequest:
         self.connection, self.size = connection, len(frame)
         self.body = frame[end:]
         self.chunks: Sequence[Buffer] | None = None
+        self.began_s = 0.0  # when the server began to handle it, by the monotonic clock
 
     def respond(self, chunks: Sequence[Buffer]) -> None:
         """Provide the bytes that follow the correlation id, or no chunks if the client expects no response. Call this exactly

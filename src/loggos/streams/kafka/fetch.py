@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from loggos.base.limits import KAFKA_FETCH_BYTES_MAX, KAFKA_FETCH_DISCARDED_BYTES_MAX
@@ -18,6 +18,7 @@ from loggos.streams.log.batch import HEADER_BYTES, CorruptRecordsError
 from loggos.streams.log.segment_reader import ReadResult
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.rules import LeaderEpoch, epoch_at
+from loggos.streams.traffic import TopicTraffic
 
 logger = logging.getLogger(__name__)
 
@@ -35,6 +36,7 @@ class FetchSize:
     returned: int = 0
     available: int = 0  # what counts against min_bytes
     discarded: int = 0  # read from the log, but too large for this response
+    reads: list[tuple[TopicTraffic, int, int]] = field(default_factory=list)  # records and bytes, per partition
 
     async def read(self, partition: LocalReplica, offset: int, partition_limit: int, until: int) -> ReadResult:
         """Read whole batches within both limits. Only the first batch of the whole response may exceed them."""
@@ -52,7 +54,15 @@ class FetchSize:
             self.discarded += size
             return ReadResult([], offset)
         self.returned += size
+        if size:
+            self.reads.append((partition.traffic, found.end - offset, size))
         return found
+
+    def count_as_sent(self) -> None:
+        """Add this response to its topics' metrics. A fetch that waits reads several times, and only the last read is sent."""
+        for traffic, records, size in self.reads:
+            traffic.records_out += records
+            traffic.bytes_out += size
 
 
 async def fetch(broker: Broker, request: Request) -> Response:
@@ -76,6 +86,7 @@ async def fetch(broker: Broker, request: Request) -> Response:
             continue
         left = deadline - loop.time()
         if size.available >= min(message.min_bytes, max_bytes) or left <= 0 or errors or not partitions:
+            size.count_as_sent()
             return {"responses": answers}
         moved = asyncio.Event()
         for partition in partitions:

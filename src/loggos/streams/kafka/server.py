@@ -7,7 +7,7 @@ client reconnects when it needs to.
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Iterable, Mapping
 from functools import partial
 from inspect import iscoroutinefunction
@@ -17,6 +17,7 @@ from typing import Any, cast
 from loggos.base.errors import FrameError, NotReadyError, OverloadedError
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import CONNECTIONS_MAX
+from loggos.node.metrics import Histogram
 from loggos.protocols.kafka.codec import after_tags, reader, writer
 from loggos.protocols.kafka.errors import Code
 from loggos.protocols.kafka.schema import Message, messages
@@ -100,6 +101,7 @@ class KafkaServer:
         self._pipelined = {each.request.key for each in served if each.api.is_pipelined}
         self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # ordered by last request, oldest first
         self._connections_max, self.displaced = connections_max, 0
+        self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by API
         self._numbers = count(1)
         self.budget = budget or MemoryBudget()
 
@@ -125,6 +127,7 @@ class KafkaServer:
 
     def dispatch(self, request: RawRequest) -> None:
         """Decode a request and call its handler. Raises FrameError if it is malformed, or its API or version is unsupported."""
+        request.began_s = self._clock.monotonic()
         self.connections.move_to_end(request.connection)
         served = self._served.get(request.key)
         if served is None or request.version not in served.api.versions:
@@ -134,14 +137,13 @@ class KafkaServer:
                 served, request, 0, {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": [self._advertised_versions(served)]}
             )
             return
-        began_s = self._clock.monotonic() if self._throttler.is_needed else 0.0
         decoded = Request(self._decode(served, request), request.version, request.client, request.connection)
         try:
             self._call_handler(served, request, decoded)
         except Exception as error:
             self._fail(served, request, error)
-        if began_s:
-            self._throttler.charge_time(request, began_s)
+        if self._throttler.is_needed:
+            self._throttler.charge_time(request, request.began_s)
 
     def _call_handler(self, served: ServedApi, request: RawRequest, decoded: Request) -> None:
         if served.is_async:  # the task calls the handler, because a shutdown may cancel it before it starts
@@ -177,6 +179,7 @@ class KafkaServer:
 
     def _respond(self, served: ServedApi, request: RawRequest, version: int, response: Response) -> None:
         chunks = self._encode(served, version, response) if response is not None else []
+        self.durations[served.api.name].observe(self._clock.monotonic() - request.began_s)
         if self._throttler.is_needed:
             wait_ms = self._throttler.charge_response(served.api.name, request, response, sum(map(len, chunks)))
             if wait_ms and response is not None:

@@ -37,6 +37,7 @@ from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica, Stall
 from loggos.streams.topics.rules import ReportLogEnd, Topics
 from loggos.streams.topics.settings import PRODUCER
+from loggos.streams.traffic import TopicTraffic
 
 logger = logging.getLogger(__name__)
 
@@ -122,6 +123,7 @@ class LocalReplica:
         self._quiet = (0, 0)  # the log's end at the last check, and for how many checks it has not moved
         self._broker_epoch = 0
         self.leader_state: LeaderState | None = None
+        self.traffic = TopicTraffic()  # the broker replaces it with the counters of the topic
         self._producers: dict[int, Waiting] = {
             ACKS_ALL: deque(),
             ACKS_INTERNAL: deque(),
@@ -351,6 +353,8 @@ class LocalReplica:
             self.await_ack(repeated.base, repeated.end, acks, on_done)  # a duplicate completes when its original does
             return
         base = self._append(records, batch, leader_state)
+        self.traffic.records_in += batch.records
+        self.traffic.bytes_in += len(records)
         # with acks=0 there is no response, but the request's buffer must still be released
         self._producers[acks or 1].append((self.log.end, base, on_done))
 

@@ -1,0 +1,133 @@
+"""The metrics of the files service. Every value is kept up to date where the work is done, so reading scans no blocks."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from loggos.files.maintenance.reconciler import BlockReconciler
+from loggos.files.service import FileService
+from loggos.files.webhdfs.server import WebHdfsServer
+from loggos.node.metric_specs import MetricSpec
+
+
+class FilesMetrics(NamedTuple):
+    """The source that METRICS are read from."""
+
+    files: FileService
+    reconciler: BlockReconciler
+    server: WebHdfsServer
+
+
+METRICS: Final[tuple[MetricSpec[FilesMetrics], ...]] = (
+    MetricSpec(
+        "counter",
+        "loggos_files_requests_total",
+        "WebHDFS requests. An operation that is redirected counts once for each of its two requests.",
+        lambda source: source.server.calls,
+        labels=("op",),
+        old_name="loggos_files_calls_total",
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_request_errors_total",
+        "WebHDFS requests that were rejected, by the exception in the response.",
+        lambda source: source.server.errors,
+        labels=("exception",),
+        old_name="loggos_files_refusals_total",
+    ),
+    MetricSpec(
+        "histogram",
+        "loggos_files_request_duration_seconds",
+        "Time from reading a WebHDFS request's headers until its response begins. It includes an upload, but not a download.",
+        lambda source: source.server.durations,
+        labels=("op",),
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_received_bytes_total",
+        "Bytes received from WebHDFS clients, including HTTP headers.",
+        lambda source: source.server.traffic.received_bytes,
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_sent_bytes_total",
+        "Bytes sent to WebHDFS clients, including HTTP headers.",
+        lambda source: source.server.traffic.sent_bytes,
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_files_connections",
+        "Open connections from WebHDFS clients.",
+        lambda source: len(source.server.connections),
+    ),
+    MetricSpec(
+        "gauge", "loggos_files_blocks", "Blocks in the whole cluster.", lambda source: len(source.files.machine.blocks.all)
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_files_under_replicated_blocks",
+        "Blocks in the whole cluster that have fewer live replicas than their replication factor, including missing blocks.",
+        lambda source: len(source.reconciler.under_replicated),
+        old_name="loggos_files_blocks_lacking",
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_files_missing_blocks",
+        "Blocks in the whole cluster that have no intact replica on a live node.",
+        lambda source: [*source.reconciler.under_replicated.values()].count(0),
+        old_name="loggos_files_blocks_missing",
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_files_corrupt_blocks",
+        "Blocks in the whole cluster that have a corrupt or lost replica that has not been replaced yet.",
+        lambda source: len(source.reconciler.statistics.corrupt),
+    ),
+    MetricSpec(
+        "gauge", "loggos_files_replicas", "Block replicas on this node's disk.", lambda source: len(source.files.block_store.held)
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_files_used_bytes",
+        "Bytes in the block replicas of this node, without checksums.",
+        lambda source: source.reconciler.statistics.used_bytes,
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_files_free_bytes",
+        "Disk space on this node that further replicas may use.",
+        lambda source: source.files.block_store.free,
+    ),
+    MetricSpec(
+        "gauge",
+        "loggos_files_capacity_bytes",
+        "Size of the volume that holds this node's replicas, minus the reserve.",
+        lambda source: source.files.block_store.capacity,
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_scrubbed_bytes_total",
+        "Bytes that the scrubber has read and verified on this node.",
+        lambda source: source.files.peers.status.scrubbed_bytes,
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_scrub_passes_total",
+        "Completed passes of the scrubber over this node's replicas.",
+        lambda source: source.files.peers.status.scrub_passes,
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_corrupt_replicas_found_total",
+        "Corrupt or lost replicas that this node has reported.",
+        lambda source: source.files.peers.status.damage_found,
+        old_name="loggos_files_damage_found_total",
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_replicas_repaired_total",
+        "Replicas that this node has copied to itself for under-replicated blocks.",
+        lambda source: source.files.peers.status.repaired,
+        old_name="loggos_files_repaired_total",
+    ),
+)

@@ -1,0 +1,62 @@
+"""Generates docs/reference/metrics.md from the tables in which the metrics are declared."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from loggos.app.node_metrics import DATA_PROCESS_METRICS, REPLICA_METRICS
+from loggos.base.limits import METRICS_AGE_MS_MAX, METRICS_REPORT_MS
+from loggos.coordination import metrics as coordination
+from loggos.files import metrics as files
+from loggos.node.metric_specs import MetricSpec
+from loggos.node.metrics import EVENT_METRICS, LATENCY_METRICS
+from loggos.streams import metrics as streams
+from loggos.streams.traffic import OTHER, TOPIC_LABELS_MAX
+from tests.docs.markdown import code, escaped, link, page, table
+
+SECTIONS: dict[str, Sequence[MetricSpec[Any]]] = {
+    "Node and replicated log": (*REPLICA_METRICS, *DATA_PROCESS_METRICS, *LATENCY_METRICS, *EVENT_METRICS),
+    "Coordination": (*coordination.METRICS, *coordination.SERVER_METRICS),
+    "Streams": streams.METRICS,
+    "Files": files.METRICS,
+}
+
+INTRODUCTION = f"""\
+Every node serves its metrics at `/metrics` on its console port, in the OpenMetrics format or in Prometheus's text format.
+Scrape every node. See also the [alert rules](../../examples/prometheus/alerts.yml) and [Operations](../operations.md).
+
+- A metric describes the node that exports it, so aggregate it with `sum`. If its description says "in the whole cluster",
+  every node exports the same value, so aggregate it with `max`.
+- Counters start at 0 when their process starts.
+- The metrics of streams and files come from the data process, which reports them every {METRICS_REPORT_MS / 1000:g} s.
+  They disappear {METRICS_AGE_MS_MAX / 1000:g} s after its last report.
+- On Linux, the standard `process_*` metrics give the CPU time, memory and file descriptors of the control process.
+- A metric that was renamed is also exported under its old name."""
+
+LABELS = f"""\
+- `topic`: a broker labels up to {TOPIC_LABELS_MAX} topics by name, and sums further ones under `{OTHER}`.
+  A topic's series end when the broker has no replica of it.
+- `group`: a broker exports the {streams.LAG_SERIES_MAX} pairs of topic and group with the most lag,
+  and sums the rest under `{OTHER}`.
+- `api`, `op`, `exception`: names from the protocol, such as `Produce`, `OPEN` and `FileNotFoundException`.
+  A series appears with its first request.
+- `kind`: `write`, `read`, `ping`, `sync`, `auth`, `watch` or `other`.
+
+This query gives the lag of each consumer group:
+
+```promql
+sum by (group) (loggos_streams_consumer_lag_records)
+```
+
+Lag covers the partitions that have a leader and for which the group has committed an offset. Lag, log sizes, transactions and
+partition health come from a scan of the broker's tables. After a scan, the broker waits 1 s per {streams.SCAN_ROWS_PER_S:,}
+partitions, committed offsets and transactional ids, so in a large cluster these gauges follow changes later."""
+
+
+def render() -> str:
+    blocks = [INTRODUCTION, " · ".join(link(title, title) for title in [*SECTIONS, "Labels"])]
+    for title, specs in SECTIONS.items():
+        rows = [(code(spec.name), spec.kind, ", ".join(map(code, spec.labels)), escaped(spec.help)) for spec in specs]
+        blocks += [f"## {title}", table(("metric", "type", "labels", "description"), rows)]
+    return page("Metrics", [*blocks, "## Labels", LABELS])
