@@ -32,21 +32,35 @@ Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 
 class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The [files] section of the configuration. docs/guides/webhdfs.md describes each key."""
+    """The [files] section of the configuration."""
 
     port: Port = 9870
+    """The port for WebHDFS clients. 0 picks a free port."""
     block_port: Port = 0
+    """The port for block transfers between nodes. 0 picks a free port; set it if there is a firewall."""
     replication: Annotated[int, msgspec.Meta(ge=1, le=REPLICATION_MAX)] = 3
+    """The default replication factor of a file."""
     block_bytes: Annotated[int, msgspec.Meta(ge=BLOCK_BYTES_MIN, le=BLOCK_BYTES_MAX, multiple_of=512)] = 128 << 20
+    """The default block size of a file. It must be a multiple of 512."""
     redirects: bool = True
+    """Whether reads and writes begin with a 307 redirect. If false, the first request carries the data. Hadoop's client and the
+    `hdfs` package need redirects."""
     superuser: str = ""
+    """The name of the superuser. If empty, it is the user who runs the node. Members of `supergroup` are superusers too."""
     groups: dict[str, tuple[str, ...]] = {}
+    """The members of each group, such as `{staff = ["alice", "bob"]}`."""
     trusted: tuple[str, ...] = ()
+    """The networks besides loopback from which `user.name` is accepted, such as `["10.0.0.0/8"]`."""
     trash_minutes: Count = 0
+    """How long `/user/NAME/.Trash` keeps deleted files. 0 disables the trash."""
     gone_after_s: Count = 60
+    """How long a node may be down before its blocks are replicated elsewhere. `loggos up` uses 10."""
     scrub_hours: Count = 7 * 24
+    """How often a node verifies the checksums of all its replicas. With 0, it does so only on request."""
     scrub_bytes_per_s: Positive = 16 << 20
+    """The highest rate at which the scrubber reads."""
     repack_s: Positive = 600
+    """How often files are moved out of blocks that are less than half used."""
 
     def __post_init__(self) -> None:
         """Raise ValueError if `trusted` contains an invalid network."""

@@ -46,37 +46,56 @@ _DIGEST: Final = re.compile(r"super:[A-Za-z0-9+/]{27}=")
 
 
 class Ports(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """TCP ports; 0 picks a free port. `peer` may be omitted, because this node's address in `voters` or `learners` sets it."""
+    """The [ports] section of the configuration."""
 
     zookeeper: int = 2181
+    """The port for ZooKeeper clients. 0 picks a free port."""
     console: int = 8080
+    """The HTTP port for status, health checks and metrics. 0 picks a free port."""
     peer: int = 2185
+    """The port for the other nodes. Omit it: it must equal the port of this node's address in `voters` or `learners`."""
 
 
 class CoordinationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The settings of the coordination (ZooKeeper) service."""
+    """The [coordination] section of the configuration."""
 
     tick_ms: int = 2_000
-    superuser_digest: str = ""  # "super:" + base64(sha1("super:password"))
-    connections_per_address_max: int = 0  # 0: no separate limit
-    container_check_ms: int = CONTAINER_CHECK_MS  # an empty container is deleted after one to two of these intervals
+    """ZooKeeper's `tickTime`, at least 50. Session timeouts are limited to between 2 and 20 ticks."""
+    superuser_digest: str = ""
+    """The digest of the user who bypasses ACLs: "super:" and the base64 of the SHA-1 of "super:PASSWORD"."""
+    connections_per_address_max: int = 0
+    """ZooKeeper's `maxClientCnxns`: the most connections from one IP address. 0 means 10,000 or half of the node's connection
+    limit, whichever is lower."""
+    container_check_ms: int = CONTAINER_CHECK_MS
+    """How often empty container znodes are looked for. A container is deleted after it has been empty for one to two
+    intervals."""
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The configuration of one node. `voters` maps each node id, including this node's, to its peer address "host:port"."""
+    """The configuration of one node."""
 
     id: int
+    """This node's id. It must be a key of `voters` or `learners`."""
     voters: dict[str, str]
+    """The peer address of every voting node, by id, such as `1 = "10.0.0.1:2185"`. Give all nodes the same table."""
     data: str
+    """The data directory."""
     cell: str = "loggos"
+    """The name of the cluster. A node rejects a data directory of another cluster."""
     host: str = "127.0.0.1"
+    """The address that all ports listen on, or "0.0.0.0" or "::" for all. Set it if the peer address is not an address of this
+    machine, as behind NAT."""
     ports: Ports = Ports()
     coordination: CoordinationConfig = CoordinationConfig()
     learners: dict[str, str] = {}
+    """The peer address of every node that replicates the log without voting, by id. ZooKeeper calls these observers."""
     insecure: bool = False
+    """Allow addresses other than loopback. There is no TLS and no authentication, so set it only on a trusted network."""
     place: Location = Location()
     services: dict[str, dict[str, Any]] = {}  # the section of each data service that this node runs
-    http_names: tuple[str, ...] = ()  # further host names that its HTTP ports accept (origin_check.py)
+    http_names: tuple[str, ...] = ()
+    """Further host names under which the HTTP ports may be reached; `["*"]` allows all. Others are rejected, to prevent DNS
+    rebinding."""
 
     @property
     def node(self) -> NodeId:

@@ -31,29 +31,29 @@ Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 
 class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The [streams] section of the configuration.
-
-    - `advertised`: the "host" or "host:port" that Kafka clients are told to connect to. Set it if the node is in a container or
-      behind a forwarded port.
-    - `replica_port`: the port for replication between brokers.
-    - `partitions`, `copies`: the default partition count and replication factor of a topic.
-    - `create_topics`: whether a request for an unknown topic creates it.
-    - `first_rebalance_ms`: how long a group that was empty waits for more members.
-    - `consumer_heartbeat_ms`: the heartbeat interval in the consumer group protocol of KIP-848.
-    - `offsets_retention_minutes`: how long a group's offsets are kept after its last member has left.
-    - `session_ms_min`: the shortest session timeout that a member may request.
-    """
+    """The [streams] section of the configuration."""
 
     port: Port = 9092
+    """The port for Kafka clients. 0 picks a free port."""
     replica_port: Port = 0
+    """The port for replication between brokers. 0 picks a free port; set it if there is a firewall."""
     partitions: int = 1
+    """The default number of partitions of a topic."""
     copies: int = 3
+    """The default replication factor of a topic. It is capped at the number of brokers."""
     create_topics: bool = True
+    """Whether a request for an unknown topic creates it."""
     first_rebalance_ms: int = 3_000
+    """How long an empty group waits for more members before its first rebalance. `loggos up` uses 200."""
     consumer_heartbeat_ms: int = 3_000
+    """The heartbeat interval of consumers with `group.protocol=consumer` (KIP-848). `loggos up` uses 200."""
     offsets_retention_minutes: int = 7 * 24 * 60
+    """How long a group's offsets are kept after its last member has left."""
     advertised: str = ""
+    """The "host" or "host:port" that Kafka clients should connect to. Set it if the node is in a container or behind a forwarded
+    port."""
     session_ms_min: int = GROUP_SESSION_MS.start
+    """The shortest session timeout that a group member may request."""
 
     def __post_init__(self) -> None:
         """Raise ValueError if `advertised` is malformed."""

@@ -52,8 +52,11 @@ class Location(Record, frozen=True):
     """The failure domains of a node, which also indicate how close two nodes are."""
 
     rack: str = ""
+    """This node's rack. The replicas of partitions and blocks are spread over racks."""
     zone: str = ""
+    """This node's zone. For placing blocks, racks of the same name in different zones are different racks."""
     region: str = ""
+    """This node's region. It distinguishes racks in the same way as `zone`."""
 
 
 class Registration(Record, frozen=True):

@@ -168,7 +168,7 @@ def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDe
         raise InvalidSettingError(f"there is no setting {name!r} for {'topics' if definitions is KNOWN else 'running brokers'}")
     value = _value(definition, "" if text is None else text.strip())
     if text is None or value is None:
-        raise InvalidSettingError(f"{name} must be {_allowed(definition)}, not {'null' if text is None else repr(text)}")
+        raise InvalidSettingError(f"{name} must be {allowed_values(definition)}, not {'null' if text is None else repr(text)}")
     return value
 
 
@@ -199,7 +199,8 @@ def _is_word(definition: SettingDefinition, word: str) -> bool:
     return word == "*" or (partition.isdecimal() and node.isdecimal())
 
 
-def _allowed(definition: SettingDefinition) -> str:
+def allowed_values(definition: SettingDefinition) -> str:
+    """Describe the values that a setting accepts, for an error message or the reference."""
     if definition.kind is bool:
         return "false, because there is no tiered storage" if definition.allowed else "true or false"
     if definition.name == "compression.gzip.level":
