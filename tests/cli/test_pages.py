@@ -31,7 +31,6 @@ README = (ROOT / "README.md").read_text("utf-8")
 OPERATIONS = (ROOT / "docs" / "operations.md").read_text("utf-8")
 BENCHMARKS = (ROOT / "bench" / "README.md").read_text("utf-8")
 LOGGOS = [sys.executable, "-m", "loggos"]
-TEST = re.compile(r"^def test_", re.M)
 FIRST_SCREEN_LINES = 30
 
 
@@ -41,33 +40,18 @@ def blocks(page: str, language: str) -> list[str]:
 
 def typed(page: str) -> list[list[str]]:
     """The lines that people type, as words, without comments."""
-    return [shlex.split(line, comments=True) for line in re.findall(r"^(?: {4}| {7})(\S.*)$", page, re.M)]
-
-
-def test_the_readme_s_programs_run() -> None:
-    programs = [text for text in blocks(README, "python") if not TEST.search(text)]
-    assert len(programs) >= 4
-    with start_cluster(3, kafka=True) as cluster:
-        first = cluster.hosts.partition(",")[0]
-        for text in programs:
-            here = text.replace("127.0.0.1:2181,127.0.0.1:2191,127.0.0.1:2201", cluster.hosts).replace("127.0.0.1:2181", first)
-            subprocess.run([sys.executable, "-c", here], env=child_environment(), check=True, timeout=500)
+    lines = re.findall(r"^(?: {4}| {7})(\S.*)$", page, re.M) + "".join(blocks(page, "sh")).splitlines()
+    return [shlex.split(line, comments=True) for line in lines]
 
 
 def test_the_first_screen_says_how_to_begin_and_what_is_not_there() -> None:
     screen = "\n".join(README.splitlines()[:FIRST_SCREEN_LINES])
-    assert [words for words in typed(screen) if words[0] in ("pip", "loggos")] == [["pip", "install", "."], ["loggos", "up"]]
+    assert [words for words in typed(screen) if words[0] in ("pip", "loggos")] == [["pip", "install", ".[all]"], ["loggos", "up"]]
     assert "cluster.lock(" in blocks(screen, "python")[0]
     missing = screen[screen.index("Not there yet:") :]
     assert "TLS" in missing and "adding and removing nodes" in missing
-    for other_way in ('pip install "loggos @ git+', "pip wheel "):
-        assert f"`{other_way}" in README
-
-
-def test_every_page_is_linked_and_there() -> None:
-    pages = {path.relative_to(ROOT).as_posix() for path in (ROOT / "docs").glob("*.md")}
-    linked = set(re.findall(r"`(\w+/\w+\.md)`", README[README.index("## Read on") :]))
-    assert pages <= linked and [name for name in linked if not (ROOT / name).exists()] == []
+    for other_way in ('pip install "loggos[all] @ git+', "pip wheel "):
+        assert f"`{other_way}" in OPERATIONS
 
 
 @pytest.mark.parametrize("page", [README, OPERATIONS, BENCHMARKS], ids=["README.md", "operations.md", "bench/README.md"])

@@ -106,6 +106,12 @@ def breaking_changes(old: SourceTree, new: SourceTree, public: Mapping[str, list
     return sorted(change for change in found - COMPATIBLE if not change.startswith(INTERNAL))
 
 
+def lost_paths(old: SourceTree, new: SourceTree, public: Mapping[str, list[str]]) -> list[str]:
+    """Return the public names that cannot be imported from the module that defined them."""
+    defined = {definition.path for path in public_paths(old, public) if (definition := old.find(path)) is not None}
+    return sorted(path for path in defined if new.find(path) is None)
+
+
 def _module_of(definition: griffe.Object) -> griffe.Module:
     """Wrap one definition, because griffe compares the members of two containers."""
     alias = griffe.Alias("compared", definition)
@@ -134,7 +140,9 @@ def main() -> int:
     ]
     if has_released_commit():
         for commit in RELEASES:
-            faults += [f"{change} since {commit}" for change in breaking_changes(released_tree(commit), present, public)]
+            released = released_tree(commit)
+            faults += [f"{change} since {commit}" for change in breaking_changes(released, present, public)]
+            faults += [f"{path}: moved since {commit}; add it to MOVED_MODULES" for path in lost_paths(released, present, public)]
     else:
         print("SKIPPED: the API was not compared with the releases, which are not in this checkout. Run `git fetch --unshallow`.")
     for fault in faults:

@@ -9,10 +9,15 @@ import pytest
 import loggos.client
 from loggos.balance.adapters.http import HEADER, verdict
 from loggos.base.moved_modules import MOVED_MODULES
-from tests.release.public_api import SourceTree, breaking_changes, documented
+from tests.release.public_api import SourceTree, breaking_changes, documented, lost_paths
 
 
 @pytest.mark.parametrize("old", MOVED_MODULES)
+def test_an_old_path_imports_the_same_module(old: str) -> None:
+    assert import_module(old) is import_module(MOVED_MODULES[old])
+
+
+@pytest.mark.parametrize("old", [f"loggos.client.{name}" for name in ("counter", "election", "guarded", "held", "lock")])
 def test_an_old_path_imports_the_same_classes(old: str) -> None:
     module = getattr(loggos.client, old.rpartition(".")[2])
     assert module is import_module(old) is import_module(MOVED_MODULES[old])
@@ -45,3 +50,9 @@ def package(module: str, code: str) -> SourceTree:
 def test_the_check_follows_exports_and_base_classes(code: str, expected: list[str]) -> None:
     old = package("old", "class C:\n def get(self, key): ...\n def close(self): ...")
     assert breaking_changes(old, package("new", code), {"p": ["*"]}) == expected
+
+
+def test_the_check_finds_a_class_whose_module_moved() -> None:
+    old = package("old", "class C: ...")
+    assert lost_paths(old, package("new", "class C: ..."), {"p": ["*"]}) == ["p.old.C"]
+    assert lost_paths(old, old, {"p": ["*"]}) == []

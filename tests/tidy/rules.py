@@ -199,7 +199,7 @@ def is_pure_by_rule(path: str) -> bool:
     """Files that decide and never do: state machines, commands, codecs, and everything that PURE_FOLDERS names."""
     if path.startswith(tuple(f"src/loggos/{folder}" for folder in PURE_FOLDERS)):
         return True
-    return path.startswith("src/loggos/") and path.rsplit("/", 1)[-1] in ("machine.py", "commands.py", "codec.py")
+    return path.startswith("src/loggos/") and path.rsplit("/", 1)[-1] in ("machine.py", "state_machine.py", "commands.py", "codec.py")
 
 
 def impure(files: Mapping[str, Source]) -> Iterator[str]:

@@ -29,4 +29,4 @@ def test_the_second_example_reads_what_the_first_one_wrote(capsys: pytest.Captur
     with start_cluster(1, kafka=True) as cluster:
         program = "\n".join(examples).replace("127.0.0.1:9092", cluster.kafka).replace("127.0.0.1:2181", cluster.hosts)
         exec(compile(program.replace("timeout=5", "timeout=0.5"), str(PAGE), "exec"), {})
-    assert capsys.readouterr().out.split() == ["3", "3"]
+    assert capsys.readouterr().out.splitlines() == ["records not delivered: 0", "3", "3"]

@@ -154,3 +154,6 @@ class SchedulingPlan:
     def moved(self) -> tuple[Moved, ...]:
         """The decisions that move a task."""
         return tuple(decision for decision in self.decisions if isinstance(decision, Moved))
+
+
+Plan = SchedulingPlan  # the name in release 0.1

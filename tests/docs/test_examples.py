@@ -1,0 +1,67 @@
+"""The examples of a page run in the page's order against a real cluster, and print what the page shows.
+
+The guides whose examples need more set-up have their own tests, next to the tests of their service.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from loggos.host.processes import child_environment
+from loggos.testing import start_cluster
+
+ROOT = Path(__file__).parents[2]
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+
+def run_page(page, directory):
+    """Run the `python` and `sh` blocks, and return their outputs. A `text` block must equal the output before it."""
+    blocks = re.findall(r"^```(python|sh|text)\n(.*?)^```", (ROOT / page).read_text("utf-8"), re.M | re.S)
+    shutil.copy(ROOT / "README.md", directory)
+    outputs = []
+    with start_cluster(1, kafka=True, files=True) as cluster:
+        environment = {**child_environment(), "LOGGOS_CLUSTER": cluster.hosts, "LOGGOS_JOBS": os.fspath(directory / "jobs")}
+        for language, text in blocks:
+            if language == "text":
+                assert outputs[-1] == text
+            elif not text.startswith("def test_"):
+                script = directory / f"example{len(outputs)}.{'py' if language == 'python' else 'sh'}"
+                prelude = "" if language == "python" else f'set -e; loggos() {{ "{sys.executable}" -m loggos "$@"; }}\n'
+                script.write_text(prelude + text.replace("127.0.0.1:2181", cluster.hosts), "utf-8")
+                command = [sys.executable if language == "python" else "sh", script]
+                done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True)
+                assert done.returncode == 0, f"{text}\n{done.stderr}"
+                outputs.append(done.stdout)
+    return outputs
+
+
+def test_the_readme(tmp_path):
+    lock, counter, topic, files, balancer, _ = run_page("README.md", tmp_path)
+    assert re.fullmatch(r"holding the lock with fencing token \d+\n", lock)
+    assert (counter, topic) == ("1\n", "{'pieces': 3}\n")
+    assert "/sorted/_SUCCESS" in files
+    assert "10.0.0." in balancer
+    assert "<svg" in (tmp_path / "plan.html").read_text("utf-8")
+
+
+def test_the_tutorial(tmp_path):
+    outputs = run_page("docs/tutorial.md", tmp_path)
+    assert "archived 3 orders\n" in outputs
+    assert outputs[-1] == "coffee\t1\ntea\t5\n"
+
+
+def test_the_webhdfs_guide(tmp_path):
+    (listing,) = run_page("docs/guides/webhdfs.md", tmp_path)
+    assert "/docs/README.md" in listing
+
+
+def test_the_planning_guide(tmp_path):
+    page = (ROOT / "docs/guides/planning.md").read_text("utf-8")
+    (tmp_path / "intent.toml").write_text(page.split("```toml\n")[1].split("```")[0], "utf-8")
+    (answer,) = run_page("docs/guides/planning.md", tmp_path)
+    assert answer.split()[:2] == ["4", "small"]
