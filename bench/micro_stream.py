@@ -108,7 +108,7 @@ class Cell:
         config = NodeConfig(id=node, voters={str(node): f"{HOST}:1"}, data="", ports=Ports())
         return SimpleNamespace(
             config=config, section=Section(), env=MemoryWorld(network), log=self, machine=self.machine,
-            members=self.members, registration=SimpleNamespace(epoch=node, directory=node), ask=ask,
+            members=self.members, registration=SimpleNamespace(epoch=node, directory=node), propose=ask,
         )  # fmt: skip
 
 

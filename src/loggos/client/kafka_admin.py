@@ -61,7 +61,8 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
     """Describe a topic: its partitions with their start and end offsets, its own settings, and those that have no effect."""
     (found,) = _describe_topics(kafka, [name])
     keys = [(name, one.partition_index) for one in found.partitions]
-    first, last = offsets(kafka, keys, EARLIEST), offsets(kafka, keys, LATEST)
+    first = offsets(kafka, keys, EARLIEST)
+    last = offsets(kafka, keys, LATEST)
     partitions = [
         {
             "partition": one.partition_index,

@@ -111,7 +111,8 @@ class Broker(BaseLogListener):
 
     def __init__(self, context: BrokerContext) -> None:
         self.context = context
-        self.node, self.clock = context.config.id, context.env.clock
+        self.node = context.config.id
+        self.clock = context.env.clock
         self.machine: StreamsMachine = context.machine
         self.topics = self.machine.topics
         self.groups = GroupCoordinator(context)
@@ -121,7 +122,8 @@ class Broker(BaseLogListener):
         self._follower_connections: dict[FollowerConnection, None] = {}
         self._changed_partitions = self.topics.partitions.watch()
         self._changed_brokers = self.topics.brokers.watch()
-        self._changed_topics, self._changed_settings = self.topics.topics.watch(), self.topics.broker_settings.watch()
+        self._changed_topics = self.topics.topics.watch()
+        self._changed_settings = self.topics.broker_settings.watch()
         self._broker_epoch = 0
         self.transactions = TransactionCoordinator(self)
         self._to_feed: dict[LocalReplica, None] = {}
@@ -187,7 +189,8 @@ class Broker(BaseLogListener):
         """Open, update or close the local replicas of these partitions to match the cluster log."""
         defaults = topic_defaults(self.topics.broker_settings, self.node)
         for key in keys:
-            row, partition = self.topics.partitions.get(key), self.partitions.get(key)
+            row = self.topics.partitions.get(key)
+            partition = self.partitions.get(key)
             if row is None or self.node not in row.replicas:
                 if partition is not None:
                     partition.close()
@@ -282,7 +285,8 @@ class Broker(BaseLogListener):
 
     def hello(self) -> BrokerHello:
         """Return the greeting that identifies this broker to another one."""
-        cell, own = self.context.config.cell, self.context.registration
+        cell = self.context.config.cell
+        own = self.context.registration
         return BrokerHello(PROTOCOL, cell, self.node, own.directory, self.store.is_full, own.epoch, starts_inside_batches=True)
 
     def accept_leader(self) -> FollowerConnection:
@@ -388,7 +392,8 @@ class Broker(BaseLogListener):
 
         Raises KafkaError if the request is invalid, was rejected, or has an unknown outcome.
         """
-        section, racks = self.context.section, self.racks()
+        section = self.context.section
+        racks = self.racks()
         partitions = section.partitions if spec.partitions is None else spec.partitions
         copies = min(section.copies, len(racks)) if spec.replication_factor is None else spec.replication_factor
         spec = spec._replace(partitions=partitions, replication_factor=copies)

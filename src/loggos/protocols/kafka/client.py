@@ -50,7 +50,8 @@ class BrokerConnection:
     """A connection to one broker. Raises KafkaFailure if the broker is unreachable or does not respond in time."""
 
     def __init__(self, address: tuple[str, int], timeout_s: float) -> None:
-        self._address, self._correlation_id = address, 0
+        self._address = address
+        self._correlation_id = 0
         try:
             self._socket = socket.create_connection(address, timeout_s)
         except OSError as error:
@@ -72,7 +73,8 @@ class BrokerConnection:
 
     def _call(self, name: str, version: int, message: Mapping[str, Any]) -> Any:
         self._correlation_id += 1
-        request, response = messages()[name, "request"], messages()[name, "response"]
+        request = messages()[name, "request"]
+        response = messages()[name, "response"]
         out = bytearray(_HEAD.pack(request.key, version, self._correlation_id, len(CLIENT)) + CLIENT)
         if version >= request.flexible_from:
             out.append(0)

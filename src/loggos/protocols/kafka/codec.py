@@ -46,7 +46,9 @@ class Cursor:
     __slots__ = ("at", "data", "items_left")
 
     def __init__(self, data: Buffer, at: int = 0, items_left: int = KAFKA_ITEMS_MAX) -> None:
-        self.data, self.at, self.items_left = data, at, items_left
+        self.data = data
+        self.at = at
+        self.items_left = items_left
 
     def take(self, size: int) -> Buffer:
         """Read the next `size` bytes. Raises FrameError if there are fewer."""
@@ -146,7 +148,8 @@ def _record_reader(fields: tuple[Field, ...], version: int, is_flexible: bool) -
             values[slot] = step(source)
         if is_flexible:
             for _ in range(source.varint()):
-                tag, size = source.varint(), source.varint()
+                tag = source.varint()
+                size = source.varint()
                 inner = Cursor(source.take(size), items_left=source.items_left)
                 if tag in tagged:
                     slot, step = tagged[tag]
@@ -170,7 +173,8 @@ def _field_reader(field: Field, version: int, is_flexible: bool) -> Read:
 
 def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
     if kind in _LAYOUTS:
-        size, unpack = _LAYOUTS[kind].size, _LAYOUTS[kind].unpack_from
+        size = _LAYOUTS[kind].size
+        unpack = _LAYOUTS[kind].unpack_from
 
         def read_number(source: Cursor) -> Any:
             at = source.at
@@ -200,7 +204,8 @@ def _length_reader(layout: struct.Struct, is_flexible: bool) -> Callable[[Cursor
     """Return the function that reads a length, which is -1 for null."""
     if is_flexible:
         return lambda source: source.varint() - 1
-    size, unpack = layout.size, layout.unpack_from
+    size = layout.size
+    unpack = layout.unpack_from
 
     def read(source: Cursor) -> int:
         at = source.at

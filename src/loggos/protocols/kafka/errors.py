@@ -150,4 +150,5 @@ class KafkaError(Exception):
 
     def __init__(self, code: Code, reason: str) -> None:
         super().__init__(reason)
-        self.code, self.reason = code, reason
+        self.code = code
+        self.reason = reason

@@ -79,7 +79,9 @@ def _fields(lines: list[tuple[int, list[str]]], indent: int, whole: range) -> It
     """Yield the fields at this indentation, and remove their lines from `lines`."""
     while lines and lines[0][0] == indent:
         name, kind, *options = lines.pop(0)[1]
-        versions, tag, default = whole, None, None
+        versions = whole
+        tag = None
+        default = None
         for option in options:
             if option[0] == "@":
                 versions = _range(option[1:], whole)

@@ -31,7 +31,10 @@ class BaseGroup(ABC):
     """
 
     def __init__(self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int) -> None:
-        self.name, self._log, self._propose, self._now_ms = name, log, propose, now_ms
+        self.name = name
+        self._log = log
+        self._propose = propose
+        self._now_ms = now_ms
         self._waiting: deque[tuple[Callable[[], None], Callable[[Code], None]]] = deque()
         self._on_applied: Callable[[], None] | None = None  # runs once the command in flight has been applied
         self.due_ms = NEVER_MS
@@ -58,7 +61,8 @@ class BaseGroup(ABC):
 
     def on_row_changed(self, now_ms: int) -> None:
         """Reload the group if its row was changed by another coordinator."""
-        row, known = self._read_row(), self._stored
+        row = self._read_row()
+        known = self._stored
         is_known = (row.generation, row.is_assigned, row.leader) == (known.generation, known.is_assigned, known.leader)
         if self._on_applied is None and not is_known:
             self._now_ms = max(self._now_ms, now_ms)
@@ -66,7 +70,9 @@ class BaseGroup(ABC):
 
     def unload(self) -> None:
         """Stop coordinating the group. Waiting members get NOT_COORDINATOR, and look for the next coordinator."""
-        self.is_unloaded, self.due_ms, self._on_applied = True, NEVER_MS, None
+        self.is_unloaded = True
+        self.due_ms = NEVER_MS
+        self._on_applied = None
         self._reject_waiters()
         self._drain()
 

@@ -114,7 +114,8 @@ class ClassicGroup(BaseGroup):
 
     def _enter_phase(self, phase: ClassicGroupState) -> None:
         """Enter a phase. Each phase of a rebalance is limited by the members' longest rebalance timeout."""
-        self.phase, self._initial_delay_ends_ms = phase, 0
+        self.phase = phase
+        self._initial_delay_ends_ms = 0
         is_bounded = phase in (ClassicGroupState.PREPARING_REBALANCE, ClassicGroupState.COMPLETING_REBALANCE)
         self._phase_ends_ms = self._now_ms + self._max_rebalance_ms() if is_bounded else NEVER_MS
         self._schedule(self._phase_ends_ms)
@@ -148,6 +149,7 @@ class ClassicGroup(BaseGroup):
     def _join(self, join: JoinRequest, answer: Callable[[JoinResult], None]) -> None:
         named = self._static_member(join.instance)
         name = join.member or join.new_id
+        needs_id = not join.member and join.instance is None and join.needs_id
         error = self._join_error(join, named)
         if error != Code.NONE:
             answer(JoinResult(error, join.member))
@@ -155,9 +157,9 @@ class ClassicGroup(BaseGroup):
             self._replace_static_member(named, join, answer)
         elif name in self.members:
             self._rejoin(self.members[name], join, answer)
-        elif not join.member and join.instance is None and join.needs_id and len(self._pending_ids) >= GROUP_PENDING_MEMBERS_MAX:
+        elif needs_id and len(self._pending_ids) >= GROUP_PENDING_MEMBERS_MAX:
             answer(JoinResult(Code.GROUP_MAX_SIZE_REACHED, ""))
-        elif not join.member and join.instance is None and join.needs_id:
+        elif needs_id:
             self._pending_ids[name] = self._now_ms + join.session_ms
             self._schedule(self._pending_ids[name])
             answer(JoinResult(Code.MEMBER_ID_REQUIRED, name))
@@ -205,7 +207,9 @@ class ClassicGroup(BaseGroup):
         """Handle the JoinGroup of a restarted static member. No rebalance is needed if its subscription is unchanged."""
         member.reject(Code.FENCED_INSTANCE_ID)
         member.on_join = answer
-        protocol, old, leader = self._stored.protocol, member.id, self._stored.leader
+        protocol = self._stored.protocol
+        old = member.id
+        leader = self._stored.leader
         is_same = member.has_same_subscription(join, protocol)
 
         def rename() -> None:
@@ -242,7 +246,8 @@ class ClassicGroup(BaseGroup):
 
     def _rebalance(self, reason: str) -> None:
         if self.phase is not ClassicGroupState.PREPARING_REBALANCE:
-            was_empty, self._rebalance_reason = self.phase is ClassicGroupState.EMPTY, reason
+            was_empty = self.phase is ClassicGroupState.EMPTY
+            self._rebalance_reason = reason
             for member in self.members.values():
                 if member.on_sync is not None:
                     self._renew_session(member)  # it sent no heartbeats while it waited
@@ -259,10 +264,9 @@ class ClassicGroup(BaseGroup):
         if self.phase is not ClassicGroupState.PREPARING_REBALANCE or self._on_applied is not None:
             return
         away = [member for member in self.members.values() if member.on_join is None]
-        is_awaited = self._now_ms < self._initial_delay_ends_ms or (
-            (away or self._pending_ids) and self._now_ms < self._phase_ends_ms
-        )
-        if is_awaited and self.members:
+        is_in_initial_delay = self._now_ms < self._initial_delay_ends_ms
+        expects_more = bool(away or self._pending_ids) and self._now_ms < self._phase_ends_ms
+        if self.members and (is_in_initial_delay or expects_more):
             return
         for member in away:
             if member.instance is None:
@@ -289,11 +293,11 @@ class ClassicGroup(BaseGroup):
                 member.answer_join(self._join_result(member))
 
     def _sync(self, sync: SyncRequest, answer: Callable[[SyncResult], None]) -> None:
-        known, error = self._stored, self._member_error(sync.identity)
-        if error == Code.NONE and (sync.protocol_type or known.protocol_type, sync.protocol or known.protocol) != (
-            known.protocol_type,
-            known.protocol,
-        ):
+        known = self._stored
+        error = self._member_error(sync.identity)
+        has_other_type = bool(sync.protocol_type) and sync.protocol_type != known.protocol_type
+        has_other_protocol = bool(sync.protocol) and sync.protocol != known.protocol
+        if error == Code.NONE and (has_other_type or has_other_protocol):
             error = Code.INCONSISTENT_GROUP_PROTOCOL
         elif error == Code.NONE and self.phase is ClassicGroupState.PREPARING_REBALANCE:
             error = Code.REBALANCE_IN_PROGRESS

@@ -38,15 +38,15 @@ class GroupCoordinator(BaseLogListener):
     """Coordinates the groups that are assigned to this broker. It is a `LogListener` of the streams state machine."""
 
     def __init__(self, context: BrokerContext) -> None:
-        self._context, self._loop, self._clock = context, context.env.loop, context.env.clock
+        self._context = context
+        self._loop = context.env.loop
+        self._clock = context.env.clock
         self.log = context.machine.groups
         self._brokers = context.machine.topics.brokers
         self._topics = context.machine.topics
-        self._changed_groups, self._changed_brokers, self._changed_topics = (
-            self.log.groups.watch(),
-            self._brokers.watch(),
-            self._topics.topics.watch(),
-        )
+        self._changed_groups = self.log.groups.watch()
+        self._changed_brokers = self._brokers.watch()
+        self._changed_topics = self._topics.topics.watch()
         self.groups: dict[str, BaseGroup] = {}
         self._patterns = PatternCache(self._topics)
         self._to_match: dict[ConsumerGroup, None] = {}  # notified of topic changes once their patterns are matched

@@ -18,15 +18,22 @@ class ClassicMember:
     """
 
     def __init__(self, name: str, join: JoinRequest) -> None:
-        self.id, self.assignment, self.until_ms = name, b"", 0
+        self.id = name
+        self.assignment = b""
+        self.until_ms = 0
         self.on_join: Callable[[JoinResult], None] | None = None
         self.on_sync: Callable[[SyncResult], None] | None = None
         self.update(join)
 
     def update(self, join: JoinRequest) -> None:
         """Take over the settings of a JoinGroup request."""
-        self.instance, self.client, self.host, self.protocols = join.instance, join.client, join.host, join.protocols
-        self.protocol_type, self.session_ms, self.rebalance_ms = join.protocol_type, join.session_ms, join.rebalance_ms
+        self.instance = join.instance
+        self.client = join.client
+        self.host = join.host
+        self.protocols = join.protocols
+        self.protocol_type = join.protocol_type
+        self.session_ms = join.session_ms
+        self.rebalance_ms = join.rebalance_ms
 
     @classmethod
     def from_row(cls, row: Member, protocol_type: str, protocol: str) -> ClassicMember:
@@ -54,7 +61,8 @@ class ClassicMember:
         For consumers only the topics are compared. Their metadata also lists owned partitions and a generation, which a restarted
         process has forgotten.
         """
-        before, after = self.metadata(protocol), dict(join.protocols).get(protocol)
+        before = self.metadata(protocol)
+        after = dict(join.protocols).get(protocol)
         topics = _subscribed_topics(before) if join.protocol_type == "consumer" else None
         return after == before or (after is not None and topics is not None and _subscribed_topics(after) == topics)
 
@@ -93,7 +101,8 @@ def _subscribed_topics(subscription: bytes) -> set[bytes] | None:
     """Return the topics of a ConsumerProtocolSubscription, or None if it is malformed. They follow the version field in every
     version.
     """
-    found, at = set(), 6
+    found = set()
+    at = 6
     try:
         for _ in range(struct.unpack_from(">I", subscription, 2)[0]):
             end = at + 2 + struct.unpack_from(">H", subscription, at)[0]

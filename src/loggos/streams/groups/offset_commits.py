@@ -30,7 +30,8 @@ class OffsetCommitBatcher:
     """Proposes the offset commits of one broker, with one command in flight at a time."""
 
     def __init__(self, context: BrokerContext, log: Groups) -> None:
-        self._context, self._log = context, log
+        self._context = context
+        self._log = log
         self._waiting: deque[Waiting] = deque()
         self._is_in_flight = False
         self._last: dict[str, asyncio.Future[Code]] = {}  # the last commit of each group that has any in flight
@@ -101,10 +102,12 @@ def _names_size(commit: OffsetCommit) -> int:
 
 def _split(commit: OffsetCommit) -> Iterator[OffsetCommit]:
     """Split a commit into parts that each fit into one command."""
-    size, first = 0, 0
+    size = 0
+    first = 0
     for at, position in enumerate(commit.positions):
         size += 100 + len(position.metadata)
         if size > OFFSET_COMMIT_BYTES_MAX:
             yield replace(commit, positions=commit.positions[first:at])
-            size, first = 0, at
+            size = 0
+            first = at
     yield replace(commit, positions=commit.positions[first:])

@@ -256,7 +256,8 @@ class Groups:
         return 0
 
     def _replace_static_member(self, command: ReplaceStaticMember, index: Index, stamps: Stamps) -> int:
-        group, member = self.groups.get(command.group), self.members.get((command.group, command.old))
+        group = self.groups.get(command.group)
+        member = self.members.get((command.group, command.old))
         if group is None or member is None or group.generation != command.generation:
             raise CommandRejectedError(f"group {command.group} has no member {command.old} in generation {command.generation}")
         if member.instance is None or (command.group, command.new) in self.members:

@@ -33,17 +33,14 @@ class BrokerEndpoint(NamedTuple):
 
 def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: bool = False) -> list[BrokerEndpoint]:
     """Return the live brokers' endpoints as this connection should see them. `fenced` includes the fenced brokers."""
-    registrations = [
-        registration for registration in broker.context.members.registrations if _address_of(registration, PROTOCOL) is not None
-    ]
+    registrations = [each for each in broker.context.members.registrations if _address_of(each, PROTOCOL) is not None]
     local_host = connection.local_address[0].removeprefix(_MAPPED) if _is_wildcard(broker.context.config.host) else ""
-    is_one_machine = (
-        len({_split_address(_address_of(registration, PROTOCOL) or "")[0] for registration in registrations}) == 1
-        and local_host != ""
-    )
+    hosts = {_split_address(_address_of(each, PROTOCOL) or "")[0] for each in registrations}
+    is_one_machine = len(hosts) == 1 and local_host != ""
     found = []
     for registration in registrations:
-        advertised, own = _address_of(registration, ADVERTISED), _address_of(registration, PROTOCOL)
+        advertised = _address_of(registration, ADVERTISED)
+        own = _address_of(registration, PROTOCOL)
         host, port = _split_address(advertised or own or "")
         rack = registration.place.rack or None if registration.place is not None else None
         if not registration.is_fenced or fenced:

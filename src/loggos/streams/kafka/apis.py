@@ -44,7 +44,8 @@ class DeferredResponse:
     def complete(self, response: Response) -> None:
         """Provide the response. Call this exactly once."""
         if self._callback is None:
-            self._response, self._callback = response, _already_completed
+            self._response = response
+            self._callback = _already_completed
         else:
             self._callback(response)
 

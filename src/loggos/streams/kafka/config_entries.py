@@ -89,7 +89,9 @@ class StaticConfig(NamedTuple):
 
 def static_configs(broker: Broker) -> list[StaticConfig]:
     """Return the broker's static settings, under the names that Kafka's tools look for."""
-    section, node, own = broker.context.section, broker.context.config, ConfigSource.NODE
+    section = broker.context.section
+    node = broker.context.config
+    own = ConfigSource.NODE
     advertised = section.advertised_at(section.port) if section.advertised else node.address_of(section.port)
     return [
         StaticConfig("node.id", str(broker.node), own, int, "The id of the node."),

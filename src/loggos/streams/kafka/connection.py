@@ -55,7 +55,8 @@ class RawRequest:
             self.client = str(frame[HEAD_BYTES:end], "utf-8")
         except (struct.error, UnicodeDecodeError):
             raise FrameError("the request has no valid header") from None
-        self.connection, self.size = connection, len(frame)
+        self.connection = connection
+        self.size = len(frame)
         self.body = frame[end:]
         self.chunks: Sequence[Buffer] | None = None
         self.began_s = 0.0  # when the server began to handle it, by the monotonic clock
@@ -88,7 +89,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         budget: MemoryBudget | None = None,
         pipelined: Container[int] = (),
     ) -> None:
-        self._on_request, self._on_closed, self.number, self._budget = on_request, on_closed, number, budget or MemoryBudget()
+        self._on_request = on_request
+        self._on_closed = on_closed
+        self.number = number
+        self._budget = budget or MemoryBudget()
         self._buffered: memoryview | None = None  # unprocessed input, with space for more of the same request
         self._end = 0  # how much of that buffer is filled
         self._waiting: deque[RawRequest] = deque()
@@ -101,7 +105,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_scheduled = self._is_paused = False
         self._throttled_until = 0.0  # in loop time; no request is taken before then
         self.held = 0
-        self.host, self.local_address = "", ("", 0)
+        self.host = ""
+        self.local_address = ("", 0)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -163,7 +168,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
             size = _SIZE.unpack_from(data, at)[0]
             if not HEAD_BYTES <= size <= KAFKA_FRAME_BYTES_MAX:
                 raise FrameError(f"a request of {size} bytes; the limit is {KAFKA_FRAME_BYTES_MAX}")
-            first, last = at + _SIZE.size, at + _SIZE.size + size
+            first = at + _SIZE.size
+            last = at + _SIZE.size + size
             if last > len(data):
                 break
             if self._in_progress and not self._may_overlap(_KEY.unpack_from(data, first)[0]):
@@ -193,7 +199,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         )
         buffer = bytearray(len(rest) + max(more, 0))
         buffer[: len(rest)] = rest
-        self._buffered, self._end = memoryview(buffer), len(rest)
+        self._buffered = memoryview(buffer)
+        self._end = len(rest)
         self._count(len(buffer))
 
     def _next_turn(self) -> None:

@@ -52,7 +52,8 @@ async def consumer_group_heartbeat(broker: Broker, request: Request) -> Response
 def _validate(request: Request) -> tuple[Code, str]:
     """Return the error code and message for an invalid heartbeat, or NONE and ""."""
     message = request.message
-    epoch, assignor = message.member_epoch, message.server_assignor
+    epoch = message.member_epoch
+    assignor = message.server_assignor
     wants_none = message.subscribed_topic_names is None and message.subscribed_topic_regex is None
     problems = {
         "the member id is empty": not message.member_id and (epoch != JOIN_EPOCH or request.version > 0),
@@ -81,7 +82,8 @@ async def consumer_group_describe(broker: Broker, request: Request) -> Response:
 
 
 async def _describe(broker: Broker, request: Request, name: str) -> dict[str, Any]:
-    error, log = await broker.groups.coordinator_error(name), broker.groups.log
+    error = await broker.groups.coordinator_error(name)
+    log = broker.groups.log
     group = log.groups.get(name)
     named = {"group_id": name, "group_state": "", "assignor_name": ""}
     if error != Code.NONE:

@@ -102,7 +102,9 @@ async def fetch(broker: Broker, request: Request) -> Response:
 async def _read(broker: Broker, request: Request, size: FetchSize) -> tuple[list[dict[str, Any]], set[Code], list[LocalReplica]]:
     """Return the response for each topic, the errors in them, and the partitions that may have more records later."""
     is_committed = request.message.isolation_level == READ_COMMITTED
-    answers, errors, partitions = [], set(), []
+    answers = []
+    errors = set()
+    partitions = []
     for entry in request.message.topics:
         name_or_id = entry.topic_id if request.version >= TOPIC_IDS_FROM else entry.topic
         found = []
@@ -153,7 +155,9 @@ async def _read_partition(
     answer = {"partition_index": one.partition, "error_code": leader_error, "high_watermark": -1, "records": ()}
     if isinstance(partition, Code) or partition.leader_state is None or leader_error:
         return answer
-    watermark, stable, log = partition.leader_state.watermark, partition.stable_end, partition.log
+    watermark = partition.leader_state.watermark
+    stable = partition.stable_end
+    log = partition.log
     answer |= {"high_watermark": watermark, "last_stable_offset": stable, "log_start_offset": log.start}
     answer["aborted_transactions"] = [] if is_committed else None
     if one.fetch_offset > log.end and not await _confirm_leadership(broker, partition):

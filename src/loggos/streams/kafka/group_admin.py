@@ -24,14 +24,16 @@ OPERATIONS: Final = 1 << 3 | 1 << 6 | 1 << 8  # the authorized operations: read,
 
 async def list_groups(broker: Broker, request: Request) -> Response:
     """Handle ListGroups. A broker lists only the groups that it coordinates, and clients query every broker."""
-    groups, message = broker.groups, request.message
+    groups = broker.groups
+    message = request.message
     states = {state.lower() for state in message.states_filter}
     types = {kind.lower() for kind in message.types_filter}
     found: list[dict[str, str]] = []
     error = await groups.ready()
     for group in groups.log.groups if error == Code.NONE else ():
         if groups.is_ours(group.name):
-            state, kind = groups.state(group.name), group.kind.name.lower()
+            state = groups.state(group.name)
+            kind = group.kind.name.lower()
             if state.lower() in (states or [state.lower()]) and kind in (types or [kind]):
                 named = {"group_id": group.name, "protocol_type": group.protocol_type}
                 found.append({**named, "group_state": state, "group_type": kind})
@@ -44,7 +46,8 @@ async def describe_groups(broker: Broker, request: Request) -> Response:
 
 
 async def _describe(broker: Broker, request: Request, name: str) -> dict[str, Any]:
-    error, empty = await broker.groups.coordinator_error(name), {"group_state": "", "protocol_type": "", "protocol_data": ""}
+    error = await broker.groups.coordinator_error(name)
+    empty = {"group_state": "", "protocol_type": "", "protocol_data": ""}
     group = broker.groups.log.groups.get(name)
     if error != Code.NONE:
         return {"group_id": name, "error_code": error, **empty}
@@ -81,7 +84,8 @@ async def delete_groups(broker: Broker, request: Request) -> Response:
 
 
 async def _delete(broker: Broker, name: str) -> Code:
-    log, error = broker.groups.log, await broker.groups.coordinator_error(name)
+    log = broker.groups.log
+    error = await broker.groups.coordinator_error(name)
     if error != Code.NONE:
         return error
     if name not in log.groups:
@@ -110,7 +114,8 @@ async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> 
 
 async def delete_offsets(broker: Broker, request: Request) -> Response:
     """Handle OffsetDelete. Offsets of topics that a member subscribes to are kept."""
-    name, log = request.message.group_id, broker.groups.log
+    name = request.message.group_id
+    log = broker.groups.log
     error = await broker.groups.coordinator_error(name)
     group = log.groups.get(name)
     if error == Code.NONE and group is None:
@@ -122,7 +127,8 @@ async def delete_offsets(broker: Broker, request: Request) -> Response:
         return {"error_code": error}
     read = {topic for member in members for topic in subscribed_topics(member.metadata)}
     read |= {topic for consumer in log.consumers.members_in(name) for topic in consumer.topics}
-    topics, found = [], []
+    topics = []
+    found = []
     for entry in request.message.topics:
         topic = broker.topics.named(entry.name)
         partitions = []

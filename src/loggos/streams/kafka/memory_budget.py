@@ -36,7 +36,8 @@ class MemoryBudget:
     """The memory budget of one server. All connections read into `read_buffer`, and copy out what they keep."""
 
     def __init__(self, size: int = KAFKA_HELD_BYTES_MAX, wait_ms: int = KAFKA_MEMORY_WAIT_MS) -> None:
-        self._size, self._wait_s = size, wait_ms / 1000
+        self._size = size
+        self._wait_s = wait_ms / 1000
         self.read_buffer: Final = memoryview(bytearray(KAFKA_INPUT_BYTES))
         self.held = 0
         self.evictions = 0

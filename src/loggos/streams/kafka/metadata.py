@@ -222,7 +222,8 @@ def describe_quorum(broker: Broker, request: Request) -> Response:
 
 
 def _quorum(broker: Broker, topic: str, number: int) -> dict[str, Any]:
-    log, config = broker.context.log, broker.context.config
+    log = broker.context.log
+    config = broker.context.config
     if (topic, number) != (METADATA_TOPIC, 0):
         failure = {"error_code": Code.UNKNOWN_TOPIC_OR_PARTITION, "error_message": f"ask for partition 0 of {METADATA_TOPIC}"}
         return {"partition_index": number, "leader_id": -1, "leader_epoch": -1, "high_watermark": -1, **failure}

@@ -20,7 +20,8 @@ _UNSTABLE = {**_NONE, "error_code": Code.UNSTABLE_OFFSET_COMMIT}
 async def offset_commit(broker: Broker, request: Request) -> Response:
     """Handle OffsetCommit."""
     message = request.message
-    positions, errors = [], {}
+    positions = []
+    errors = {}
     for entry in message.topics:
         topic = broker.topics.named(entry.name)
         for one in entry.partitions:
@@ -94,7 +95,8 @@ def _topic_error(entry: Any, error: Code) -> dict[str, Any]:
 
 
 def _topic_offsets(broker: Broker, group: str, entry: Any, is_stable: bool) -> dict[str, Any]:
-    topic, offsets = broker.topics.named(entry.name), broker.groups.log.offsets
+    topic = broker.topics.named(entry.name)
+    offsets = broker.groups.log.offsets
     partitions = []
     for number in entry.partition_indexes:
         offset = offsets.get((group, topic.id, number)) if topic is not None else None

@@ -45,7 +45,8 @@ def _row(broker: Broker, name: str, number: int) -> PartitionRow:
 
 async def elect_leaders(broker: Broker, request: Request) -> Response:
     """Handle ElectLeaders. A request without partitions covers all of them, and omits those that needed no election."""
-    message, names = request.message, {topic.id: topic.name for topic in broker.topics.topics}
+    message = request.message
+    names = {topic.id: topic.name for topic in broker.topics.topics}
     if message.election_type not in list(ElectionType):
         return {"error_code": Code.INVALID_REQUEST, "replica_election_results": []}
     if message.topic_partitions is None:

@@ -114,7 +114,8 @@ class PendingProduce(DeferredResponse):
     ) -> None:
         """Append an admitted batch; the producer's earlier batches are appended or rejected by now. Before KIP-890, sequence
         numbers continue from one transaction to the next, and so also on a topic that was created again."""
-        acks, batch = self._request.message.acks, _header(records)
+        acks = self._request.message.acks
+        batch = _header(records)
         if batch is None or self._request.version >= JOINS_FROM:
             partition.produce(records, acks, on_done)
         elif rejection := self._check_first_batch(topic, partition, batch):

@@ -67,12 +67,14 @@ def _read_non_flexible(body: Buffer) -> ProduceRequest:
     at = 2 + max(size, 0)
     transactional_id = str(body[2:at], "utf-8") if size >= 0 else None
     acks, timeout_ms = _ACKS.unpack_from(body, at)
-    topics, left = [], _INT.unpack_from(body, at + _ACKS.size)[0]
+    topics = []
+    left = _INT.unpack_from(body, at + _ACKS.size)[0]
     at += _ACKS.size + 4
     while left > 0:
         left -= 1
         end = at + 2 + _SHORT.unpack_from(body, at)[0]
-        name, partitions = str(body[at + 2 : end], "utf-8"), []
+        name = str(body[at + 2 : end], "utf-8")
+        partitions = []
         count = _INT.unpack_from(body, end)[0]
         at = end + 4
         while count > 0:
@@ -100,7 +102,8 @@ def _read_flexible(source: Cursor, has_ids: bool) -> ProduceRequest:
     source.at += _ACKS.size
     topics = []
     for _ in range(source.varint() - 1):
-        name, topic_id = "", _NO_ID
+        name = ""
+        topic_id = _NO_ID
         if has_ids:
             topic_id = bytes(source.take(UUID_BYTES))
         else:
@@ -128,7 +131,8 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
     """Encode a Produce response. Responses with errors or a throttle time are left to the generic codec."""
     if answer.get("throttle_time_ms"):
         return _write_generic(answer, version)
-    is_flexible, out = version >= FLEXIBLE_FROM, bytearray()
+    is_flexible = version >= FLEXIBLE_FROM
+    out = bytearray()
     _put_count(out, len(answer["responses"]), is_flexible)
     for topic in answer["responses"]:
         if version >= IDS_FROM:

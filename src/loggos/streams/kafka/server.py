@@ -92,7 +92,8 @@ class KafkaServer:
         budget: MemoryBudget | None = None,
         connections_max: int = CONNECTIONS_MAX,
     ) -> None:
-        self._broker, self._spawner = broker, broker.context.env.spawner
+        self._broker = broker
+        self._spawner = broker.context.env.spawner
         self._clock = broker.context.env.clock
         self._throttler = RequestThrottler(broker.machine.quotas, self._clock)
         served = [ServedApi(api) for api in (apis or [api for module in MODULES for api in module.APIS])]
@@ -100,7 +101,8 @@ class KafkaServer:
         self._served[messages()[API_VERSIONS, "request"].key] = ServedApi(Api(API_VERSIONS, range(5), self._api_versions))
         self._pipelined = {each.request.key for each in served if each.api.is_pipelined}
         self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # ordered by last request, oldest first
-        self._connections_max, self.displaced = connections_max, 0
+        self._connections_max = connections_max
+        self.displaced = 0
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by API
         self._numbers = count(1)
         self.budget = budget or MemoryBudget()

@@ -22,7 +22,8 @@ class RequestThrottler:
     """Charges requests to their clients' quotas on one broker."""
 
     def __init__(self, quotas: Quotas, clock: Clock) -> None:
-        self._throttle, self._clock = QuotaThrottle(quotas), clock
+        self._throttle = QuotaThrottle(quotas)
+        self._clock = clock
 
     @property
     def is_needed(self) -> bool:

@@ -56,10 +56,12 @@ def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, An
 
 def list_transactions(broker: Broker, request: Request) -> Response:
     """Handle ListTransactions. A broker lists only the ids that it coordinates, and clients query every broker."""
-    states, producers = request.message.state_filters, request.message.producer_id_filters
+    states = request.message.state_filters
+    producers = request.message.producer_id_filters
     found = []
     for row in broker.transactions.log.ids:
-        state, producer = _NAMES[row.state], row.identity.producer
+        state = _NAMES[row.state]
+        producer = row.identity.producer
         is_wanted = (not states or state in states) and (not producers or producer in producers)
         if is_wanted and coordinator_for(row.name, broker.topics.brokers) == broker.node:
             found.append({"transactional_id": row.name, "producer_id": producer, "transaction_state": state})
@@ -73,7 +75,8 @@ def describe_transactions(broker: Broker, request: Request) -> Response:
 
 
 def _transaction(broker: Broker, name: str) -> dict[str, Any]:
-    log, topics = broker.transactions.log, broker.topics.topics
+    log = broker.transactions.log
+    topics = broker.topics.topics
     row = log.ids.get(name)
     if row is None:
         error = Code.TRANSACTIONAL_ID_NOT_FOUND if name else Code.INVALID_REQUEST

@@ -34,7 +34,8 @@ def _identity(message: Any) -> ProducerIdentity:
 
 async def init_producer_id(broker: Broker, request: Request) -> Response:
     """Handle InitProducerId, for idempotent and transactional producers."""
-    message, name = request.message, request.message.transactional_id
+    message = request.message
+    name = request.message.transactional_id
     try:
         if name is None:
             answer: ProducerIdentity | Code = ProducerIdentity(await broker.transactions.ids.allocate(), 0)
@@ -44,7 +45,8 @@ async def init_producer_id(broker: Broker, request: Request) -> Response:
             answer = Code.INVALID_TRANSACTION_TIMEOUT
         else:
             expected = _identity(message) if message.producer_id >= 0 else None
-            connection_id, timeout_ms = _connection_id(broker, request, name), message.transaction_timeout_ms
+            connection_id = _connection_id(broker, request, name)
+            timeout_ms = message.transaction_timeout_ms
             answer = await broker.transactions.init_producer(
                 name, timeout_ms, expected, connection_id, _lock_token(request.client)
             )
@@ -71,10 +73,8 @@ async def add_partitions_to_txn(broker: Broker, request: Request) -> Response:
     """Handle AddPartitionsToTxn."""
     message = request.message
     if request.version < 4:
-        name, identity = (
-            message.v3_and_below_transactional_id,
-            ProducerIdentity(message.v3_and_below_producer_id, message.v3_and_below_producer_epoch),
-        )
+        name = message.v3_and_below_transactional_id
+        identity = ProducerIdentity(message.v3_and_below_producer_id, message.v3_and_below_producer_epoch)
         return {"results_by_topic_v3_and_below": await _add(broker, request, name, identity, message.v3_and_below_topics)}
     results = []
     for one in message.transactions:
@@ -116,7 +116,8 @@ async def _add(
 
 async def add_offsets_to_txn(broker: Broker, request: Request) -> Response:
     """Handle AddOffsetsToTxn."""
-    message, name = request.message, request.message.transactional_id
+    message = request.message
+    name = request.message.transactional_id
     connection_id = _connection_id(broker, request, name)
     error = await broker.transactions.add_to_transaction(name, _identity(message), (), (message.group_id,), connection_id)
     return {"error_code": _code_for_version(error, request.version)}
@@ -125,11 +126,13 @@ async def add_offsets_to_txn(broker: Broker, request: Request) -> Response:
 async def txn_offset_commit(broker: Broker, request: Request) -> Response:
     """Handle TxnOffsetCommit."""
     message = request.message
-    positions, errors = [], {}
+    positions = []
+    errors = {}
     for entry in message.topics:
         topic = broker.topics.named(entry.name)
         for one in entry.partitions:
-            metadata, key = one.committed_metadata or "", (entry.name, one.partition_index)
+            metadata = one.committed_metadata or ""
+            key = (entry.name, one.partition_index)
             if topic is None or not 0 <= one.partition_index < topic.partitions:
                 errors[key] = Code.UNKNOWN_TOPIC_OR_PARTITION
             elif len(metadata.encode()) > OFFSET_METADATA_BYTES_MAX:
@@ -158,7 +161,8 @@ async def txn_offset_commit(broker: Broker, request: Request) -> Response:
 
 async def end_txn(broker: Broker, request: Request) -> Response:
     """Handle EndTxn."""
-    message, name = request.message, request.message.transactional_id
+    message = request.message
+    name = request.message.transactional_id
     connection_id = _connection_id(broker, request, name) if request.version < OWN_EPOCH_FROM else None
     answer = await broker.transactions.end(name, _identity(message), message.committed, connection_id)
     return _identity_response(answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version))

@@ -70,7 +70,8 @@ class AbortedIndex:
 
     def unspilled(self, offset: int, count_max: int | None = None) -> list[Aborted]:
         """Return the oldest transactions that are not in the file, and whose marker is before this offset."""
-        first, last = self.count_before(self.spilled.end), self.count_before(offset)
+        first = self.count_before(self.spilled.end)
+        last = self.count_before(offset)
         return self.entries[first : last if count_max is None else min(last, first + count_max)]
 
     def drop_before(self, offset: int) -> None:

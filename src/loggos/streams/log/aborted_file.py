@@ -25,7 +25,9 @@ _ENTRY: Final = struct.Struct("<qqq")
 
 async def spill(disk: Disk, log: PartitionLog) -> None:
     """Move aborted transactions to the file, if the checkpoint would have too many. Raises OutOfSpaceError."""
-    index, truncations, path = log.producers.aborted_index, log.truncations, log.name + ABORTED
+    index = log.producers.aborted_index
+    truncations = log.truncations
+    path = log.name + ABORTED
     if 2 * index.count_before(index.spilled.end) < index.spilled.size:
         index.spilled = Spilled()
         await _remove(disk, path)
@@ -53,7 +55,8 @@ async def spill(disk: Disk, log: PartitionLog) -> None:
 
 
 def _note_written(index: AbortedIndex, entries: list[Aborted], data: bytes) -> None:
-    before, end = index.spilled, entries[-1].last + 1
+    before = index.spilled
+    end = entries[-1].last + 1
     start = min(index.entries[0].last, end) if index.entries else end
     index.spilled = Spilled(before.size + len(entries), crc32c(data, before.crc), start, end)
 

@@ -60,7 +60,8 @@ class CheckpointFile:
     """The checkpoint file of one node. Call `await read()` before anything else."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        self._disk, self._directory = disk, directory
+        self._disk = disk
+        self._directory = directory
         self._path = f"{directory}/checkpoint"
         self._partitions: dict[str, bytes] = {}
         self._writing = asyncio.Lock()
@@ -87,7 +88,9 @@ class CheckpointFile:
             return
         if content.format in (FORMAT, SPILLED_FORMAT):
             self._format = content.format
-            self.is_clean, self.journal, self._partitions = content.is_clean, content.journal, dict(content.partitions)
+            self.is_clean = content.is_clean
+            self.journal = content.journal
+            self._partitions = dict(content.partitions)
 
     def get(self, name: str) -> PartitionCheckpoint | None:
         """Return a partition's checkpoint, or None."""
@@ -119,7 +122,8 @@ class CheckpointFile:
     async def write(self, *, is_clean: bool = False) -> None:
         """Replace the file atomically. Raises OutOfSpaceError if the disk is full."""
         async with self._writing:
-            disk, temporary = self._disk, f"{self._path}.new"
+            disk = self._disk
+            temporary = f"{self._path}.new"
             body = msgspec.msgpack.encode(_Content(self._format, is_clean, self.journal, self._partitions))
             with suppress(FileNotFoundError):
                 await disk.remove(temporary)

@@ -57,7 +57,8 @@ def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
         return []
     if not log.producers.is_whole:  # an open transaction may be unknown, and its records would replace committed ones
         return []
-    safe_end, settled_ms = log.producers.stable_end(log.safe_end()), now_ms - log.settings.min_compaction_lag_ms
+    safe_end = log.producers.stable_end(log.safe_end())
+    settled_ms = now_ms - log.settings.min_compaction_lag_ms
     found = list[Segment]()
     for segment, following in zip(log.segments, log.segments[1:], strict=False):
         is_recent = settled_ms < now_ms and segment.time_ms > settled_ms  # without a lag, future timestamps delay nothing
@@ -67,7 +68,8 @@ def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
     if found and found[-1].name == log.uncompactable:
         return []
     dirty = [segment for segment in found if not _is_clean(log, segment)]
-    size, all_size = sum([segment.size for segment in dirty]), sum([segment.size for segment in found])
+    size = sum([segment.size for segment in dirty])
+    all_size = sum([segment.size for segment in found])
     is_late = any(_is_late(log, segment, segment.first_ms, now_ms) for segment in dirty)
     if dirty and (is_late or size >= log.settings.min_cleanable_dirty_ratio * all_size):
         return found
@@ -129,11 +131,14 @@ def _group_segments(segments: Sequence[Segment], settings: TopicSettings) -> Ite
     for ever.
     """
     expires = DELETE in settings.cleanup_policy and settings.retention_ms >= 0
-    span_ms, run, size = min(settings.segment_ms, settings.retention_ms), list[Segment](), 0
+    span_ms = min(settings.segment_ms, settings.retention_ms)
+    run = list[Segment]()
+    size = 0
     for segment in segments:
         if run and (size + segment.size > settings.segment_bytes or (expires and _span_ms(run[0], segment) > span_ms)):
             yield run
-            run, size = [], 0
+            run = []
+            size = 0
         run.append(segment)
         size += segment.size
     yield run
@@ -149,7 +154,11 @@ class Compaction:
     def __init__(
         self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, now_ms: int
     ) -> None:
-        self._files, self._segments, self._writer, self._log, self._now_ms = files, segments, writer, log, now_ms
+        self._files = files
+        self._segments = segments
+        self._writer = writer
+        self._log = log
+        self._now_ms = now_ms
         self._ends = {segment: following.base for segment, following in pairwise(log.segments)}
         self._epoch_starts = {epoch.start for epoch in log.epochs[1:]}
         self._newest: dict[bytes, int] = {}  # key → offset
@@ -191,7 +200,8 @@ class Compaction:
 
     async def _batches(self, segment: Segment) -> AsyncIterator[tuple[Buffer, int, BatchHeader]]:
         """Yield each batch of a segment as a buffer, its position in that buffer, and its header."""
-        offset, until = segment.base, self._ends[segment]
+        offset = segment.base
+        until = self._ends[segment]
         while True:
             found = await self._log.reader.read(segment, offset, STREAMS_READ_BYTES, until)
             if not found.chunks:
@@ -224,7 +234,8 @@ class Compaction:
 
     async def _replace(self, run: Sequence[Segment]) -> None:
         """Replace a run of segments with one compacted segment. Raises FileNotFoundError if the log has changed meanwhile."""
-        log, last = self._log, run[-1]
+        log = self._log
+        last = run[-1]
         compacted = Segment(SegmentName(run[0].base, last.name.version, last.name.round + 1))
         compacted.written = max([each.written for each in run if each.written is not None], default=None)
         written = compacted.name.path(log.name) + TEMP_SUFFIX
@@ -246,7 +257,8 @@ class Compaction:
         await self._segments.remove([written])
 
     async def _write(self, run: Sequence[Segment], compacted: Segment, written: str) -> None:
-        pieces, size = list[Buffer](), 0
+        pieces = list[Buffer]()
+        size = 0
         async with self._files.use(written, create=True) as file:
             for segment in run:
                 async for data, at, batch in self._batches(segment):
@@ -258,7 +270,8 @@ class Compaction:
                         compacted.added(batch.base, len(piece), header(piece).last_ms)
                     if compacted.size - size >= STREAMS_READ_BYTES:
                         await file.write(size, pieces)
-                        pieces, size = [], compacted.size
+                        pieces = []
+                        size = compacted.size
             await file.write(size, pieces)
             await file.sync()
         self._files.forget(written)

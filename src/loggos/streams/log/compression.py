@@ -63,11 +63,14 @@ def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
             return found
         if bytes(body[: len(_XERIAL)]) != _XERIAL:
             return bytes(cramjam.snappy.decompress_raw(body, max_output_size=size_max))
-        blocks, at, left = [], _XERIAL_BYTES, size_max
+        blocks = []
+        at = _XERIAL_BYTES
+        left = size_max
         while at < len(body):
             end = at + 4 + int.from_bytes(body[at : at + 4], "big")
             blocks.append(bytes(cramjam.snappy.decompress_raw(body[at + 4 : end], max_output_size=left)))
-            at, left = end, left - len(blocks[-1])
+            at = end
+            left = left - len(blocks[-1])
         return b"".join(blocks)
     except cramjam.OutputLimitExceededError:
         raise DecompressedTooLarge(f"a batch decompresses to more than {size_max} bytes") from None
@@ -77,7 +80,8 @@ def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
 
 def compress(body: Buffer, codec: int, level: int | None = None) -> bytes:
     """Compress a batch's records. `level` applies to gzip and zstd; None is the codec's default."""
-    cramjam, name = _codecs(), CODECS[codec]
+    cramjam = _codecs()
+    name = CODECS[codec]
     if name == "lz4":
         return _lz4(cramjam, memoryview(body))
     if name == "snappy":

@@ -15,7 +15,9 @@ class CachedFile:
     __slots__ = ("file", "path", "users")
 
     def __init__(self, path: str, file: File) -> None:
-        self.path, self.file, self.users = path, file, 0
+        self.path = path
+        self.file = file
+        self.users = 0
 
 
 def files_max(env: Environment) -> int:
@@ -28,7 +30,8 @@ class FileCache:
     """Keeps a bounded number of files open, and never closes one that is in use."""
 
     def __init__(self, env: Environment) -> None:
-        self._env, self._open_max = env, files_max(env)
+        self._env = env
+        self._open_max = files_max(env)
         self._cached: dict[str, CachedFile] = {}  # by path, least recently used first
 
     @property

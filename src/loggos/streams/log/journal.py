@@ -51,7 +51,9 @@ class SharedJournal:
     """The shared journal. Call `await open()` before anything else."""
 
     def __init__(self, disk: Disk, directory: str, size: int = STREAMS_JOURNAL_BYTES) -> None:
-        self._disk, self._directory, self._half = disk, directory, size // 2
+        self._disk = disk
+        self._directory = directory
+        self._half = size // 2
         self.entry_max = min(STREAMS_JOURNALED_BYTES, self._half // 4)  # the most record bytes of one partition in a block
         self._files: list[File] = []
         self._at = 0  # the index of the active file
@@ -84,13 +86,12 @@ class SharedJournal:
         if not any(found):
             return []
         self._at = max((0, 1), key=lambda at: found[at][-1].number if found[at] else 0)
-        last, other = found[self._at], found[1 - self._at]
-        self._position, self._number, self._first, self._needed = (
-            last[-1].end,
-            last[-1].number + 1,
-            last[0].number,
-            last[-1].needed,
-        )
+        last = found[self._at]
+        other = found[1 - self._at]
+        self._position = last[-1].end
+        self._number = last[-1].number + 1
+        self._first = last[0].number
+        self._needed = last[-1].needed
         blocks = [block for block in (*other, *last) if block.number >= self._needed]
         if [block.number for block in blocks] != list(range(self._needed, self._number)):
             raise DamageError(self._files[1 - self._at].path, 0, "a part of the journal is missing")
@@ -115,19 +116,24 @@ class SharedJournal:
         assert self.is_other_free
         await self.write([])
         self.is_other_free = False
-        self._at, self._position, self._first = 1 - self._at, 0, self._number
+        self._at = 1 - self._at
+        self._position = 0
+        self._first = self._number
 
     def free_other(self) -> None:
         """Record that the inactive file's entries are all in the partitions' files."""
-        self.is_other_free, self._needed = True, self._first
+        self.is_other_free = True
+        self._needed = self._first
 
     async def write(self, entries: Sequence[JournalEntry]) -> None:
         """Write and sync one block, which must fit into the active file. Raises StorageError or OutOfSpaceError."""
         body: list[Buffer] = [_BLOCK.pack(self._number, self._needed)]
         for entry in entries:
-            name, size = entry.partition.encode(), sum(map(len, entry.chunks))
+            name = entry.partition.encode()
+            size = sum(map(len, entry.chunks))
             body += (_ENTRY.pack(len(name), entry.version, entry.follows, size), name, *entry.chunks)
-        size, crc = sum(map(len, body)), 0
+        size = sum(map(len, body))
+        crc = 0
         for chunk in body:
             crc = crc32c(chunk, crc)
         padded = _padded(size - _BLOCK.size)
@@ -149,7 +155,9 @@ def _padded(size: int) -> int:
 
 def _blocks(data: bytes) -> list[_Block]:
     """Return the intact, consecutively numbered blocks at the start of a file."""
-    found, at, view = list[_Block](), 0, memoryview(data)
+    found = list[_Block]()
+    at = 0
+    view = memoryview(data)
     while True:
         block = _block(view, at)
         if block is None or (found and block.number != found[-1].number + 1):
@@ -165,7 +173,8 @@ def _block(data: memoryview, at: int) -> _Block | None:
     body = data[at + _HEAD.size : at + _HEAD.size + size]
     if len(body) < max(size, _BLOCK.size) or crc32c(body) != crc:
         return None
-    entries, position = list[JournalEntry](), _BLOCK.size
+    entries = list[JournalEntry]()
+    position = _BLOCK.size
     while position < size:
         length, version, follows, records = _ENTRY.unpack_from(body, position)
         start = position + _ENTRY.size + length

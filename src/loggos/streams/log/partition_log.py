@@ -57,7 +57,8 @@ class PartitionLog:
     """
 
     def __init__(self, name: str, files: FileCache, wake: Callable[[PartitionLog], None]) -> None:
-        self.name, self._wake = name, wake
+        self.name = name
+        self._wake = wake
         self.reader = SegmentReader(name, files)
         self.settings = DEFAULTS
         self.start = self.end = self.flushed = 0
@@ -159,7 +160,9 @@ class PartitionLog:
             if end < self.submitted:
                 self.truncate_to = end if self.truncate_to is None else min(end, self.truncate_to)
                 self.submitted = end
-            self.end, self.flushed, self.filed = end, min(self.flushed, end), min(self.filed, end)
+            self.end = end
+            self.flushed = min(self.flushed, end)
+            self.filed = min(self.filed, end)
             del self.recent[self._recent_index(end) :]
             self.unfiled = sum([len(batch.records) for batch in self.pending()])
             self.epochs = [epoch for epoch in self.epochs if epoch.start < end]
@@ -183,7 +186,11 @@ class PartitionLog:
 
     def reset(self, start: int) -> None:
         """Discard the whole log, and continue at this offset."""
-        self.recent, self.epochs, self.truncate_to, self.unfiled, self.compacted = [], [], None, 0, ()
+        self.recent = []
+        self.epochs = []
+        self.truncate_to = None
+        self.unfiled = 0
+        self.compacted = ()
         self.start = self.end = self.flushed = self.submitted = self.filed = self.reset_to = start
         self.sparse_end = 0
         self.truncations += 1
@@ -208,7 +215,8 @@ class PartitionLog:
         size = self.segments[-1].size + self.unfiled if self.segments else 0
         if not size:
             return not self.segments
-        batch, settings = self.recent[self._recent_index(self.submitted)], self.settings
+        batch = self.recent[self._recent_index(self.submitted)]
+        settings = self.settings
         age_ms = self._active_age_ms(batch)
         is_old = age_ms > settings.segment_ms or age_ms > settings.max_compaction_lag_ms  # the last segment is not compacted
         return is_old or size + len(batch.records) > settings.segment_bytes
@@ -237,7 +245,8 @@ class PartitionLog:
             return ()
         taken = self.recent[self._recent_index(self.submitted) :]
         used = self.segments[-1].size + self.unfiled
-        size, bytes_left = sum([len(batch.records) for batch in taken]), self.settings.segment_bytes - used
+        size = sum([len(batch.records) for batch in taken])
+        bytes_left = self.settings.segment_bytes - used
         while size > bytes_left and len(taken) > (0 if used else 1):
             size -= len(taken.pop().records)
         if taken:
@@ -285,7 +294,9 @@ class PartitionLog:
             if offset < self.filed or not recent:
                 return None
             position = 0  # the offset is in a gap that compaction left, after everything in the segments
-        found, size, end = list[Buffer](), 0, offset
+        found = list[Buffer]()
+        size = 0
+        end = offset
         while position < len(recent):
             batch = recent[position]
             position += 1
@@ -304,7 +315,8 @@ class PartitionLog:
         Records that are deleted or compacted during the read are not returned, because the list of aborted transactions does not
         cover them any more.
         """
-        cursor, start = offset, self.start
+        cursor = offset
+        start = self.start
         while cursor < until and self.segments:
             segment = self.segments[self._segment_at(cursor)]
             try:
@@ -362,7 +374,8 @@ class PartitionLog:
         `newest_ms` is only an upper bound: its record may be deleted, compacted away or not yet committed. Then a binary search
         over the time index finds the largest timestamp that is left. Raises CorruptRecordsError if a batch is damaged.
         """
-        low_ms, best = 0, None
+        low_ms = 0
+        best = None
         high_ms = probe_ms = self.newest_ms
         while low_ms <= high_ms:
             found = await self.record_at(probe_ms, until)

@@ -13,7 +13,9 @@ from loggos.streams.log.producers import Producers
 async def rebuild_producers(log: PartitionLog) -> None:
     """Read the log until its producer state is complete. Concurrent appends and truncations are taken into account."""
     while not log.producers.is_whole:
-        stale, cuts, offset = log.producers, log.producers.cuts, log.start
+        stale = log.producers
+        cuts = log.producers.cuts
+        offset = log.start
         rebuilt = Producers()
         if offset:
             rebuilt.begin()

@@ -139,7 +139,8 @@ class Producers:
     def _check_sequence(self, batch: BatchHeader, known: ProducerState | None, is_oldest: bool) -> BatchMetadata | None:
         if not self.is_whole:
             raise SequenceError(Code.LEADER_NOT_AVAILABLE, "the partition's producer state is being rebuilt")
-        first, last = batch.sequence, (batch.sequence + batch.last_delta) % SEQUENCES
+        first = batch.sequence
+        last = (batch.sequence + batch.last_delta) % SEQUENCES
         label = f"producer {batch.producer}"
         if known is None:
             if first and batch.is_transactional and not is_oldest and self.is_new(batch.producer):
@@ -162,7 +163,9 @@ class Producers:
 
     def appended(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:
         """Update the state for an appended batch, which is at position `at` of `records`."""
-        producer, attributes, end = batch.producer, batch.attributes, batch.base + batch.last_delta + 1
+        producer = batch.producer
+        attributes = batch.attributes
+        end = batch.base + batch.last_delta + 1
         if producer < 0:
             return
         known = self.known.get(producer)
@@ -178,7 +181,8 @@ class Producers:
             marker = marker_of(records, at)
             if marker is not None:
                 self._end(batch, first, marker.is_commit)
-                first, marked = -1, (marker.number, end)
+                first = -1
+                marked = (marker.number, end)
         else:
             last = (batch.sequence + batch.last_delta) % SEQUENCES
             kept = (*kept[1 - BATCHES_KEPT :], BatchMetadata(batch.sequence, last, batch.base, end))
@@ -191,7 +195,8 @@ class Producers:
             return  # the transaction wrote nothing to this partition
         self._ended.append(CompletedTransaction(first, marker.end))
         if len(self._ended) > TRANSACTIONS_UNREPLICATED_MAX:  # merge the oldest two, which only delays the last stable offset
-            oldest, next_one = self._ended.popleft(), self._ended.popleft()
+            oldest = self._ended.popleft()
+            next_one = self._ended.popleft()
             self._ended.appendleft(CompletedTransaction(min(oldest.first, next_one.first), next_one.end))
         if not is_commit:
             self.aborted_index.add(Aborted(marker.producer, first, marker.base))
@@ -232,7 +237,8 @@ class Producers:
         for each in (self.known, self.open, self._ended, self._undo_log):
             each.clear()
         self.aborted = []
-        self._forgotten, self.is_whole = _MAX_PRODUCER_ID, True
+        self._forgotten = _MAX_PRODUCER_ID
+        self.is_whole = True
 
     def forget_idle(self, start: int = 0) -> None:
         """Expire the producers that have appended nothing since the last call, and the aborted transactions before `start`."""
@@ -262,8 +268,11 @@ class Producers:
     def unpack(self, packed: bytes, end: int) -> None:
         """Restore the state at that end of the log. Aborted transactions that were spilled must be loaded first."""
         found = msgspec.msgpack.decode(packed, type=_Packed)
-        self.known, self._ended = found.known, deque(found.ended)
+        self.known = found.known
+        self._ended = deque(found.ended)
         for aborted in found.aborted:
             self.aborted_index.add(aborted)
         self.open = {producer: known.first for producer, known in found.known.items() if known.first >= 0}
-        self._turn, self._forgotten, self._undo_floor = found.turn, found.forgotten, end
+        self._turn = found.turn
+        self._forgotten = found.forgotten
+        self._undo_floor = end

@@ -106,7 +106,8 @@ def _varint(data: Buffer, at: int) -> tuple[int, int]:
     second = data[at + 1]
     if second < 0x80 and not byte & 1:  # 64 to 8,191: most lengths and offsets
         return ((byte - 0x80) >> 1) + (second << 6), at + 2
-    number, shift = byte & 0x7F, 7
+    number = byte & 0x7F
+    shift = 7
     while byte >= 0x80:
         at += 1
         byte = data[at]

@@ -38,7 +38,9 @@ def checkpoint_of(log: PartitionLog) -> PartitionCheckpoint | None:
 
 def restore(log: PartitionLog, saved: PartitionCheckpoint) -> None:
     """Restore a log to the state in its checkpoint."""
-    log.start, log.end, log.compacted = saved.start, saved.until, saved.compacted
+    log.start = saved.start
+    log.end = saved.until
+    log.compacted = saved.compacted
     log.sparse_end = saved.sparse_end
     log.epochs = [epoch for epoch in saved.epochs if epoch.start < log.end]
     log.segments = [Segment.from_summary(summary) for summary in saved.segments]
@@ -103,12 +105,16 @@ class _SegmentScan:
     """Scans one segment file from its known size on, and accepts the batches up to the offset `until`."""
 
     def __init__(self, log: PartitionLog, segment: Segment, until: int) -> None:
-        self._log, self._segment, self._until = log, segment, until
+        self._log = log
+        self._segment = segment
+        self._until = until
         self._end = log.end if segment.size else segment.base
 
     async def run(self, file: File) -> bool:
         """Scan the file, and return whether all of it was accepted."""
-        segment, size, wanted = self._segment, await file.size(), STREAMS_READ_BYTES
+        segment = self._segment
+        size = await file.size()
+        wanted = STREAMS_READ_BYTES
         while segment.size < size:
             before = segment.size
             is_over = self._take_whole(await file.read(before, wanted))

@@ -22,7 +22,9 @@ class _Extent(NamedTuple):
 
 def start_after_retention(log: PartitionLog, now_ms: int) -> int:
     """Return the log start offset once the expired segments are deleted."""
-    settings, start, size = log.settings, log.start, log.size
+    settings = log.settings
+    start = log.start
+    size = log.size
     if DELETE not in settings.cleanup_policy:
         return start
     oldest_ms = now_ms - settings.retention_ms if settings.retention_ms >= 0 else 0

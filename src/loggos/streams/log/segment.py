@@ -64,7 +64,9 @@ class SegmentIndex:
     __slots__ = ("offsets", "positions", "times")
 
     def __init__(self) -> None:
-        self.offsets, self.positions, self.times = array("q"), array("q"), array("q")
+        self.offsets = array("q")
+        self.positions = array("q")
+        self.times = array("q")
 
     def add(self, offset: int, position: int, newest_ms: int) -> None:
         """Append an entry."""
@@ -99,7 +101,8 @@ class SegmentIndex:
 
 def decode_index(data: Buffer) -> SegmentIndex | None:
     """Decode an index file. Return None if it is incomplete or damaged."""
-    body, index = memoryview(data)[_CRC_BYTES:], SegmentIndex()
+    body = memoryview(data)[_CRC_BYTES:]
+    index = SegmentIndex()
     if len(data) < _CRC_BYTES or len(body) % 24 or int.from_bytes(data[:_CRC_BYTES], "little") != crc32c(body):
         return None
     size = len(body) // 3
@@ -148,7 +151,10 @@ class Segment:
     __slots__ = ("entries", "first_ms", "index", "name", "newest_ms", "saved", "size", "written")
 
     def __init__(self, name: SegmentName) -> None:
-        self.name, self.size, self.entries, self.saved = name, 0, 0, 0
+        self.name = name
+        self.size = 0
+        self.entries = 0
+        self.saved = 0
         self.first_ms = self.newest_ms = -1
         self.index: SegmentIndex | None = SegmentIndex()
         self.written: WriteTimes | None = None

@@ -22,7 +22,10 @@ class SegmentManager:
     """Manages the segment files of all partitions. `version` is the next segment's version, which is never reused."""
 
     def __init__(self, disk: Disk, directory: str, files: FileCache, checkpoint: CheckpointFile) -> None:
-        self._disk, self._directory, self._files, self._checkpoint = disk, directory, files, checkpoint
+        self._disk = disk
+        self._directory = directory
+        self._files = files
+        self._checkpoint = checkpoint
         self.version = 0
         self._obsolete: list[str] = []  # files that no log uses any more; they outlast a change that ran out of space
 
@@ -86,7 +89,8 @@ class SegmentManager:
         size, newest_ms = await log.reader.position(segment, end)
         index = await log.reader.index(segment)
         index.truncate(size)
-        segment.size, segment.newest_ms = size, newest_ms
+        segment.size = size
+        segment.newest_ms = newest_ms
 
     async def replace(self, log: PartitionLog, old: Sequence[Segment], new: Segment, written: str) -> None:
         """Replace adjacent segments with a compacted one. `written` is the temporary path of its complete, synced file."""

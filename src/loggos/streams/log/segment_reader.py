@@ -25,15 +25,18 @@ class SegmentReader:
     """Reads the segments of one partition. Its methods raise CorruptRecordsError where a file is damaged."""
 
     def __init__(self, partition: str, files: FileCache) -> None:
-        self._partition, self._files = partition, files
+        self._partition = partition
+        self._files = files
 
     async def headers(self, segment: Segment, position: int) -> AsyncGenerator[tuple[int, BatchHeader], None]:
         """Yield the position and header of each batch from this position on. Raises FileNotFoundError if the file is gone."""
         async with self._files.use(segment.name.path(self._partition)) as file:
-            data, start = b"", position
+            data = b""
+            start = position
             while position < segment.size:
                 if position + HEADER_BYTES > start + len(data):
-                    data, start = await file.read(position, min(STREAMS_INDEX_BYTES, segment.size - position)), position
+                    data = await file.read(position, min(STREAMS_INDEX_BYTES, segment.size - position))
+                    start = position
                 batch = BatchHeader(*HEADER.unpack_from(data, position - start))
                 if not HEADER_BYTES <= batch.size <= segment.size - position:
                     raise CorruptRecordsError(f"a batch declares an invalid size of {batch.size} bytes")
@@ -63,7 +66,8 @@ class SegmentReader:
         return found
 
     async def _rebuild_index(self, segment: Segment) -> SegmentIndex:
-        index, newest_ms = SegmentIndex(), -1
+        index = SegmentIndex()
+        newest_ms = -1
         try:
             async for position, batch in self.headers(segment, 0):
                 if not index.positions or position - index.positions[-1] >= STREAMS_INDEX_BYTES:
@@ -100,8 +104,12 @@ class SegmentReader:
 
     async def read(self, segment: Segment, offset: int, size_max: int, until: int) -> ReadResult:
         """Return whole batches from the one that holds `offset` up to `until`. The first one may exceed `size_max`."""
-        position, at, wanted = (await self.index(segment)).position(offset), 0, max(size_max, HEADER_BYTES)
-        data, first, end = memoryview(b""), -1, offset
+        position = (await self.index(segment)).position(offset)
+        at = 0  # the next batch's position in `data`, which starts at `position` in the file
+        wanted = max(size_max, HEADER_BYTES)
+        data = memoryview(b"")
+        first = -1  # the position in `data` of the first batch to return
+        end = offset
         async with self._files.use(segment.name.path(self._partition)) as file:
             while position + at < segment.size:
                 size = (
@@ -114,13 +122,15 @@ class SegmentReader:
                 if at + size > len(data):
                     if first >= 0:
                         break
-                    position, at = position + at, 0
+                    position += at
+                    at = 0
                     data = memoryview(await file.read(position, min(max(size, wanted), segment.size - position)))
                     continue
                 batch = header(data, at)
                 if batch.end > until or (first >= 0 and at + batch.size - first > size_max):
                     break
                 if batch.end > offset:
-                    first, end = at if first < 0 else first, batch.end
+                    first = at if first < 0 else first
+                    end = batch.end
                 at += batch.size
         return ReadResult([data[first:at]] if first >= 0 else [], end)

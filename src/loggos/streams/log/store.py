@@ -101,7 +101,8 @@ class PartitionStore:
         self._env.spawner.spawn(self._repeat(STREAMS_RETENTION_MS, self._compact_due), "compact-partitions")
 
     async def _open_partition(self, name: str, names: Sequence[SegmentName], limit: asyncio.Semaphore) -> None:
-        log, wanted = self._log(name), live_segments(names)
+        log = self._log(name)
+        wanted = live_segments(names)
         saved = await self._load_checkpoint(log, limit)
         self._segments.version = max(self._segments.version, *[each.version + 1 for each in names])
         # Retention or compaction may have changed the files after the checkpoint of a clean stop was written.
@@ -136,7 +137,8 @@ class PartitionStore:
         try:
             entries = await self._journal.open(self._checkpoint.journal)
         except DamageError as damage:
-            self._journal_damage, entries = damage, []
+            self._journal_damage = damage
+            entries = []
         for entry in entries:
             self._segments.version = max(self._segments.version, entry.version + 1)
             log = self._logs.get(entry.partition)
@@ -329,7 +331,8 @@ class PartitionStore:
         """Write a segment's index file if the index has grown. An index with one entry needs no file."""
         if segment.index is None or len(segment.index.offsets) <= max(segment.saved, 1):
             return
-        saved, encoded = len(segment.index.offsets), segment.index.encoded()
+        saved = len(segment.index.offsets)
+        encoded = segment.index.encoded()
         path = segment.name.path(log.name, INDEX)
         try:
             cached = await self.files.acquire(path)

@@ -40,7 +40,8 @@ class TimestampValidator:
             reason = f"the timestamp {batch.last_ms} is after the topic's limit of {newest_ms}: check the producer's clock"
             raise KafkaError(Code.INVALID_TIMESTAMP, reason)
         if settings.message_timestamp_before_max_ms == FOREVER:
-            self._settings, self._accepted_until_ms = settings, newest_ms
+            self._settings = settings
+            self._accepted_until_ms = newest_ms
         else:
             _reject_old(records, batch, settings, now_ms - settings.message_timestamp_before_max_ms)
         return batch

@@ -71,7 +71,11 @@ class PartitionWriter:
         written: Callable[[Sequence[PartitionLog]], None],
         recent_max: int,
     ) -> None:
-        self._env, self._files, self._segments, self._journal, self._written = env, files, segments, journal, written
+        self._env = env
+        self._files = files
+        self._segments = segments
+        self._journal = journal
+        self._written = written
         self._recent_max = recent_max
         self._dirty: dict[PartitionLog, None] = {}
         self._woken = asyncio.Event()
@@ -113,7 +117,8 @@ class PartitionWriter:
                 self._stopped.set()
 
     async def _write_group(self) -> None:
-        dirty, self._dirty = list(self._dirty), {}
+        dirty = list(self._dirty)
+        self._dirty = {}
         self._write_ticks = 0
         if self._rolls:
             await self._roll_requested()
@@ -134,7 +139,8 @@ class PartitionWriter:
         if not self._out_of_space:
             logger.warning("partitions reject writes: %s", reason)
         for log in logs:
-            self._out_of_space[log], log.write_error = None, reason
+            self._out_of_space[log] = None
+            log.write_error = reason
             log.on_write_error()
             self._env.loop.call_later(STREAMS_FULL_RETRY_MS / 1000, self.wake, log)
 
@@ -201,7 +207,8 @@ class PartitionWriter:
         self, taken: Sequence[tuple[PartitionLog, Sequence[CachedBatch]]], follows: Mapping[PartitionLog, int]
     ) -> tuple[list[tuple[PartitionLog, JournalEntry]], list[PartitionLog]]:
         """Return the entries for the journal, and the logs that write directly to their segments."""
-        entries, alone = list[tuple[PartitionLog, JournalEntry]](), list[PartitionLog]()
+        entries = list[tuple[PartitionLog, JournalEntry]]()
+        alone = list[PartitionLog]()
         for log, batches in taken:
             chunks = [batch.records for batch in batches]
             if sum(map(len, chunks)) > self._journal.entry_max or (len(taken) == 1 and batches[0].base == log.filed):
@@ -212,14 +219,16 @@ class PartitionWriter:
 
     async def _write_journal(self, entries: Sequence[tuple[PartitionLog, JournalEntry]]) -> None:
         """Write the entries to the journal, in as many blocks as necessary."""
-        block, size = list[JournalEntry](), 0
+        block = list[JournalEntry]()
+        size = 0
         for log, entry in entries:
             more = entry_size(entry.partition, sum(map(len, entry.chunks)))
             if not self._journal.has_space(size + more):
                 if block:
                     await self._journal.write(block)
                 await self._switch_journal()
-                block, size = [], 0
+                block = []
+                size = 0
             block.append(entry)
             size += more
             self._journaled[log] = None
@@ -231,7 +240,8 @@ class PartitionWriter:
         while not self._journal.is_other_free:
             await self._until_released()
         await self._journal.switch_file()
-        journaled, self._journaled = list(self._journaled), {}
+        journaled = list(self._journaled)
+        self._journaled = {}
         self.drain_journal(journaled)
 
     def drain_journal(self, logs: Sequence[PartitionLog]) -> None:
@@ -328,7 +338,8 @@ class PartitionWriter:
 
         All files are written before any is synced, because that makes the syncs faster.
         """
-        pending, is_done = await self._prepare_writes(logs), True
+        pending = await self._prepare_writes(logs)
+        is_done = True
         written = []
         for job in pending:
             try:

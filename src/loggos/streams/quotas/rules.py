@@ -46,10 +46,10 @@ class Quota(Record, frozen=True):
 
 
 class ChangeQuota(Command, frozen=True, tag=60):
-    """Set the limits in `told` for an entity, and remove those in `dropped`."""
+    """Set `limits` for an entity, and remove those in `dropped`."""
 
     entity: Entity
-    told: tuple[tuple[str, str], ...]
+    limits: tuple[tuple[str, str], ...]
     dropped: tuple[str, ...] = ()
 
 
@@ -72,7 +72,7 @@ class Quotas:
         found = self.quotas.get(command.entity)
         if found is None and len(self.quotas) >= QUOTAS_MAX:
             raise CommandRejectedError(f"the limit of {QUOTAS_MAX} quotas is reached: delete some")
-        limits = {**dict(found.limits if found is not None else ()), **dict(command.told)}
+        limits = {**dict(found.limits if found is not None else ()), **dict(command.limits)}
         kept = tuple(sorted([(name, value) for name, value in limits.items() if name not in command.dropped]))
         if kept:
             self.quotas.put(Quota(command.entity, kept))

@@ -18,7 +18,9 @@ class _Usage:
     __slots__ = ("amount", "at_s", "rate")
 
     def __init__(self, rate: float, at_s: float) -> None:
-        self.amount, self.rate, self.at_s = 0.0, rate, at_s
+        self.amount = 0.0
+        self.rate = rate
+        self.at_s = at_s
 
     def left(self, now_s: float) -> float:
         """Return the usage that has not drained by this time."""
@@ -47,7 +49,9 @@ class QuotaThrottle:
         if usage is None:
             self._evict_if_full(now_s)
             usage = self._usage[limit, entity] = _Usage(rate, now_s)
-        usage.amount, usage.rate, usage.at_s = usage.left(now_s) + amount, rate, now_s
+        usage.amount = usage.left(now_s) + amount
+        usage.rate = rate
+        usage.at_s = now_s
         return min(ceil(max(0.0, usage.amount / rate - QUOTA_BURST_S) * 1000), QUOTA_WAIT_MS_MAX)
 
     def _evict_if_full(self, now_s: float) -> None:

@@ -80,7 +80,8 @@ class FollowerConnection(asyncio.BufferedProtocol):
     """An incoming connection from a broker that leads partitions. `on_closed(self)` is called when it has closed."""
 
     def __init__(self, broker: FollowerContext, on_closed: Callable[[FollowerConnection], None]) -> None:
-        self._broker, self._on_closed = broker, on_closed
+        self._broker = broker
+        self._on_closed = on_closed
         self._opened: dict[PartitionKey, PartitionId] = {}
         self._early: dict[
             PartitionKey, tuple[PartitionId, LeaderLog]
@@ -122,7 +123,8 @@ class FollowerConnection(asyncio.BufferedProtocol):
 
     def _received(self, kind: ReplicaFrame, body: memoryview) -> None:
         if not self._is_greeted:
-            own, hello = self._broker.hello(), decode_hello(body) if kind is ReplicaFrame.HELLO else None
+            own = self._broker.hello()
+            hello = decode_hello(body) if kind is ReplicaFrame.HELLO else None
             if hello is None or (hello.protocol, hello.cell) != (PROTOCOL, own.cell):
                 raise PeerError("the peer is not a broker of this cluster")
             self._is_greeted = True
@@ -207,7 +209,8 @@ class FollowerConnection(asyncio.BufferedProtocol):
         The count in FLUSHED includes the frames of rejected partitions. The leader does not take those as acknowledged, because
         it has received REFUSED first.
         """
-        due, count = self._pending_acks, 0
+        due = self._pending_acks
+        count = 0
         while due and self._is_done(due[0]):
             done = due.popleft()
             if done.message is None:

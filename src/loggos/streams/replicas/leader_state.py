@@ -22,7 +22,8 @@ class LeaderState:
 
     def __init__(self, node: int, row: PartitionRow, end: int, known: int) -> None:
         assert row.leader == node
-        self.epoch, self.epoch_start = row.leader_epoch, end
+        self.epoch = row.leader_epoch
+        self.epoch_start = end
         self.own = next(replica for replica in row.isr if replica.node == node)
         self.row = row
         self.watermark = known

@@ -86,8 +86,12 @@ class ReplicaLink(asyncio.Protocol):
         self._error = ""  # why a connection failed since the follower last made progress
         self.unreachable = ""  # the same, once that has lasted for REPLICA_IDLE_LOOKS_MAX checks
         self._reading: dict[RemoteReplica, None] = {}  # a task reads their files, or waits for its turn
-        self._env, self._address, self._hello, self._reached = env, address, hello, reached
-        self._on_welcome, self._throttle = welcomed, throttle
+        self._env = env
+        self._address = address
+        self._hello = hello
+        self._reached = reached
+        self._on_welcome = welcomed
+        self._throttle = throttle
         self._catching_up = asyncio.Semaphore(REPLICA_CATCH_UP_PARTITIONS)
         self._progress = asyncio.Event()  # set when an acknowledgement arrives or the connection breaks
         self.remotes: dict[PartitionKey, RemoteReplica] = {}
@@ -145,7 +149,9 @@ class ReplicaLink(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         if self._is_up:
             self.lost_s = self._env.clock.monotonic()
-        self._transport, self._is_up, self._replicas = None, False, None
+        self._transport = None
+        self._is_up = False
+        self._replicas = None
         self._sent.clear()
         self._out.clear()
         self._sent_bytes = self._sent_count = self._flushed_count = 0
@@ -232,7 +238,9 @@ class ReplicaLink(asyncio.Protocol):
         welcome = decode_hello(body) if kind is ReplicaFrame.WELCOME else None
         if welcome is None or welcome.node != self.node or welcome.protocol != PROTOCOL:
             raise PeerError("the peer is not the expected broker")
-        was, self._is_up, self.lost_s = self._replicas, True, None
+        was = self._replicas
+        self._is_up = True
+        self.lost_s = None
         self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.part)
         self._needs_aligned_start = not welcome.starts_inside_batches
         for remote in list(self.remotes.values()) if self._replicas != was else ():
@@ -323,7 +331,8 @@ class ReplicaLink(asyncio.Protocol):
     async def _read_run(self, remote: RemoteReplica) -> None:
         """Send consecutive pieces of one partition, reading each while the follower writes the one before. Taking turns piece by
         piece would reopen a file on both brokers for every piece, once there are more partitions than open files."""
-        transport, until = self._transport, 0
+        transport = self._transport
+        until = 0
         for _ in range(REPLICA_CATCH_UP_RUN):
             wait_s = self._throttle(self.node, remote, await self._read_piece(remote))
             previous, until = until, self._sent_count

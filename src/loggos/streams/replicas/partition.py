@@ -90,9 +90,13 @@ class PartitionContext(Protocol):
         """The replication links, by node id."""
 
     @property
-    def full_nodes(self) -> Collection[int]: ...  # the nodes whose disks are full
+    def full_nodes(self) -> Collection[int]:
+        """The nodes whose disks are full."""
+
     @property
-    def level(self) -> int: ...  # the active feature level
+    def level(self) -> int:
+        """The cluster's active feature level."""
+
     def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
         """Propose a command. `answer` receives its outcome, or None if it was not accepted or the outcome is unknown."""
         ...
@@ -112,7 +116,11 @@ class LocalReplica:
     LEADING: ClassVar[type[LeaderState]] = LeaderState
 
     def __init__(self, broker: PartitionContext, row: Row, log: PartitionLog, min_isr: int) -> None:
-        self._broker, self.node, self.row, self.log, self.min_isr = broker, broker.node, row, log, min_isr
+        self._broker = broker
+        self.node = broker.node
+        self.row = row
+        self.log = log
+        self.min_isr = min_isr
         self._timestamps = TimestampValidator(broker.clock)
         self._remotes: dict[int, RemoteReplica] = {}
         self._is_proposing = False  # an ISR change or a log end report is in flight
@@ -124,11 +132,8 @@ class LocalReplica:
         self._broker_epoch = 0
         self.leader_state: LeaderState | None = None
         self.traffic = TopicTraffic()  # the broker replaces it with the counters of the topic
-        self._producers: dict[int, Waiting] = {
-            ACKS_ALL: deque(),
-            ACKS_INTERNAL: deque(),
-            1: deque(),
-        }  # by acks; each is ordered by end offset
+        # The waiting batches by acks. Each queue is ordered by end offset.
+        self._producers: dict[int, Waiting] = {ACKS_ALL: deque(), ACKS_INTERNAL: deque(), 1: deque()}
         self._readers: dict[Callable[[], None], None] = {}
         self._truncated_epoch = 0  # the leader epoch for which the log has been truncated to match its leader's
         self._follower_watermark = log.start  # the high watermark as the leaders reported it
@@ -140,9 +145,11 @@ class LocalReplica:
 
     def update(self, row: Row, broker_epoch: int) -> None:
         """Apply the partition's row, which may start or end leadership. `broker_epoch` is 0 for an unregistered broker."""
-        self.row, self._broker_epoch = row, broker_epoch
+        self.row = row
+        self._broker_epoch = broker_epoch
         self.log.is_fully_replicated = len(row.isr) == len(row.replicas)
-        leads = self.log.is_read = row.leader == self.node and broker_epoch != 0 and row.leader_part == broker_epoch
+        leads = row.leader == self.node and broker_epoch != 0 and row.leader_part == broker_epoch
+        self.log.is_read = leads
         if not leads:
             self._stop_leading()
         elif self.leader_state is not None and self.leader_state.epoch == row.leader_epoch:
@@ -167,7 +174,8 @@ class LocalReplica:
 
     def _stop_leading(self) -> None:
         if self.leader_state is not None:
-            self._follower_watermark, self.leader_state = self.leader_state.watermark, None
+            self._follower_watermark = self.leader_state.watermark
+            self.leader_state = None
             self._lag = LagDetector()
             self._stalls = self._excluded = ()
         for node, remote in self._remotes.items():
@@ -197,10 +205,8 @@ class LocalReplica:
         """
         end = self.log.end
         if self._truncated_epoch != self.row.leader_epoch:
-            self._truncated_epoch, end = (
-                self.row.leader_epoch,
-                truncation_offset(self.log.epochs, end, leader_log.epochs, leader_log.end),
-            )
+            self._truncated_epoch = self.row.leader_epoch
+            end = truncation_offset(self.log.epochs, end, leader_log.epochs, leader_log.end)
         if end < leader_log.start or self._is_compacted_beyond(end):
             self.log.reset(leader_log.start)
         else:
@@ -234,19 +240,20 @@ class LocalReplica:
         if self.leader_state is not None:
             self.leader_state.on_flushed(replica, end)
             self._on_watermark_moved()
-            if (
-                len(self.row.isr) < len(self.row.replicas) or self._broker.full_nodes
-            ):  # otherwise none can join, and failures trigger their own review
+            # With a complete ISR and no full disk, an acknowledgement changes nothing. Failures trigger their own review.
+            if len(self.row.isr) < len(self.row.replicas) or self._broker.full_nodes:
                 self.review_isr()
 
     def review_isr(self) -> None:
         """Propose an ISR change if a replica has failed or caught up. It takes effect once it is committed."""
-        leader_state, topics = self.leader_state, self._broker.topics
+        leader_state = self.leader_state
+        topics = self._broker.topics
         if leader_state is None and self.log.is_in_memory:
             self._report_log_end()
         if leader_state is None or self._is_proposing or topics.partitions.get(self.row.key) is not self.row:
             return  # in the last case, `update` is about to be called
-        known, command = leader_state.watermark, leader_state.next_isr(topics, self._broker.full_nodes, self._excluded)
+        known = leader_state.watermark
+        command = leader_state.next_isr(topics, self._broker.full_nodes, self._excluded)
         if leader_state.watermark > known:  # a pending addition was dropped
             self._on_watermark_moved()
         if command is not None:
@@ -254,18 +261,19 @@ class LocalReplica:
             self._broker.propose(command, self._on_proposal_done)
 
     def check_followers(self) -> None:
-        """Find the followers that are unreachable or lag, and report why. Call this every PARTITION_REVIEW_MS, before
-        `review_isr`.
+        """Find the followers that are unreachable or lag, and report why.
+
+        Call this every PARTITION_REVIEW_MS, before `review_isr`.
         """
-        leader_state, links = self.leader_state, self._broker.links
+        leader_state = self.leader_state
+        links = self._broker.links
         if leader_state is None or not self._remotes:
             return
         ends = {replica.node: leader_state.end_of(replica) for replica in self.row.isr if replica.node != self.node}
         lagging = self._lag.check(ends, self.log.end)
         self._excluded = [node for node in self._remotes if node in lagging or links[node].unreachable]
-        lagging += [
-            stall.node for stall in self._stalls if stall.why == _LAG_REASON and stall.node not in ends
-        ]  # until it rejoins
+        # A follower that was removed for lagging keeps that reason until it rejoins the ISR.
+        lagging += [stall.node for stall in self._stalls if stall.why == _LAG_REASON and stall.node not in ends]
         reasons = {node: links[node].problem or remote.failure for node, remote in self._remotes.items()}
         self._report(tuple([Stall(node, reason or _LAG_REASON) for node, reason in reasons.items() if reason or node in lagging]))
         end, checks = self._quiet
@@ -295,16 +303,12 @@ class LocalReplica:
 
     def _report_log_end(self) -> None:
         """Report this replica's log end if all ISR members have lost their unsynced records. The longest log is then elected."""
-        row, topics, log = self.row, self._broker.topics, self.log
-        own = next((replica for replica in row.isr if replica.node == self.node), None)
+        row = self.row
+        topics = self._broker.topics
+        log = self.log
+        is_member = self.node in row.in_sync and self._broker_epoch != 0
         has_reported = any((each.node, each.part) == (self.node, self._broker_epoch) for each in row.offered)
-        if (
-            own is None
-            or not self._broker_epoch
-            or has_reported
-            or self._is_proposing
-            or any(map(topics.is_replica_live, row.isr))
-        ):
+        if not is_member or has_reported or self._is_proposing or any(map(topics.is_replica_live, row.isr)):
             return
         self._is_proposing = True
         last = log.epochs[-1].number if log.epochs else 0
@@ -318,8 +322,9 @@ class LocalReplica:
     # --- producing -----------------------------------------------------------------------------------------------------------
 
     def produce(self, records: memoryview, acks: int, on_done: AppendCallback, *, is_oldest: bool = False) -> None:
-        """Append one batch, and call `on_done` once with the result. `is_oldest` means that its producer has no earlier batch
-        outstanding.
+        """Append one batch, and call `on_done` once with the result.
+
+        `is_oldest` means that its producer has no earlier batch outstanding.
         """
         leader_state = self.leader_state
         if leader_state is None:
@@ -355,7 +360,7 @@ class LocalReplica:
         base = self._append(records, batch, leader_state)
         self.traffic.records_in += batch.records
         self.traffic.bytes_in += len(records)
-        # with acks=0 there is no response, but the request's buffer must still be released
+        # With acks=0 there is no response, but the request's buffer must still be released.
         self._producers[acks or 1].append((self.log.end, base, on_done))
 
     def _reject_sequence(self, rejection: AppendResult, leader_state: LeaderState, on_done: AppendCallback) -> None:
@@ -408,7 +413,8 @@ class LocalReplica:
 
     def _complete_waiters(self, acks: int) -> None:
         """Complete the waiting batches that are as durable as `acks` requires."""
-        waiting, leader_state = self._producers[acks], self.leader_state
+        waiting = self._producers[acks]
+        leader_state = self.leader_state
         if not waiting:
             return
         assert leader_state is not None

@@ -54,7 +54,9 @@ class RemoteReplica:
     )
 
     def __init__(self, partition_id: PartitionId, log: PartitionLog, channel: ReplicaChannel) -> None:
-        self.partition_id, self.log, self.channel = partition_id, log, channel
+        self.partition_id = partition_id
+        self.log = log
+        self.channel = channel
         self.sent: int | None = None
         self.is_reading = False
         self.generation = 0

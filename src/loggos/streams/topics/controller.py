@@ -52,5 +52,6 @@ class LeaderBalancer:
 
 
 def _batch_commands(kind: type[ElectLeaders] | type[ElectPreferred], partitions: Iterable[PartitionRow]) -> list[Command]:
-    named, step = [(one.topic, one.number, one.epoch) for one in partitions], ELECTIONS_PER_COMMAND_MAX
+    named = [(one.topic, one.number, one.epoch) for one in partitions]
+    step = ELECTIONS_PER_COMMAND_MAX
     return [kind(tuple(named[first : first + step])) for first in range(0, len(named), step)]

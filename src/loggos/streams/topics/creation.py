@@ -74,9 +74,8 @@ def plan_partitions(
     _check_count(count)
     if assignment is None:
         first = topics.partitions[topic.id, 0]
-        replication_factor = len(first.replicas) - len(
-            first.removing
-        )  # during a reassignment it has both the old and the new replicas
+        # During a reassignment a partition has both its old and its new replicas.
+        replication_factor = len(first.replicas) - len(first.removing)
         return _add_partition_commands(topic.id, topic.partitions, _place(topics, racks, more, replication_factor))
     if len(assignment) != more:
         raise KafkaError(

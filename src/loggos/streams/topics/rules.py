@@ -180,7 +180,8 @@ class Topics:
         """Return the ISR member with the longest reported log, or 0 until all have reported in their current broker epochs."""
         offered = {each.node: each for each in partition.offered}
         for replica in partition.isr:
-            broker, offer = self.brokers.get(replica.node), offered.get(replica.node)
+            broker = self.brokers.get(replica.node)
+            offer = offered.get(replica.node)
             if broker is None or offer is None or (broker.epoch, broker.directory) != (offer.part, replica.directory):
                 return 0
         members = [offered[replica.node] for replica in partition.isr]

@@ -232,7 +232,8 @@ def check_topic_settings(wanted: Iterable[tuple[str, str | None]]) -> tuple[Sett
     """Like `check_settings`, but also raise InvalidSettingError if the settings contradict each other."""
     found = check_settings(wanted)
     settings = settings_of(found)
-    low, high = settings.min_compaction_lag_ms, settings.max_compaction_lag_ms
+    low = settings.min_compaction_lag_ms
+    high = settings.max_compaction_lag_ms
     if low > high:
         raise InvalidSettingError(f"min.compaction.lag.ms ({low}) exceeds max.compaction.lag.ms ({high}): change one of them")
     return found

@@ -53,7 +53,10 @@ class TransactionVerifier:
         barrier: Callable[[], Awaitable[Code]],
         join: Callable[[str, ProducerIdentity, PartitionKey], Awaitable[Code]],
     ) -> None:
-        self._env, self._log, self._barrier, self._join = env, log, barrier, join
+        self._env = env
+        self._log = log
+        self._barrier = barrier
+        self._join = join
         self._waiting: dict[tuple[PartitionKey, ProducerIdentity], Waiting] = {}
 
     def produce(
@@ -67,7 +70,8 @@ class TransactionVerifier:
             reason = "the request has a transactional batch, but no transactional id"
             on_done(AppendResult(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason=reason))
             return
-        identity, key = ProducerIdentity(*_PRODUCER.unpack_from(records, _PRODUCER_AT)), partition.row.key
+        identity = ProducerIdentity(*_PRODUCER.unpack_from(records, _PRODUCER_AT))
+        key = partition.row.key
         waiting = self._waiting.get((key, identity))
         if waiting is not None:
             waiting.append((append, on_done))

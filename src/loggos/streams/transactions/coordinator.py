@@ -47,7 +47,8 @@ class TransactionCoordinator:
 
     def __init__(self, broker: Broker) -> None:
         context = broker.context
-        self._context, self._loop = context, context.env.loop
+        self._context = context
+        self._loop = context.env.loop
         self.log: Transactions = broker.machine.transactions
         self.ids = ProducerIds(context.propose)
         self._markers = MarkerWriter(context.env, broker, self.log)
@@ -87,10 +88,8 @@ class TransactionCoordinator:
     def tick(self) -> None:
         """Retry marker reports, expire idle producers, and rebuild incomplete producer state. Call this periodically."""
         self._markers.tick()
-        is_time, logs = (
-            self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000,
-            [each.log for each in self._partitions.values()],
-        )
+        is_time = self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000
+        logs = [each.log for each in self._partitions.values()]
         for log in logs if is_time else ():
             log.producers.forget_idle(log.start)
             self._expired_s = self._loop.time()

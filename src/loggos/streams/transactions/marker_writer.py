@@ -42,7 +42,9 @@ class MarkerWriter:
     """Writes the due transaction markers of one broker, and reports them to the cluster log."""
 
     def __init__(self, env: Environment, broker: MarkerContext, log: Transactions) -> None:
-        self._env, self._broker, self._log = env, broker, log
+        self._env = env
+        self._broker = broker
+        self._log = log
         self._in_flight: dict[MarkerKey, None] = {}  # markers that are written but not yet recorded in the cluster log
         self._replicated: list[MarkerKey] = []  # markers that are waiting to be reported
         self._failed: dict[PartitionKey, None] = {}  # partitions whose report failed or has an unknown outcome
@@ -65,9 +67,8 @@ class MarkerWriter:
             if producer < self._log.first_live_producer and (*key, producer) not in self._log.joined:
                 epoch = producers.known[producer].epoch
                 marker = marker_batch(producer, epoch, Marker(False, 0), self._env.clock.wall_ms())
-                partition.append_internal(
-                    marker, lambda result: None
-                )  # if it is lost, the next leader finds the transaction open
+                # If the marker is lost, the next leader finds the transaction open and writes another.
+                partition.append_internal(marker, lambda result: None)
 
     def check_transaction(self, name: str) -> None:
         """Write the due markers of a transactional id whose transaction may have been decided."""
@@ -90,7 +91,8 @@ class MarkerWriter:
 
     def _write(self, partition: LocalReplica, row: TransactionRow, on_done: Callable[[AppendResult], None]) -> None:
         assert row.marker is not None
-        producer, number = row.marker.producer, row.number % MARKER_NUMBERS
+        producer = row.marker.producer
+        number = row.number % MARKER_NUMBERS
         known = partition.log.producers.known.get(producer)
         if known is not None and self._has_marker(producer, known, number):
             partition.await_ack(known.marked[1] - 1, known.marked[1], ACKS_INTERNAL, on_done)
@@ -114,7 +116,8 @@ class MarkerWriter:
     def _report_markers(self) -> None:
         if self._is_proposing or not self._replicated:
             return
-        batch, self._replicated = self._replicated[:MARKERS_PER_COMMAND_MAX], self._replicated[MARKERS_PER_COMMAND_MAX:]
+        batch = self._replicated[:MARKERS_PER_COMMAND_MAX]
+        self._replicated = self._replicated[MARKERS_PER_COMMAND_MAX:]
         self._is_proposing = True
 
         def answer(outcome: Outcome | None) -> None:

@@ -136,7 +136,8 @@ class Transactions:
     """The tables and command handlers of transactions."""
 
     def __init__(self, topics: Topics, groups: Groups) -> None:
-        self._topics, self._groups = topics, groups
+        self._topics = topics
+        self._groups = groups
         self.ids: Table[str, TransactionRow] = Table(TransactionRow, lambda row: row.name)
         self.joined: Table[JoinedKey, TransactionPartition] = Table(TransactionPartition, lambda row: row.key)
         self.pending: Table[PendingKey, PendingOffset] = Table(PendingOffset, lambda row: row.key)
@@ -249,7 +250,8 @@ class Transactions:
         error = self.error(command.name, command.identity)
         if error != Code.NONE:
             return -error
-        row, group = self.ids[command.name], command.commit.group
+        row = self.ids[command.name]
+        group = command.commit.group
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
         if not command.joins and (row.state is not TransactionState.ONGOING or group not in row.groups):
@@ -281,18 +283,20 @@ class Transactions:
     # --- ending a transaction ---------------------------------------------------------------------------------------------------
 
     def _end_txn(self, command: EndTxn, index: Index, stamps: Stamps) -> int:
-        row, wants_next = self.ids.get(command.name), command.fresh >= 0
-        decided = (
-            (TransactionState.COMMITTING, TransactionState.COMMITTED)
-            if command.is_commit
-            else (TransactionState.ABORTING, TransactionState.ABORTED)
-        )
-        if row is not None and wants_next and row.was == command.identity and row.state in decided:
+        row = self.ids.get(command.name)
+        wants_next = command.fresh >= 0
+        if command.is_commit:
+            decided = (TransactionState.COMMITTING, TransactionState.COMMITTED)
+        else:
+            decided = (TransactionState.ABORTING, TransactionState.ABORTED)
+        # Ending a transaction raises such a client's epoch, so a retry carries the previous identity.
+        has_previous_identity = row is not None and wants_next and row.was == command.identity
+        if row is not None and has_previous_identity and row.state in decided:
             if row.identity.epoch > EPOCH_LAST and stamps.level >= RESUMES_FROM_LEVEL:  # the abort used up the last epoch
                 row = replace(row, identity=ProducerIdentity(command.fresh, 0))
                 self.ids.put(row)
             return pack_identity(row.identity)  # the producer has missed the response, or its transaction timed out
-        is_retry = row is not None and wants_next and row.was == command.identity and row.state is not TransactionState.EMPTY
+        is_retry = row is not None and has_previous_identity and row.state is not TransactionState.EMPTY
         if is_retry and stamps.level >= RESUMES_FROM_LEVEL:
             return -Code.INVALID_TXN_STATE  # the transaction ended the other way; the producer is not fenced
         error = self.error(command.name, command.identity)

@@ -75,7 +75,9 @@ class ConsumerGroup(BaseGroup):
         self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
     ) -> None:
         super().__init__(name, log, propose, now_ms)
-        self._topics, self._patterns, self._rows = topics, patterns, log.consumers
+        self._topics = topics
+        self._patterns = patterns
+        self._rows = log.consumers
         self._session_deadlines: dict[str, int] = {}  # by member id
         self._revoke_deadlines: dict[str, int] = {}  # for members that must revoke partitions
         self._answer: Callable[[HeartbeatResult], None] | None = None  # of the heartbeat that waits for a command
@@ -109,7 +111,8 @@ class ConsumerGroup(BaseGroup):
     # --- stored state -----------------------------------------------------------------------------------------------------------
 
     def _load_members(self) -> None:
-        self._session_deadlines, self._revoke_deadlines = {}, {}
+        self._session_deadlines = {}
+        self._revoke_deadlines = {}
         for member in self._rows.members_in(self.name):
             self._renew_session(member.id)
 

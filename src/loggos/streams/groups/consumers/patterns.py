@@ -31,7 +31,9 @@ def compile_pattern(pattern: str) -> Callable[[str], bool]:
         message = f"the pattern has {len(pattern)} characters; at most {PATTERN_CHARACTERS_MAX} are allowed"
         raise KafkaError(Code.INVALID_REGULAR_EXPRESSION, message)
     options = re2.Options()
-    options.log_errors, options.never_capture, options.max_mem = False, True, PATTERN_MEMORY_BYTES
+    options.log_errors = False
+    options.never_capture = True
+    options.max_mem = PATTERN_MEMORY_BYTES
     try:
         compiled = re2.compile(pattern, options)
     except (re2.error, UnicodeEncodeError) as error:
@@ -44,7 +46,8 @@ class _Pattern:
     """A compiled pattern with its results by topic. `view` is the version of the topic list that has been matched completely."""
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
-        self.matches, self.view = matches, -1
+        self.matches = matches
+        self.view = -1
         self.found: dict[TopicId, bool] = {}
 
 
@@ -52,7 +55,8 @@ class PatternCache:
     """Caches the patterns of this broker's groups, and the topics that match them."""
 
     def __init__(self, topics: Topics) -> None:
-        self._topics, self._view = topics, 0
+        self._topics = topics
+        self._view = 0
         self._known: dict[str, _Pattern] = {}
 
     def topics_changed(self) -> None:
@@ -69,7 +73,9 @@ class PatternCache:
             known = self._known[pattern] = _Pattern(compile_pattern(pattern))
         if known.view == self._view:
             return
-        view, present, count = self._view, list(self._topics.topics), 0
+        view = self._view
+        present = list(self._topics.topics)
+        count = 0
         for topic in present:
             if topic.id not in known.found:
                 known.found[topic.id] = known.matches(topic.name)

@@ -122,7 +122,8 @@ class ConsumerGroups:
 
     def step(self, member: ConsumerMember, owned: Collection[PartitionKey] | None) -> ReconcileStep | None:
         """Return the member's next reconciliation step, or None if there is none. `owned` is None if it was not reported."""
-        target, epoch = partition_keys(member.target), self._groups[member.group].generation
+        target = partition_keys(member.target)
+        epoch = self._groups[member.group].generation
         held = [self.held[key] for key in self.owned_by.of(member.key)]
         away = [each for each in held if each.is_leaving or (each.topic, each.partition) not in target]
         if away and (owned is None or any((each.topic, each.partition) in owned for each in away)):
