@@ -51,7 +51,7 @@ class BufferedPipe(Pipe):
             return
         written, self._written = self._written, []
         data = memoryview(written[0] if len(written) == 1 else b"".join(written))
-        while data and not self.other._markers:
+        while data and not self.other._closing:
             buffer = protocol.get_buffer(len(data))
             size = min(len(buffer), len(data))
             buffer[:size] = data[:size]
@@ -116,7 +116,7 @@ async def start(cell: Cell, network: MemoryNetwork) -> None:
     for node in BROKERS:
         addresses = (Address("kafka", f"{HOST}:{100 + node}"), Address(REPLICAS, f"{HOST}:{200 + node}"))
         cell.members.registrations.put(Registration(node, "data", node, node, 1, RegistrationState.LIVE, addresses=addresses))
-        cell.machine.topics.hear(RegistrationLive(node, "data", node, node))
+        cell.machine.topics.handle_event(RegistrationLive(node, "data", node, node))
     for node in BROKERS:
         broker = Broker(cell.site(node, network))
         cell.brokers.append(broker)

@@ -50,4 +50,4 @@ class StreamsMachine(TableStateMachine):
         return dropped
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
-        return self.topics.hear(event) or self.transactions.hear(event, stamps)
+        return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)

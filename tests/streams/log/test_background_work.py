@@ -342,7 +342,7 @@ def test_compaction_waits_while_the_producer_state_is_incomplete(lives):
         log = compacted(store)
         put(log, [("key", "old"), ("key", "new")])
         await fill(log)
-        log.producers.is_whole = False  # as after a truncation that is too deep to undo
+        log.producers.is_complete = False  # as after a truncation that is too deep to undo
         await store.compact(2_000)
         assert ("key", "old") in await pairs_in(log)
         await rebuild_producers(log)

@@ -57,10 +57,10 @@ def test_a_producer_continues_after_its_batches_expired_and_the_broker_crashed(l
     async def after(store):
         log = store.log(TOPIC, 0)
         assert log.producers.stable_end(log.end) == log.end
-        assert log.producers.repeated(header(data(2))) is None
+        assert log.producers.find_duplicate(header(data(2))) is None
         await write(log, data(2))
         with pytest.raises(SequenceError):
-            log.producers.repeated(header(data(4)))
+            log.producers.find_duplicate(header(data(4)))
 
     lives.run(before, survival="none")
     lives.run(after)
@@ -70,8 +70,8 @@ def test_a_producer_continues_after_its_batches_expired_and_the_broker_crashed(l
 def test_a_sequence_that_must_start_at_zero_is_still_checked_after_a_marker(has_deleted_batches):
     producers = Producers()
     if has_deleted_batches:
-        producers.begin()
+        producers.reset()
         producers.appended(header(abort(0)), abort(0))
     producers.appended(header(abort(0, epoch=1)), abort(0, epoch=1))
     with pytest.raises(SequenceError):
-        producers.repeated(header(data(1, epoch=1)))
+        producers.find_duplicate(header(data(1, epoch=1)))

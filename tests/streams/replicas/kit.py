@@ -39,7 +39,7 @@ class Node:
         self.links = cast(dict[int, ReplicaLink], {node: Away() for node in (2, 3)})
         self.topics.topics.put(Topic(TOPIC, "kept", 1))
         for node in (1, 2, 3):
-            self.topics.hear(RegistrationLive(node, DATA, 10 * node, 10 * node))
+            self.topics.handle_event(RegistrationLive(node, DATA, 10 * node, 10 * node))
         log = PartitionLog("kept", cast(Any, None), lambda log: None)
         self.partition = LocalReplica(self, Row(TOPIC, 0, (1, 2, 3), ()), log, 2)
 

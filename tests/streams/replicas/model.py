@@ -170,7 +170,7 @@ class Model:
 
     def _hear(self, cell: int, event: Event) -> int:
         topics = self._tables(self._cells[cell])
-        topics.hear(event)
+        topics.handle_event(event)
         return self._after(topics)
 
     def _elect(self, cell: int) -> int:
@@ -231,7 +231,7 @@ class Model:
         """All three are there, and the first leads."""
         topics = self._empty()
         for node in NODES:
-            topics.hear(RegistrationLive(node, DATA, 10 * node, 10 * node))
+            topics.handle_event(RegistrationLive(node, DATA, 10 * node, 10 * node))
         isr = tuple([Replica(node, 10 * node, 10 * node if self.in_memory else 0) for node in self.in_sync])
         row = PartitionRow(TOPIC, 0, self.replicas, isr)
         topics.partitions.put(topics.elect(row) or row)

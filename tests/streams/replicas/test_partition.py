@@ -44,7 +44,7 @@ def test_who_dies_before_it_joins_holds_up_nothing() -> None:
     node.flush()
     node.partition.reached(Replica(2, 20), 1)
     assert heard == [], "the log may have taken node 3"
-    node.topics.hear(RegistrationFenced(3, DATA, 30))
+    node.topics.handle_event(RegistrationFenced(3, DATA, 30))
     node.answer()
     node.partition.reached(Replica(2, 20), 1)
     assert [each.error for each in heard] == [Code.NONE], "the log takes it no more"

@@ -76,7 +76,7 @@ class _Forgetful(LocalReplica):
         led = self.leader_state is not None
         super().update(row, broker_epoch)
         if self.leader_state is not None and not led:
-            self.log.producers.begin()
+            self.log.producers.reset()
 
 
 class ForgetsProducers(_Planted):

@@ -402,7 +402,7 @@ def test_a_replica_in_sync_is_elected_when_it_is_back_after_a_leader_that_lost_i
     cell.stop(2)
     cell.stop(1)
     cell.start(1, directory=77)
-    cell.topics.hear(RegistrationLive(NodeId(2), DATA, 500, 2))
+    cell.topics.handle_event(RegistrationLive(NodeId(2), DATA, 500, 2))
     for command in elections(cell.topics, [[2], [], [], []]):
         cell.must(command)
     assert cell.partition.leader == 2 and cell.topics.has_leader(cell.partition)
@@ -412,6 +412,6 @@ def test_no_loss_is_accepted_while_a_replica_in_sync_is_about_to_be_elected() ->
     cell = Cell(3)
     cell.create(1, 2, 3)
     assert cell.in_sync(1, 3).is_done
-    cell.topics.hear(RegistrationFenced(NodeId(1), DATA, cell.topics.brokers[1].epoch))
+    cell.topics.handle_event(RegistrationFenced(NodeId(1), DATA, cell.topics.brokers[1].epoch))
     cell.must(ElectUnclean(TOPIC, 0, cell.partition.epoch))
     assert cell.partition.leader == 3

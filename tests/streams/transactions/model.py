@@ -101,7 +101,7 @@ class CopyModel:
 
     def start(self) -> Copying:
         machine = self._machine(((),) * 6)
-        machine.hear(LockBound(PATH.encode(), 1, LOCK_HOLDER), NOW)
+        machine.handle_event(LockBound(PATH.encode(), 1, LOCK_HOLDER), NOW)
         return Copying(self._rows(machine), ((), ()), (Copier(1), Copier(0)), (), self._records, self._repeats)
 
     # --- events --------------------------------------------------------------------------------------------------------------
@@ -110,8 +110,8 @@ class CopyModel:
         """All that can happen next."""
         if not state.copiers[1].token:
             machine = self._machine(state.rows)
-            machine.hear(LockReleased(PATH.encode(), 1), NOW)
-            machine.hear(LockBound(PATH.encode(), 2, LOCK_HOLDER), NOW)
+            machine.handle_event(LockReleased(PATH.encode(), 1), NOW)
+            machine.handle_event(LockBound(PATH.encode(), 2, LOCK_HOLDER), NOW)
             yield "the second has the lock", self._with(state._replace(rows=self._rows(machine)), 1, Copier(2))
         for at, copier in enumerate(state.copiers):
             if copier.token:

@@ -44,5 +44,5 @@ class KeepsOffsets(Transactions):
 class IgnoresLocks(Transactions):
     """A producer may go on without its lock."""
 
-    def hear(self, event: Event, stamps: Stamps) -> bool:
-        return not isinstance(event, LockReleased) and super().hear(event, stamps)
+    def handle_event(self, event: Event, stamps: Stamps) -> bool:
+        return not isinstance(event, LockReleased) and super().handle_event(event, stamps)

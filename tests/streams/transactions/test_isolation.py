@@ -89,7 +89,7 @@ class Fight:
             return
         place, sequence = self.places[key], client.sequences[key]
         batch = BatchHeader(0, 100, 0, 2, 0, TRANSACTIONAL, 0, 0, 0, identity.producer, identity.epoch, sequence, 1)
-        assert place.producers.repeated(batch) is None
+        assert place.producers.find_duplicate(batch) is None
         place.append(batch, b"", client.transaction)
         client.sequences[key] += 1
 

@@ -27,7 +27,7 @@ class Log:
     def offer(self, sequence: int, records: int = 1, producer: int = 7, epoch: int = 0) -> BatchMetadata | None:
         """As a leader takes a batch."""
         batch = batch_of(self.end, sequence, records, producer, epoch)
-        repeated = self.producers.repeated(batch)
+        repeated = self.producers.find_duplicate(batch)
         if repeated is None:
             self.append(batch)
         return repeated
@@ -38,7 +38,7 @@ class Log:
 
     def cut(self, end: int) -> None:
         self.batches = [batch for batch in self.batches if batch.end <= end]
-        self.producers.cut(end)
+        self.producers.truncate(end)
 
 
 def batch_of(base: int, sequence: int, records: int = 1, producer: int = 7, epoch: int = 0) -> BatchHeader:
@@ -64,7 +64,7 @@ def test_what_comes_again_has_the_offset_of_the_first_time() -> None:
 def test_a_gap_is_refused() -> None:
     log = Log()
     with pytest.raises(SequenceError):  # the first batch of the transaction is missing
-        log.producers.repeated(batch_of(0, 1)._replace(attributes=TRANSACTIONAL))
+        log.producers.find_duplicate(batch_of(0, 1)._replace(attributes=TRANSACTIONAL))
     log.offer(0)
     assert refusal(log, 2) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert refusal(log, 0, 2) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER, "it begins like one that is known, and is longer"
@@ -82,9 +82,9 @@ def test_numbers_begin_anew_after_the_last_one_and_in_a_new_epoch() -> None:
 def test_who_was_forgotten_goes_on_where_he_is() -> None:
     log = Log()
     log.offer(0, 10)
-    log.producers.forget_idle()
+    log.producers.expire_idle()
     assert refusal(log, 11) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER, "heard of since the last call"
-    log.producers.forget_idle()
+    log.producers.expire_idle()
     assert log.offer(11) is None
     assert log.producers.is_new(1_000) and not log.producers.is_new(7)
 
@@ -99,7 +99,7 @@ def test_what_is_cut_was_never_there(batches: list[tuple[int, int, int]], end: i
         assert log.offer(sequences[producer], records, producer, epochs[producer]) is None
         sequences[producer] += records
     log.cut(end)
-    assert log.producers.is_whole
+    assert log.producers.is_complete
     other = Log()
     for batch in log.batches:
         other.append(batch)
@@ -122,15 +122,15 @@ def test_after_a_cut_too_deep_all_is_learnt_again() -> None:
                 append(sequence)
             await flushed(log)
             log.truncate(600)
-            assert log.producers.is_whole
+            assert log.producers.is_complete
             log.truncate(100)
             with pytest.raises(SequenceError) as caught:
-                log.producers.repeated(batch_of(100, 100))
+                log.producers.find_duplicate(batch_of(100, 100))
             assert caught.value.code == Code.LEADER_NOT_AVAILABLE
             for sequence in range(100, 103):
                 append(sequence, epoch=1)
             await rebuild_producers(log)
-            assert log.producers.repeated(batch_of(103, 98)) == BatchMetadata(98, 98, 98, 99)
-            assert log.producers.repeated(batch_of(103, 103)) is None
+            assert log.producers.find_duplicate(batch_of(103, 98)) == BatchMetadata(98, 98, 98, 99)
+            assert log.producers.find_duplicate(batch_of(103, 103)) is None
 
         lives.run(program)

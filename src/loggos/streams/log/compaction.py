@@ -55,7 +55,7 @@ def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
     """Return the segments to compact, or an empty list if compaction is not due."""
     if COMPACT not in log.settings.cleanup_policy or log.has_pending_truncation:
         return []
-    if not log.producers.is_whole:  # an open transaction may be unknown, and its records would replace committed ones
+    if not log.producers.is_complete:  # an open transaction may be unknown, and its records would replace committed ones
         return []
     safe_end = log.producers.stable_end(log.safe_end())
     settled_ms = now_ms - log.settings.min_compaction_lag_ms

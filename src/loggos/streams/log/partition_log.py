@@ -168,7 +168,7 @@ class PartitionLog:
             self.epochs = [epoch for epoch in self.epochs if epoch.start < end]
             self.compacted = tuple([each for each in self.compacted if each.end <= end])
             self.sparse_end = min(self.sparse_end, end)
-            self.producers.cut(end)
+            self.producers.truncate(end)
             self._wake(self)
 
     def delete_before(self, offset: int) -> None:
@@ -194,7 +194,7 @@ class PartitionLog:
         self.start = self.end = self.flushed = self.submitted = self.filed = self.reset_to = start
         self.sparse_end = 0
         self.truncations += 1
-        self.producers.begin()
+        self.producers.reset()
         self._wake(self)
 
     # --- for the writer ------------------------------------------------------------------------------------------------------

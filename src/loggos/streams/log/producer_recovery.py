@@ -12,14 +12,14 @@ from loggos.streams.log.producers import Producers
 
 async def rebuild_producers(log: PartitionLog) -> None:
     """Read the log until its producer state is complete. Concurrent appends and truncations are taken into account."""
-    while not log.producers.is_whole:
+    while not log.producers.is_complete:
         stale = log.producers
-        cuts = log.producers.cuts
+        truncations = log.producers.truncations
         offset = log.start
         rebuilt = Producers()
         if offset:
-            rebuilt.begin()
-        while offset < log.end and stale.cuts == cuts and log.producers is stale:
+            rebuilt.reset()
+        while offset < log.end and stale.truncations == truncations and log.producers is stale:
             found = log.read_cached(offset, STREAMS_READ_BYTES, log.end) or await log.read(
                 offset, STREAMS_READ_BYTES, log.flushed
             )
@@ -29,7 +29,7 @@ async def rebuild_producers(log: PartitionLog) -> None:
             offset = found.end
             if not found.chunks:  # the batch is still being written, or was deleted
                 break
-        if offset >= log.end and stale.cuts == cuts and log.producers is stale:
+        if offset >= log.end and stale.truncations == truncations and log.producers is stale:
             log.producers = rebuilt
         else:
             await asyncio.sleep(0)

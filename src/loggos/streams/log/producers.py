@@ -60,7 +60,7 @@ class ProducerState(NamedTuple):
     """The state of one producer.
 
     - `kept` has its last batches, oldest first, and `last_ms` is the max timestamp of its latest batch.
-    - `turn` counts the calls of `forget_idle` before its latest batch.
+    - `turn` counts the calls of `expire_idle` before its latest batch.
     - `first` is the first offset of its open transaction, or -1.
     - `marked` is the number of its last completed transaction and the offset after that marker.
     """
@@ -101,8 +101,8 @@ class Producers:
         # (end offset of a batch, its producer, the state before it)
         self._undo_log: deque[tuple[int, int, ProducerState | None]] = deque()
         self._undo_floor = 0  # batches up to this offset cannot be undone
-        self.cuts = 0
-        self.is_whole = True  # False after a truncation that was too deep to undo, until producer_recovery.py has run
+        self.truncations = 0
+        self.is_complete = True  # False after a truncation that was too deep to undo, until producer_recovery.py has run
         self._turn = 0
         self._forgotten = -1  # the highest expired producer id; ids are issued in ascending order
 
@@ -115,7 +115,7 @@ class Producers:
     def aborted(self, entries: list[Aborted]) -> None:
         self.aborted_index = AbortedIndex(entries)
 
-    def repeated(self, batch: BatchHeader, *, is_oldest: bool = False) -> BatchMetadata | None:
+    def find_duplicate(self, batch: BatchHeader, *, is_oldest: bool = False) -> BatchMetadata | None:
         """Return the appended batch that this one duplicates, or None if it is the producer's next batch.
 
         Raises SequenceError if it is neither. `is_oldest` means that the producer has no earlier batch outstanding.
@@ -123,7 +123,7 @@ class Producers:
         known = self.known.get(batch.producer)
         if (  # the fast path, which most batches take
             known is not None
-            and self.is_whole
+            and self.is_complete
             and known.epoch == batch.producer_epoch
             and known.kept
             and known.kept[-1].last + 1 == batch.sequence
@@ -137,7 +137,7 @@ class Producers:
         return producer not in self.known and producer > self._forgotten
 
     def _check_sequence(self, batch: BatchHeader, known: ProducerState | None, is_oldest: bool) -> BatchMetadata | None:
-        if not self.is_whole:
+        if not self.is_complete:
             raise SequenceError(Code.LEADER_NOT_AVAILABLE, "the partition's producer state is being rebuilt")
         first = batch.sequence
         last = (batch.sequence + batch.last_delta) % SEQUENCES
@@ -215,10 +215,10 @@ class Producers:
         """Forget the aborted transactions that ended before this offset: the log has none of their records."""
         self.aborted_index.drop_before(offset)
 
-    def cut(self, end: int) -> None:
-        """Undo the batches after this offset. If the undo log does not reach that far, `is_whole` becomes False."""
-        self.cuts += 1
-        self.is_whole = self.is_whole and end >= self._undo_floor
+    def truncate(self, end: int) -> None:
+        """Undo the batches after this offset. If the undo log does not reach that far, `is_complete` becomes False."""
+        self.truncations += 1
+        self.is_complete = self.is_complete and end >= self._undo_floor
         while self._undo_log and self._undo_log[-1][0] > end:
             _, producer, known = self._undo_log.pop()
             self.open.pop(producer, None)
@@ -232,15 +232,15 @@ class Producers:
         while self._ended and self._ended[-1].end > end:
             self._ended.pop()
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Clear the state for a log that restarts at an arbitrary offset. Any producer may have written before that."""
         for each in (self.known, self.open, self._ended, self._undo_log):
             each.clear()
         self.aborted = []
         self._forgotten = _MAX_PRODUCER_ID
-        self.is_whole = True
+        self.is_complete = True
 
-    def forget_idle(self, start: int = 0) -> None:
+    def expire_idle(self, start: int = 0) -> None:
         """Expire the producers that have appended nothing since the last call, and the aborted transactions before `start`."""
         self.forget_aborted(start)
         idle = [producer for producer, known in self.known.items() if known.turn < self._turn and known.first < 0]
@@ -251,7 +251,7 @@ class Producers:
 
     def packed(self, end: int) -> bytes | None:
         """Serialise the state as it was at this log end offset, for `unpack`. Return None if it cannot be reconstructed."""
-        if end < self._undo_floor or not self.is_whole:
+        if end < self._undo_floor or not self.is_complete:
             return None
         known = dict(self.known)
         for until, producer, before in reversed(self._undo_log):

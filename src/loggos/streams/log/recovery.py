@@ -58,7 +58,7 @@ async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentNa
         restore(log, saved)
         known = {summary.name: summary for summary in saved.segments}
     if names[0].base > log.end:  # batches were deleted that the checkpoint does not cover, so its producer state is stale
-        log.producers.begin()
+        log.producers.reset()
     log.end = max(log.end, names[0].base)
     written = {segment.name: segment.written for segment in log.segments}
     log.segments = []

@@ -339,8 +339,8 @@ class LocalReplica:
         settings = self.log.settings
         try:
             batch = self._timestamps.validate(records, validate_batch(records, settings), settings)
-            repeated = self.log.producers.repeated(batch, is_oldest=is_oldest) if batch.producer >= 0 else None
-            if settings.compression_type != PRODUCER and repeated is None:
+            duplicate = self.log.producers.find_duplicate(batch, is_oldest=is_oldest) if batch.producer >= 0 else None
+            if settings.compression_type != PRODUCER and duplicate is None:
                 records, batch = recompress_for_topic(records, batch, settings)
                 if batch.size > STREAMS_BATCH_BYTES_MAX:
                     reason = f"the batch has {batch.size} bytes after recompression; the limit is {STREAMS_BATCH_BYTES_MAX}"
@@ -352,10 +352,10 @@ class LocalReplica:
             self._reject_sequence(AppendResult(error.code, reason=str(error)), leader_state, on_done)
             return
         if batch.attributes & LOG_TIME:
-            time_ms = batch.last_ms if repeated is None else self.log.time_of(repeated.base)
+            time_ms = batch.last_ms if duplicate is None else self.log.time_of(duplicate.base)
             on_done = partial(_with_append_time, on_done, time_ms)
-        if repeated is not None:
-            self.await_ack(repeated.base, repeated.end, acks, on_done)  # a duplicate completes when its original does
+        if duplicate is not None:
+            self.await_ack(duplicate.base, duplicate.end, acks, on_done)  # a duplicate completes when its original does
             return
         base = self._append(records, batch, leader_state)
         self.traffic.records_in += batch.records

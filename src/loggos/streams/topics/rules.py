@@ -222,7 +222,7 @@ class Topics:
 
     # --- events from other state machines ---------------------------------------------------------------------------------------
 
-    def hear(self, event: Event) -> bool:
+    def handle_event(self, event: Event) -> bool:
         """Track brokers as they register, drain and are fenced. Return whether the event was relevant.
 
         A fenced broker's partitions have no leader from this index on. The controller then elects others, in commands of bounded

@@ -91,10 +91,10 @@ class TransactionCoordinator:
         is_time = self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000
         logs = [each.log for each in self._partitions.values()]
         for log in logs if is_time else ():
-            log.producers.forget_idle(log.start)
+            log.producers.expire_idle(log.start)
             self._expired_s = self._loop.time()
         for log in logs:
-            if not log.producers.is_whole and log not in self._rebuilding:
+            if not log.producers.is_complete and log not in self._rebuilding:
                 self._rebuilding[log] = None
                 self._context.env.spawner.spawn(self._rebuild(log), "rebuild-producers")
 

@@ -61,7 +61,7 @@ class MarkerWriter:
 
     def _abort_orphans(self, key: PartitionKey, partition: LocalReplica) -> None:
         producers = partition.log.producers
-        if partition.leader_state is None or not producers.is_whole:
+        if partition.leader_state is None or not producers.is_complete:
             return
         for producer in list(producers.open):
             if producer < self._log.first_live_producer and (*key, producer) not in self._log.joined:

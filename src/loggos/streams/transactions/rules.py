@@ -380,7 +380,7 @@ class Transactions:
         for name in dict.fromkeys([self.joined.drop(key).name for key in keys]):
             self._complete_if_marked(name, stamps)
 
-    def hear(self, event: Event, stamps: Stamps) -> bool:
+    def handle_event(self, event: Event, stamps: Stamps) -> bool:
         """Track bound locks, and fence the producer of a lock that is lost. Return whether the event was relevant."""
         if isinstance(event, LockBound) and event.holder == LOCK_HOLDER:
             self.bound.put(BoundLock(event.czxid, event.path.decode()))
