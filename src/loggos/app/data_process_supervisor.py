@@ -66,8 +66,12 @@ class DataProcessService(NodeService):
         )
         receiver = MetricsReceiver(context, replica)
         context.metrics.child_metrics = receiver.newest
-        is_up = lambda: self.is_serving and bool(receiver.newest())
-        context.metrics.add(DATA_PROCESS_METRICS, lambda: DataProcessMetrics(is_up(), self._supervisor.starts))
+
+        def process_metrics() -> DataProcessMetrics:
+            is_reporting = bool(receiver.newest())
+            return DataProcessMetrics(self.is_serving and is_reporting, self._supervisor.starts)
+
+        context.metrics.add(DATA_PROCESS_METRICS, process_metrics)
 
     def _arguments(self, incarnation: int) -> bytes:
         names = [import_name(type(service)) for service in self._served]
