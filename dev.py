@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The script for all development tasks: `python3 dev.py tour | test | test-all | test-full | check | sim | bench | venv`.
+"""The script for all development tasks: `python3 dev.py tour | test | test-all | test-full | check | docs | sim | bench | venv`.
 
 Standard library only. It sets up .venv by itself (no root, no compiler, no make) and does so again only when pyproject.toml,
 constraints.txt or the interpreter changed. Every failure is one clear line and a non-zero exit code.
@@ -369,12 +369,17 @@ def do_check(venv: "Venv", arguments: "list[str]") -> "int":
     return run_steps(check_steps(venv), together=True)
 
 
+def do_docs(venv: "Venv", arguments: "list[str]") -> "int":
+    return subprocess.call([venv.python, "-m", "tests.docs.generate"], cwd=ROOT)
+
+
 COMMANDS = {
     "tour": (do_tour, "the guided tour: a real three-node cluster on this machine, faults included"),
     "test": (do_test, "the quick tests, which need only Python; arguments go to pytest"),
     "test-all": (do_test_all, "the quick and the slow tests; --slow-only omits the quick ones; other arguments go to pytest"),
     "test-full": (do_test_full, "everything: check, tour, all tests, 300 seeds, mutation; or only the steps named"),
     "check": (do_check, "ruff, mypy --strict, the layers, the tidy rules; under a minute"),
+    "docs": (do_docs, "generate the commands, configuration, metrics and Python API pages in docs/reference"),
     "sim": (do_sim, "`loggos sim`: explore seeds in the simulator; arguments are passed on"),
     "bench": (do_bench, "`loggos bench`: side by side with a peer; arguments are passed on"),
     "venv": (do_venv, "only set up .venv, and print where it is"),
