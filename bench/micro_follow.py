@@ -74,7 +74,7 @@ async def serve(nodes: int) -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:
             port: int = free.getsockname()[1]
         voters = {"1": f"127.0.0.1:{port}"}
-        config = NodeConfig(id=1, voters=voters, data=directory, cell="bench", ports=Ports(peer=port), insecure=True)
+        config = NodeConfig(id=1, voters=voters, data=directory, cluster="bench", ports=Ports(peer=port), insecure=True)
         member = ClusterMember(config, world, lambda: [machine], silent, sys.exit)
         servers: list[LogServer] = []
         codecs = {MACHINE: ResultCodesCodec()}

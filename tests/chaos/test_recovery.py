@@ -99,7 +99,7 @@ def test_a_node_alone_goes_on_with_what_can_be_read(tmp_path: Path) -> None:
         assert node.wait_end() == 1
         assert f"loggos recover --data {node.data}" in node.tail()
         asked = recover(node, "--yes")
-        assert asked.returncode == 2 and "cell, node, voters" in asked.stderr
+        assert asked.returncode == 2 and "--cluster, --id, --voters" in asked.stderr
         done = recover(node, "--yes", "--cell", cluster.cell, "--id", "1", "--voters", "1")
         assert done.returncode == 0 and "Not all of it can be read: journal/" in done.stdout, done
         node.start()

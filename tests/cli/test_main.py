@@ -8,8 +8,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from loggos.app.services.registry import sections
 from loggos.base.errors import ConfigError
 from loggos.bench.main import main as run_bench
 from loggos.cli.node_flags import config_overrides
@@ -103,7 +105,7 @@ def test_flags_can_stand_for_the_whole_file() -> None:
     changes = config_overrides(
         id=2,
         data="d",
-        cell="orders",
+        cluster="orders",
         voters=["1=127.0.0.1:2185", "2=127.0.0.1:2195"],
         learners=["3=[::1]:2205"],
         base_port=2191,
@@ -116,7 +118,7 @@ def test_flags_can_stand_for_the_whole_file() -> None:
         voters={"1": "127.0.0.1:2185", "2": "127.0.0.1:2195"},
         learners={"3": "[::1]:2205"},
         data="d",
-        cell="orders",
+        cluster="orders",
         host="127.0.0.1",
         ports=Ports(zookeeper=2191, console=2194),
         coordination=CoordinationConfig(tick_ms=500, connections_per_address_max=60),
@@ -136,13 +138,43 @@ def test_a_flag_overrides_its_key_and_nothing_else(tmp_path: Path) -> None:
         id=1,
         voters={"1": "127.0.0.1:7"},
         data="here",
-        cell="c",
+        cluster="c",
         ports=Ports(zookeeper=1, console=3),
         coordination=CoordinationConfig(tick_ms=100),
     )
     assert load(path, config_overrides(base_port=30, zookeeper_port=9)).ports == Ports(zookeeper=9, console=33)
     with pytest.raises(ConfigError, match=r"node.toml and the command line: coordination.tick_ms is 1"):
         load(path, config_overrides(tick_ms=1))
+
+
+def test_former_names_of_keys_and_flags_still_work(tmp_path: Path) -> None:
+    path = tmp_path / "node.toml"
+    template = 'id = 1\ndata = "d"\n{} = "c"\n[voters]\n1 = "127.0.0.1:5"\n[streams]\n{}\n'
+    loaded = []
+    for keys in (("cell", "copies = 2"), ("cluster", "replication = 2")):
+        path.write_text(template.format(*keys))
+        loaded.append(load(path, sections=sections()))
+        assert load(path, config_overrides(cluster="other"), sections=sections()).cluster == "other"
+    assert loaded[0] == loaded[1] and loaded[0].cluster == "c"
+    assert msgspec.convert(loaded[0].services["streams"], sections()["streams"]).replication == 2  # type: ignore[attr-defined]
+    for flag in ("--cell", "--cluster"):
+        assert "cluster needs a name" in line("node", "--config", str(path), flag, "")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("[streams]\ncopies = 0", "streams.replication: expected `int` >= 1"),
+        ("[streams]\ncopies = 2\nreplication = 3", "streams.copies is the former name of streams.replication"),
+        ('[files]\nreplication = "3"', "files.replication: expected `int`, got `str`"),
+        ('[learners]\n2 = "nowhere"', "learners.2: the address 'nowhere' is not host:port"),
+    ],
+)
+def test_an_error_names_the_file_the_section_and_the_key_at_start(tmp_path: Path, text: str, message: str) -> None:
+    path = tmp_path / "node.toml"
+    path.write_text(f'id = 1\ndata = "{tmp_path}/data"\n[voters]\n1 = "127.0.0.1:5"\n{text}\n')
+    assert line("node", "--config", str(path)).startswith(f"loggos: {path}: {message}")
+    assert not (tmp_path / "data").exists()
 
 
 def test_flags_that_make_no_configuration_are_refused() -> None:

@@ -179,7 +179,7 @@ def test_a_former_data_process_that_hangs_does_not_keep_its_node_from_starting(t
 @pytest.mark.parametrize("key", ["port", "replica_port"])
 def test_a_kafka_port_out_of_range_is_refused(key: str) -> None:
     """The resolver would take it modulo 65,536."""
-    with pytest.raises(ConfigError, match=f"<= 65535.*{key}"):
+    with pytest.raises(ConfigError, match=f"{key}.*<= 65535"):
         from_dict({"id": 1, "data": "d", "voters": {"1": f"{HOST}:2185"}, "streams": {key: 90_920}}, sections=sections())
 
 

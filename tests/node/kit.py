@@ -286,7 +286,7 @@ class Cell:
             voters={name: address for name, address in addresses.items() if int(name) <= self.voters},
             learners={name: address for name, address in addresses.items() if int(name) > self.voters},
             data="/",
-            cell="kit",
+            cluster="kit",
             host=addresses[str(number)].rpartition(":")[0],
             ports=Ports(peer=peer),
             insecure=True,

@@ -39,16 +39,16 @@ def write(tmp_path: Path, text: str) -> Path:
 def test_the_example_of_the_module_is_a_configuration(tmp_path: Path) -> None:
     lines = [line[4:] for line in (config.__doc__ or "").splitlines() if line.startswith("    ")]
     made = load(write(tmp_path, "\n".join(lines)))
-    assert (made.cell, made.id, made.data, made.host) == ("orders", 1, "/var/lib/loggos", "127.0.0.1")
+    assert (made.cluster, made.id, made.data, made.host) == ("orders", 1, "/var/lib/loggos", "127.0.0.1")
     assert made.voter_ids == [1, 2] and made.ports == Ports(zookeeper=2181)
 
 
 def test_the_defaults_are_those_that_the_module_names() -> None:
-    text = re.search(r"zookeeper (\d+), console (\d+) unless told", config.__doc__ or "")
+    text = re.search(r"by default zookeeper (\d+) and console (\d+)", config.__doc__ or "")
     assert text is not None
     assert [int(number) for number in text.groups()] == [Ports().zookeeper, Ports().console]
     made = from_dict(GOOD)
-    assert (made.cell, made.host, made.insecure, made.coordination.tick_ms) == ("loggos", "127.0.0.1", False, 2000)
+    assert (made.cluster, made.host, made.insecure, made.coordination.tick_ms) == ("loggos", "127.0.0.1", False, 2000)
 
 
 def test_everything_can_be_written(tmp_path: Path) -> None:
@@ -77,7 +77,7 @@ def test_everything_can_be_written(tmp_path: Path) -> None:
         id=3,
         voters={"1": "127.0.0.1:1"},
         data="here",
-        cell="c",
+        cluster="c",
         host="::1",
         ports=Ports(1, 2, 3),
         coordination=CoordinationConfig(500, SUPER, 60, 700),
@@ -95,13 +95,13 @@ BAD: dict[str, tuple[dict[str, Any], str]] = {
     "a typo": (changed(voterz={}), "unknown key voterz: did you mean voters?"),
     "a typo in a table": (changed(ports={"zokeeper": 1}), r"unknown key ports.zokeeper: did you mean ports.zookeeper\?"),
     "a typo in coordination": (changed(coordination={"tick": 1}), "unknown key coordination.tick: .*coordination.tick_ms"),
-    "a stranger": (changed(xyzzy=1), "unknown key xyzzy: known are id, voters, data, cell"),
-    "a missing id": ({"data": "/d", "voters": {}}, "missing required field `id`"),
-    "a missing voters": ({"data": "/d", "id": 1}, "missing required field `voters`"),
-    "a missing data": ({"id": 1, "voters": {}}, "missing required field `data`"),
-    "a wrong type": (changed(id="one"), r"Expected `int`, got `str` - at `\$.id`"),
-    "a table that is none": (changed(ports=5), r"at `\$.ports`"),
-    "a port as text": (changed(ports={"peer": "x"}), r"at `\$.ports.peer`"),
+    "a stranger": (changed(xyzzy=1), "unknown key xyzzy: known are id, voters, data, cluster"),
+    "a missing id": ({"data": "/d", "voters": {}}, "missing required key `id`"),
+    "a missing voters": ({"data": "/d", "id": 1}, "missing required key `voters`"),
+    "a missing data": ({"id": 1, "voters": {}}, "missing required key `data`"),
+    "a wrong type": (changed(id="one"), "id: expected `int`, got `str`"),
+    "a table that is none": (changed(ports=5), "ports is a section"),
+    "a port as text": (changed(ports={"peer": "x"}), "ports.peer: expected `int`"),
     "an id that is no number": (changed(voters={**GOOD["voters"], "x": "127.0.0.1:1"}), "from 1 to 255, not 'x'"),  # type: ignore[dict-item]
     "an id of zero": (changed(voters={**GOOD["voters"], "0": "127.0.0.1:1"}), "from 1 to 255, not '0'"),  # type: ignore[dict-item]
     "an id too large": (changed(learners={"256": "127.0.0.1:1"}), "from 1 to 255, not '256'"),
@@ -109,8 +109,8 @@ BAD: dict[str, tuple[dict[str, Any], str]] = {
     "an id in other digits": (changed(voters={**GOOD["voters"], "²": "127.0.0.1:1"}), "node ids .* not '²'"),  # type: ignore[dict-item]
     "not among the nodes": (changed(id=9), "id 9 is not among the voters or learners"),
     "no voter": (changed(voters={}, learners={"1": "127.0.0.1:1"}), "no voter"),
-    "no cell": (changed(cell=""), "cell needs a name of 1 to 100 characters"),
-    "a long cell": (changed(cell="x" * 101), "cell needs a name of 1 to 100 characters"),
+    "no cell": (changed(cell=""), "cluster needs a name of 1 to 100 characters"),
+    "a long cell": (changed(cell="x" * 101), "cluster needs a name of 1 to 100 characters"),
     "voter and learner": (changed(learners={"2": "127.0.0.1:1"}), "node 2 is both a voter and a learner"),
     "two nodes at one address": (
         changed(voters={"1": "127.0.0.1:2185", "2": "127.0.0.1:2185"}),
@@ -160,7 +160,7 @@ def test_what_cannot_be_used_is_said_in_one_line(name: str) -> None:
     with pytest.raises(ConfigError, match=why) as caught:
         from_dict(data, "node.toml")
     text = str(caught.value)
-    assert "\n" not in text and (text.startswith("node.toml: ") or "host:port" in text)
+    assert "\n" not in text and text.startswith("node.toml: ")
 
 
 def test_files_that_cannot_be_read(tmp_path: Path) -> None:
@@ -198,7 +198,7 @@ def test_a_data_service_has_a_section_of_its_own_where_the_release_knows_it() ->
     assert from_dict(changed(place={"rack": "r1"}), sections=sections).place == Location(rack="r1")
     for wrong, message in (
         (changed(trial={"prot": 1}), r"unknown key trial\.prot: did you mean trial\.port\?"),
-        (changed(trial={"port": "x"}), r"Expected `int`, got `str` - at `\$\[\.\.\.\]\.port`"),
+        (changed(trial={"port": "x"}), r"trial\.port: expected `int`, got `str`"),
         (changed(services={"trial": {}}), "unknown key services"),
     ):
         with pytest.raises(ConfigError, match=message):

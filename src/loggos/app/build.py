@@ -134,11 +134,11 @@ class Node:
         """Return the node's status as JSON-compatible values, for `loggos status` and the console."""
         replica = self.member.replica
         if replica is None:
-            return {"node": self.config.id, "cell": self.config.cell, "role": "starting", "leader": 0}
+            return {"node": self.config.id, "cell": self.config.cluster, "role": "starting", "leader": 0}
         status, agreement = replica.status, replica.consistency
         return {
             "node": self.config.id,
-            "cell": self.config.cell,
+            "cell": self.config.cluster,
             "version": __version__,
             "role": status.role.name.lower(),
             "leader": int(replica.leader),

@@ -125,7 +125,7 @@ class DataProcess:
             self._env,
             self._arguments.log_path,
             {**copies, COORDINATION: FOLLOWED},
-            cluster=config.cell,
+            cluster=config.cluster,
             node=config.node,
             name=KIND,
             log=lambda event, **fields: logger.info(event, fields),

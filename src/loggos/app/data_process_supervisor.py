@@ -60,7 +60,7 @@ class DataProcessService(NodeService):
         context = self._context
         codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), COORDINATION: CODEC}
         codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
-        self._server = LogServer(context.env, replica, codecs, codecs, cluster=context.config.cell, log=context.log)
+        self._server = LogServer(context.env, replica, codecs, codecs, cluster=context.config.cluster, log=context.log)
         self._supervisor = ProcessSupervisor(
             context.env, self._members.failure_detector, KIND, data_process, self._arguments, context.log
         )

@@ -49,6 +49,8 @@ from loggos.streams.machine import StreamsMachine
 
 logger = logging.getLogger(__name__)
 
+_IDENTITY_FLAGS = {"cell": "--cluster", "node": "--id", "voters": "--voters"}  # by field of the stored identity
+
 
 @dataclass(frozen=True, slots=True)
 class RecoverySummary:
@@ -199,8 +201,8 @@ async def _identity(env: Environment, overrides: dict[str, Any]) -> Identity:
     try:
         found = await identities.load(env.disk)
     except DamageError as damage:
-        if missing := sorted({"cell", "node", "voters"} - overrides.keys()):
-            raise ConfigError(f"{damage}: say whose data it is, as the node's configuration does: {', '.join(missing)}") from None
+        if missing := [flag for key, flag in _IDENTITY_FLAGS.items() if key not in overrides]:
+            raise ConfigError(f"{damage}: give the values of the node's configuration with {', '.join(missing)}") from None
         return Identity(incarnation=RECOVERED_INCARNATION, **overrides)
     if found is None:
         raise ConfigError("the directory holds no data of a node: name another; below that of `loggos up` each node has one")

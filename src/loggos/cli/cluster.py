@@ -93,7 +93,7 @@ def node(
 
     changes = config_overrides(
         id=number,
-        cell=former_cluster if cluster is None else cluster,
+        cluster=former_cluster if cluster is None else cluster,
         data=data,
         host=host,
         voters=voter or (),

@@ -1,6 +1,6 @@
 """The configuration of one node, read from a TOML file or built in code.
 
-    cell = "orders"            # the cluster's name; a data directory of another cluster is rejected
+    cluster = "orders"         # the cluster's name; a data directory of another cluster is rejected
     id = 1                     # this node
     data = "/var/lib/loggos"
     host = "127.0.0.1"         # the address that all ports bind to; by default, the host of this node's entry in [voters]
@@ -24,11 +24,10 @@ closest known key.
 
 from __future__ import annotations
 
-import difflib
 import ipaddress
 import re
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
@@ -39,6 +38,7 @@ from loggos.base.errors import ConfigError, InputError
 from loggos.base.ids import NODE_ID_MAX, NodeId
 from loggos.base.limits import CONTAINER_CHECK_MS, HEARTBEAT_MS, SESSION_TICK_MS_MAX, SESSION_TICK_MS_MIN
 from loggos.lib.tabular.text import decode_text
+from loggos.node.config_keys import check_known_keys, convert_table, with_current_keys, with_encoded_keys
 from loggos.node.members.state_machine import Location
 
 _NAME: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")  # a host name
@@ -80,7 +80,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The peer address of every voting node, by id, such as `1 = "10.0.0.1:2185"`. Give all nodes the same table."""
     data: str
     """The data directory."""
-    cell: str = "loggos"
+    cluster: str = msgspec.field(default="loggos", name="cell")
     """The name of the cluster. A node rejects a data directory of another cluster."""
     host: str = "127.0.0.1"
     """The address that all ports listen on, or "0.0.0.0" or "::" for all. Set it if the peer address is not an address of this
@@ -171,7 +171,7 @@ def load(
     `changes` overrides keys of the file; in [ports] and [coordination] it overrides single keys. Without a path, `changes` is the
     whole configuration.
     """
-    data = {} if path is None else read(path)
+    data = {} if path is None else with_current_keys(read(path), NodeConfig, str(path))
     for key, value in (changes or {}).items():
         written = data.get(key)
         data[key] = {**written, **value} if key in ("ports", "coordination") and isinstance(written, dict) else value
@@ -194,19 +194,21 @@ def read(path: str | Path) -> dict[str, Any]:
 def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sections = NO_SECTIONS) -> NodeConfig:
     """Build and validate a configuration from parsed TOML. Raises ConfigError, with `where` as the location."""
     known = [name for name in NodeConfig.__struct_fields__ if name != "services" and (sections or name != "place")]
-    _check_known_keys(data, [*known, *sections], where, "")
+    data = with_current_keys(data, NodeConfig, where)
+    check_known_keys(data, [*known, *sections], where)
     tables: Sections = {"ports": Ports, "coordination": CoordinationConfig, "place": Location, **sections}
+    services = {}
     for name, kind in tables.items():
-        if isinstance(data.get(name), dict):
-            _check_known_keys(data[name], kind.__struct_fields__, where, name + ".")
-    try:
-        for name, kind in sections.items():
-            if name in data:
-                msgspec.convert({name: data[name]}, dict[str, kind])  # type: ignore[valid-type]
-        services = {name: data[name] for name in sections if name in data}
-        config = msgspec.convert({name: data[name] for name in known if name in data} | {"services": services}, NodeConfig)
-    except msgspec.ValidationError as error:
-        raise ConfigError(f"{where}: {error}") from None
+        if name not in data:
+            continue
+        if not isinstance(data[name], dict):
+            raise ConfigError(f"{where}: {name} is a section: write [{name}], with its keys on the following lines")
+        table = with_current_keys(data[name], kind, where, f"{name}.")
+        check_known_keys(table, kind.__struct_fields__, where, f"{name}.")
+        if name in sections:
+            convert_table(table, kind, where, f"{name}.")
+            services[name] = with_encoded_keys(table, kind)
+    config = convert_table({name: data[name] for name in known if name in data} | {"services": services}, NodeConfig, where)
     _check_nodes(config, where)
     if "host" not in data:
         config = msgspec.structs.replace(config, host=config.own_address[0])
@@ -225,8 +227,8 @@ def _check_peer_port(data: dict[str, Any], config: NodeConfig, where: str) -> No
 def check(config: NodeConfig, where: str = "configuration") -> None:
     """Validate everything that the field types cannot express. Raises ConfigError."""
     _check_nodes(config, where)
-    if not config.cell or len(config.cell) > 100:
-        raise ConfigError(f"{where}: cell needs a name of 1 to 100 characters")
+    if not config.cluster or len(config.cluster) > 100:
+        raise ConfigError(f"{where}: cluster needs a name of 1 to 100 characters")
     if not config.data or "\0" in config.data:
         raise ConfigError(f"{where}: data is {config.data!r}: name a directory")
     _check_addresses(config, where)
@@ -238,16 +240,21 @@ def check(config: NodeConfig, where: str = "configuration") -> None:
 
 
 def _check_nodes(config: NodeConfig, where: str) -> None:
-    for name in (*config.voters, *config.learners):
-        if not is_node_id(name):
-            raise ConfigError(f"{where}: node ids are whole numbers from 1 to {NODE_ID_MAX}, not {name!r}")
+    for section, members in (("voters", config.voters), ("learners", config.learners)):
+        for name, address in members.items():
+            if not is_node_id(name):
+                raise ConfigError(f"{where}: {section}: node ids are whole numbers from 1 to {NODE_ID_MAX}, not {name!r}")
+            try:
+                parse_address(address)
+            except ConfigError as error:
+                raise ConfigError(f"{where}: {section}.{name}: {error}") from None
     if str(config.id) not in {**config.voters, **config.learners}:
         raise ConfigError(f"{where}: id {config.id} is not among the voters or learners: add its own peer address there")
     for name in config.voters:
         if name in config.learners:
             raise ConfigError(f"{where}: node {name} is both a voter and a learner: keep one")
     if not config.voters:
-        raise ConfigError(f"{where}: there is no voter: a cell needs at least one")
+        raise ConfigError(f"{where}: there is no voter in [voters]: a cluster needs at least one")
 
 
 def is_node_id(name: str) -> bool:
@@ -316,11 +323,3 @@ def is_loopback(host: str) -> bool:
     """Return whether `host` is "localhost" or a loopback address."""
     address = parse_ip(host)
     return host == "localhost" if address is None else address.is_loopback
-
-
-def _check_known_keys(data: dict[str, Any], known: Sequence[str], where: str, prefix: str) -> None:
-    for key in data:
-        if key not in known:
-            near = difflib.get_close_matches(key, known, 1)
-            hint = f"did you mean {prefix}{near[0]}?" if near else f"known are {', '.join(prefix + k for k in known)}"
-            raise ConfigError(f"{where}: unknown key {prefix}{key}: {hint}")

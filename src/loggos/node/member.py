@@ -92,7 +92,7 @@ class _DataDirectory:
 
 async def _load_identity(config: NodeConfig, disk: Disk) -> Identity | None:
     voters = [int(node) for node in config.voter_ids]
-    return await identities.load(disk, cluster=config.cell, node=config.node, voters=voters)
+    return await identities.load(disk, cluster=config.cluster, node=config.node, voters=voters)
 
 
 async def check_data_directory(config: NodeConfig, disk: Disk) -> None:
@@ -186,7 +186,7 @@ class ClusterMember:
         return self.config.peer_addresses()[self.config.node][1]
 
     def _hello(self, standing: BootstrapState, incarnation: int, cluster_id: int) -> Hello:
-        cluster, voters = self.config.cell, [int(n) for n in self._voters]
+        cluster, voters = self.config.cluster, [int(n) for n in self._voters]
         return Hello(PROTOCOL, cluster, self.config.id, incarnation, standing, voters, cluster_id, self.config.client_address)
 
     def _hello_of(self, found: _DataDirectory) -> Hello:
@@ -269,7 +269,9 @@ class ClusterMember:
 
     def _identity(self, incarnation: Incarnation, cluster_id: int) -> Identity:
         voters = [int(node) for node in self._voters]
-        return Identity(cell=self.config.cell, node=self.config.node, incarnation=incarnation, voters=voters, founding=cluster_id)
+        return Identity(
+            cell=self.config.cluster, node=self.config.node, incarnation=incarnation, voters=voters, founding=cluster_id
+        )
 
     # --- bootstrap --------------------------------------------------------------------------------------------------------------
 
@@ -459,7 +461,7 @@ class ClusterMember:
         if 2 * len(self._foreign.intersection(self._voters)) > len(self._voters) and not self.mesh.receiving:
             self._fatal(
                 ConfigError(
-                    f"the data directory belongs to another cell with the name {self.config.cell!r} than those of nodes "
+                    f"the data directory belongs to another cell with the name {self.config.cluster!r} than those of nodes "
                     f"{', '.join(str(int(other)) for other in sorted(self._foreign))}: use the right one, or an empty one"
                 )
             )

@@ -285,7 +285,7 @@ class Broker(BaseLogListener):
 
     def hello(self) -> BrokerHello:
         """Return the greeting that identifies this broker to another one."""
-        cell = self.context.config.cell
+        cell = self.context.config.cluster
         own = self.context.registration
         return BrokerHello(PROTOCOL, cell, self.node, own.directory, self.store.is_full, own.epoch, starts_inside_batches=True)
 
@@ -395,7 +395,7 @@ class Broker(BaseLogListener):
         section = self.context.section
         racks = self.racks()
         partitions = section.partitions if spec.partitions is None else spec.partitions
-        copies = min(section.copies, len(racks)) if spec.replication_factor is None else spec.replication_factor
+        copies = min(section.replication, len(racks)) if spec.replication_factor is None else spec.replication_factor
         spec = spec._replace(partitions=partitions, replication_factor=copies)
         commands = plan_topic(self.topics, racks, spec, self.context.env.entropy.token(TOPIC_ID_BYTES))
         if not validate_only:

@@ -57,7 +57,7 @@ class NodeProcesses(ProcessPerNode):
         """Return a node's configuration in TOML, as a user would write it."""
         port = self.client_port(node)
         lines = [
-            'cell = "tour"',
+            'cluster = "tour"',
             f"id = {node}",
             f"data = {json.dumps(str(self.node_directory(node)))}",
             "[ports]",

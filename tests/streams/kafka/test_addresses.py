@@ -74,7 +74,7 @@ def test_clients_that_come_before_any_broker_is_known_are_sent_away() -> None:
 def test_a_request_that_comes_just_before_the_first_broker_registers_is_answered(handler) -> None:
     """librdkafka's `list_topics` fails if its connection is closed."""
     members, topics = SimpleNamespace(registrations=[]), SimpleNamespace(brokers=[], topics=[])
-    site = SimpleNamespace(members=members, config=SimpleNamespace(host="127.0.0.1", cell="c"))
+    site = SimpleNamespace(members=members, config=SimpleNamespace(host="127.0.0.1", cluster="c"))
     includes = dict.fromkeys(["include_topic_authorized_operations", "include_cluster_authorized_operations"], False)
     message = SimpleNamespace(topics=[], endpoint_type=1, include_fenced_brokers=False, **includes)
     ask = SimpleNamespace(message=message, version=12, connection=SimpleNamespace(local_address=("127.0.0.1", 1)))

@@ -90,7 +90,7 @@ class SimulatedCluster:
             id=node,
             voters={str(number): f"{each.address}:{PEER_PORT}" for number, each in self._hosts.items()},
             data="/",
-            cell="model",
+            cluster="model",
             host=host.address,
             ports=Ports(zookeeper=2181, console=8080, peer=PEER_PORT),
             insecure=True,

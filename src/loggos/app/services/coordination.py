@@ -30,7 +30,7 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
         ("dataDir", config.data),
         ("tickTime", str(config.coordination.tick_ms)),
         ("serverId", str(config.id)),
-        ("cell", config.cell),
+        ("cell", config.cluster),
         ("consolePort", str(config.ports.console)),
         *((name, config.address_of(port)) for name, port in client_ports(config.services).items()),
     )

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
+Positive = Annotated[int, msgspec.Meta(ge=1)]
+NonNegative = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,22 +39,22 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The port for Kafka clients. 0 picks a free port."""
     replica_port: Port = 0
     """The port for replication between brokers. 0 picks a free port; set it if there is a firewall."""
-    partitions: int = 1
+    partitions: Positive = 1
     """The default number of partitions of a topic."""
-    copies: int = 3
+    replication: Positive = msgspec.field(default=3, name="copies")
     """The default replication factor of a topic. It is capped at the number of brokers."""
     create_topics: bool = True
     """Whether a request for an unknown topic creates it."""
-    first_rebalance_ms: int = 3_000
+    first_rebalance_ms: NonNegative = 3_000
     """How long an empty group waits for more members before its first rebalance. `loggos up` uses 200."""
-    consumer_heartbeat_ms: int = 3_000
+    consumer_heartbeat_ms: NonNegative = 3_000
     """The heartbeat interval of consumers with `group.protocol=consumer` (KIP-848). `loggos up` uses 200."""
-    offsets_retention_minutes: int = 7 * 24 * 60
+    offsets_retention_minutes: NonNegative = 7 * 24 * 60
     """How long a group's offsets are kept after its last member has left."""
     advertised: str = ""
     """The "host" or "host:port" that Kafka clients should connect to. Set it if the node is in a container or behind a forwarded
     port."""
-    session_ms_min: int = GROUP_SESSION_MS.start
+    session_ms_min: NonNegative = GROUP_SESSION_MS.start
     """The shortest session timeout that a group member may request."""
 
     def __post_init__(self) -> None:

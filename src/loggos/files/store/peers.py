@@ -100,7 +100,7 @@ class BlockPeers:
             if self._is_down(node) or not (address := address_of(self._context, node, BLOCKS)):
                 return None
             link = self._links[node] = PeerClient(
-                self._context.env, parse_address(address), hello(self._context.config.cell, node)
+                self._context.env, parse_address(address), hello(self._context.config.cluster, node)
             )
         return link
 
@@ -125,7 +125,7 @@ class BlockPeers:
             oldest = min(self._incoming, key=self._incoming.__getitem__)
             del self._incoming[oldest]
             oldest.abort()
-        return PeerHandler(self._context.env, hello(self._context.config.cell, self.own_id), self._handle, self._incoming)
+        return PeerHandler(self._context.env, hello(self._context.config.cluster, self.own_id), self._handle, self._incoming)
 
     async def _handle(self, call: BlockRequest, is_own: bool = False) -> BlockResponse:
         """Carry out a request on the local block store.

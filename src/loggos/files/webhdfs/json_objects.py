@@ -83,7 +83,7 @@ def located_block(files: FileService, block: Block, offset: int, size: int) -> J
     """Return the LocatedBlock object of one extent. Hadoop's Java clients before 3.4 request this private form."""
     nodes = _datanodes(files, block)
     return {
-        "block": {"blockId": block.id, "blockPoolId": files.context.config.cell, "generationStamp": 1, "numBytes": size},
+        "block": {"blockId": block.id, "blockPoolId": files.context.config.cluster, "generationStamp": 1, "numBytes": size},
         "blockToken": {"urlString": "AAAAAA"},  # an empty token
         "cachedLocations": [],
         "isCorrupt": not block.holders,

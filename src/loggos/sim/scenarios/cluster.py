@@ -103,7 +103,7 @@ class SimCluster:
             id=number,
             voters={str(i): f"{h.address}:{PEER_PORT}" for i, h in enumerate(self.hosts, 1)},
             data="/",
-            cell="sim",
+            cluster="sim",
             host=host.address,
             ports=Ports(zookeeper=ZOOKEEPER_PORT, console=CONSOLE_PORT, peer=PEER_PORT),
             coordination=CoordinationConfig(tick_ms=TICK_MS, container_check_ms=CONTAINER_CHECK_MS),

@@ -101,7 +101,9 @@ def static_configs(broker: Broker) -> list[StaticConfig]:
         StaticConfig("advertised.listeners", f"PLAINTEXT://{advertised}", own, tuple, "The address that clients connect to."),
         StaticConfig("group.min.session.timeout.ms", str(section.session_ms_min), own, int, "The shortest session timeout."),
         StaticConfig("num.partitions", str(section.partitions), own, int, "The default number of partitions of a topic."),
-        StaticConfig("default.replication.factor", str(section.copies), own, int, "The default replication factor of a topic."),
+        StaticConfig(
+            "default.replication.factor", str(section.replication), own, int, "The default replication factor of a topic."
+        ),
         StaticConfig("auto.create.topics.enable", str(section.create_topics).lower(), own, bool, "Create topics on first use."),
         StaticConfig("delete.topic.enable", "true", ConfigSource.DEFAULT, bool, "Topics can be deleted."),
         StaticConfig(

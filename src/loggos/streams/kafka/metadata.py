@@ -57,7 +57,7 @@ async def metadata(broker: Broker, request: Request) -> Response:
         found = [each | {"topic_authorized_operations": TOPIC_OPERATIONS} if "partitions" in each else each for each in found]
     return {
         "brokers": broker_entries(live),
-        "cluster_id": broker.context.config.cell,
+        "cluster_id": broker.context.config.cluster,
         "controller_id": controller,
         "topics": found,
         "cluster_authorized_operations": CLUSTER_OPERATIONS if message.include_cluster_authorized_operations else _NOT_REQUESTED,
@@ -164,11 +164,11 @@ async def describe_cluster(broker: Broker, request: Request) -> Response:
     message = request.message
     if message.endpoint_type != _BROKERS:
         what = "this endpoint is a broker, not a controller"
-        return {"error_code": Code.MISMATCHED_ENDPOINT_TYPE, "error_message": what, "cluster_id": broker.context.config.cell}
+        return {"error_code": Code.MISMATCHED_ENDPOINT_TYPE, "error_message": what, "cluster_id": broker.context.config.cluster}
     await _await_first_broker(broker)
     found = broker_endpoints(broker, request.connection, fenced=message.include_fenced_brokers)
     return {
-        "cluster_id": broker.context.config.cell,
+        "cluster_id": broker.context.config.cluster,
         "controller_id": controller_id(broker, found),
         "brokers": [
             {"broker_id": endpoint.node, "is_fenced": endpoint.is_fenced, **_address_fields(endpoint)} for endpoint in found
