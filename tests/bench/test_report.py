@@ -137,7 +137,7 @@ def test_openmetrics_gives_percentiles_of_the_fdatasync_histogram() -> None:
 
 def test_impossible_orders_are_refused_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert main.main(["coordination", "--peer", "none", "--skip-loggos"]) == 2
-    assert capsys.readouterr().err == "loggos bench: nothing to measure: Loggos is left out and there is no peer\n"
+    assert capsys.readouterr().err == "loggos bench: nothing to measure: Loggos is skipped and there is no peer\n"
     with pytest.raises(ConfigError, match="choose among set50"):
         coordination.run(coordination.CoordinationOptions(only=("nothing",)))
     with pytest.raises(ConfigError, match="choose among kill"):
@@ -171,6 +171,6 @@ def test_two_clusters_of_one_run_get_different_ports() -> None:
 
 
 def test_a_memory_file_system_is_refused() -> None:
-    with pytest.raises(ConfigError, match="lies in memory"):
+    with pytest.raises(ConfigError, match="is in memory"):
         workspace.check_disk(Path("/x"), "tmpfs")
     workspace.check_disk(Path("/x"), "ext4")

@@ -162,5 +162,5 @@ def test_a_neighbour_keeps_the_disk_busy_until_the_end(tmp_path: Path) -> None:
 def test_a_cluster_that_cannot_be_filled_is_a_problem(tmp_path: Path) -> None:
     with FakeServer() as server:
         cluster = ServerAsCluster(server, tmp_path)
-    with pytest.raises(LoadError, match="could not be given 10 znodes"), population.populated(cluster, 10):
+    with pytest.raises(LoadError, match="failed to create 10 znodes"), population.populated(cluster, 10):
         pass

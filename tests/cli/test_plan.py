@@ -37,7 +37,7 @@ def test_make_prints_the_answer_and_the_reasons(shop: Path) -> None:
     assert result.exit_code == 0
     lines = result.output.splitlines()
     assert lines[0].startswith("How many machines") and lines[1] == "3 × small, 120 EUR a month."
-    assert "Load binds" in result.output and "Measure next:" in result.output
+    assert "Load is the binding constraint" in result.output and "Measure next:" in result.output
 
 
 def test_make_for_programs(shop: Path) -> None:
@@ -110,8 +110,8 @@ def test_a_file_and_what_a_machine_carries_are_enough(tmp_path: Path) -> None:
     assert found.exit_code == 0
     assert "7 × machine, 210 EUR a month" in found.output, "1,100 requests/s and their margin at 216 each, and one to lose"
     page = report.read_text(encoding="utf-8")
-    assert "peak needs 7 × machine: that does until the horizon." in page
-    assert "only its 270 requests/s were given" in page
+    assert "peak needs 7 × machine, which is enough until the horizon." in page
+    assert "270 requests/s were given" in page
     assert "--per-node 0: write a number above 0" in bad("make", "--data", str(load), "--per-node", "0")
     assert "name the intent with --intent FILE" in bad("make", "--data", str(load))
 
@@ -129,7 +129,7 @@ def test_whatever_was_measured_is_forecast_in_its_own_unit(tmp_path: Path, shop:
     path = hours(tmp_path / "load.csv")
     path.write_text("time,disk_percent\n" + path.read_text("utf-8").partition("\n")[2], encoding="utf-8")
     assert " %, hold " in run("forecast", str(path), "--months", "0.2", "--lead-days", "0").output
-    assert "disk_percent is in %, which is no number of requests" in bad("make", "--intent", str(shop), "--data", str(path))
+    assert "disk_percent is in %, which is not a request rate" in bad("make", "--intent", str(shop), "--data", str(path))
 
 
 def test_data_with_several_series_ask_which(tmp_path: Path, shop: Path) -> None:
@@ -155,7 +155,9 @@ def test_advice_that_cannot_be_met_is_exit_code_1() -> None:
 
 def test_bad_needs() -> None:
     assert "standard input:1: there is no key region: did you mean regions?" in bad("advise", stdin="region = ['a']\n")
-    assert 'standard input does not say what the application shares: write for example uses = ["locks"' in bad("advise")
+    assert 'standard input has no `uses`, which lists what the application shares: write for example uses = ["locks"' in bad(
+        "advise"
+    )
 
 
 def test_questions_are_asked_again_until_they_make_sense(capsys: pytest.CaptureFixture[str]) -> None:
@@ -165,14 +167,19 @@ def test_questions_are_asked_again_until_they_make_sense(capsys: pytest.CaptureF
     def prompt(text: str, default: str) -> str:
         texts.append(text)
         for key, answers in said.items():
-            starts = {"uses": "What does it share", "regions": "Regions", "home": "Region where", "survive": "The largest loss"}
+            starts = {
+                "uses": "What does it share",
+                "regions": "Regions",
+                "home": "Region where",
+                "survive": "The largest failure",
+            }
             if text.startswith(starts[key]) and answers:
                 return answers.pop(0)
         return default
 
     needs = prompt_for_needs(prompt)
     assert (needs.uses, needs.regions, needs.home, needs.survive) == (["locks", "events"], ["a", "b", "c"], "b", "region")
-    assert "'sheep' is none of" in capsys.readouterr().err
+    assert "'sheep' is not one of" in capsys.readouterr().err
     assert sum(text.startswith("What does it share") for text in texts) == 2
     prompt_for_needs(lambda text, default: default)
 
@@ -223,7 +230,7 @@ def test_observe_tells_the_resets_of_a_counter_as_forecast_does(tmp_path: Path) 
     path = tmp_path / "counter.csv"
     rows = [f"{1_700_006_400 + 3600 * hour},{1000 * (hour % 100) + hour % 24 * 7}" for hour in range(24 * 14)]
     path.write_text("time,requests_total\n" + "\n".join(rows) + "\n", encoding="utf-8")
-    seen = [line for line in run("observe", str(path)).stderr.splitlines() if "it was reset, and counted on from 0" in line]
+    seen = [line for line in run("observe", str(path)).stderr.splitlines() if "it was reset to 0" in line]
     assert len(seen) == 3 and seen[0].startswith("loggos: note: 2023-11-19T04:00:00Z: requests_total fell from")
     assert all(line in run("forecast", str(path), "--months", "0.2").stderr.splitlines() for line in seen)
     findings = json.loads(run("observe", str(path), "--json").stdout)["findings"]

@@ -25,7 +25,10 @@ BLOCKS: Final = 8
 
 @contextmanager
 def busy_disk(directory: Path) -> Iterator[dict[str, float]]:
-    """Keep the disk of this directory busy during the block. The yielded dict is filled with the process's statistics afterwards."""
+    """Keep the disk of this directory busy during the block.
+
+    The yielded dict is filled with the process's statistics afterwards.
+    """
     file = directory / "neighbour"
     command = [sys.executable, "-m", "loggos.bench.busy_disk", str(file)]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())

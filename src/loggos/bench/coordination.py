@@ -30,7 +30,10 @@ Metrics = dict[str, float]
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """One workload of the benchmark. `goal` is the target ratio of Loggos's throughput to the peer's, or None if there is none."""
+    """One workload of the benchmark.
+
+    `goal` is the target ratio of Loggos's throughput to the peer's, or None if there is none.
+    """
 
     key: str
     title: str
@@ -237,7 +240,7 @@ def run_load(cluster: Cluster, plan: LoadSpec) -> Metrics:
             process.wait()
         process.stdout.close()
     if last.get("event") != "result":
-        raise LoadError(last.get("why", f"the load generator ended with {process.returncode}"))
+        raise LoadError(last.get("why", f"the load generator exited with {process.returncode}"))
     metrics = {name: float(value) for name, value in last.items() if name != "event"}
     metrics["cpu_us_per_op"] = (cpu["end"] - cpu["begin"]) / metrics["operations"] * 1e6
     return metrics
@@ -283,8 +286,8 @@ def fill_report(
         report.facts[f"{item.cluster.label} settings"] = item.cluster.settings()
     rows = [row for scenario in scenarios for row in scenario_rows(scenario, measured)]
     report.tables.append(Table("Throughput and latency", LOAD_COLUMNS, rows))
-    columns = ("figure", *(item.cluster.label for item in measured), "ratio", "goal")
-    report.tables.append(Table("Node figures", columns, node_rows(measured)))
+    columns = ("metric", *(item.cluster.label for item in measured), "ratio", "goal")
+    report.tables.append(Table("Node metrics", columns, node_rows(measured)))
     report.data["systems"] = {
         item.cluster.name: {
             "cold_start_s": item.cold_start_s,
@@ -317,7 +320,10 @@ def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> lis
 
 
 def compare(values: list[float | None], goal: float | None) -> tuple[str, str]:
-    """Format the ratio of the first value to the second, and the goal with its outcome. The ratio is empty if a value is missing."""
+    """Format the ratio of the first value to the second, and the goal with its outcome.
+
+    The ratio is empty if a value is missing.
+    """
     if len(values) < 2 or values[0] is None or not values[1]:
         return "", f"≥ {goal:g}×" if goal else ""
     ratio = values[0] / values[1]
@@ -364,5 +370,5 @@ def format_value(value: float | None, form: str) -> str:
 def format_sync(metrics: dict[str, float] | None) -> str:
     """Format a server's fsync latencies for a table cell."""
     if not metrics:
-        return "not told"
+        return "not reported"
     return ", ".join(f"{name.removesuffix('_ms')} {value:.2f} ms" for name, value in metrics.items() if name.endswith("_ms"))

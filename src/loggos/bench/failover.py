@@ -108,7 +108,7 @@ class WritersProcess:
                 self.ready.set()
 
     def longest_gap(self, since: float, until: float) -> float:
-        """Return the longest reported gap, in seconds, that overlaps this period of the monotonic clock, or 0 if there is none."""
+        """Return the longest reported gap, in seconds, that overlaps this period of the monotonic clock, or else 0."""
         return max((end - start for start, end in self.gaps if end >= since and start <= until), default=0.0)
 
     def wait_acknowledged(self, since: float) -> None:
@@ -119,7 +119,7 @@ class WritersProcess:
         deadline = time.monotonic() + 3 * BENCH_REPLY_DEADLINE_S
         while self.acknowledged_at <= since:
             if time.monotonic() > deadline or self.process.poll() is not None:
-                raise LoadError("no write was acknowledged any more")
+                raise LoadError("writes are no longer being acknowledged")
             time.sleep(0.05)
 
     def finish(self) -> dict[str, Any]:
@@ -243,7 +243,7 @@ def fill_report(report: Report, measured: list[FailoverResult], options: Failove
     held = "" if options.fault == "kill" else f", for {options.hold_s:g} s each time"
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
     report.facts["settings"] = (
-        f"{options.rounds} rounds{held}, {options.writers} writers of 100 bytes, one at a time, back on another server at once"
+        f"{options.rounds} rounds{held}, {options.writers} writers of 100 bytes, one at a time, reconnecting immediately"
     )
     for item in measured:
         report.facts[f"{item.cluster.label} settings"] = item.cluster.settings()
@@ -252,7 +252,7 @@ def fill_report(report: Report, measured: list[FailoverResult], options: Failove
                 report.problems.append(f"{item.cluster.label}: {name.replace('_', ' ')}: {item.tally[name]}")
     for item in measured:
         if options.fault != "kill" and item.gaps_ms and max(item.gaps_ms) >= options.hold_s * 1000:
-            late = "did not always go on before the leader was back: its gaps may end with the fault (see --hold)"
+            late = "did not always recover before the fault ended, which may have shortened its gaps (see --hold)"
             report.notes.append(f"{item.cluster.label} {late}")
     rows = [result_row(item, options) for item in measured]
     report.tables.append(Table("Longest gap between acknowledged writes", COLUMNS, rows))

@@ -32,13 +32,16 @@ log4j.appender.err.layout=org.apache.log4j.SimpleLayout
 
 
 class Hadoop:
-    """A Hadoop installation at `home`, with its configuration in `directory`. Raises ConfigError if the jars or Java are missing."""
+    """A Hadoop installation at `home`, with its configuration in `directory`.
+
+    Raises ConfigError if the jars or Java are missing.
+    """
 
     def __init__(self, home: str | None, directory: Path) -> None:
         if shutil.which("java") is None:
-            raise ConfigError("Apache Hadoop needs a `java`, and there is none: install one, or use --peer none")
+            raise ConfigError("cannot find `java`, which Apache Hadoop needs: install it, or use --peer none")
         if not home:
-            raise ConfigError("there is no Apache Hadoop: unpack one and set HADOOP_HOME to its folder, or use --peer none")
+            raise ConfigError("cannot find Apache Hadoop: unpack it and set HADOOP_HOME to its directory, or use --peer none")
         top = Path(home).absolute()
         shared = [top / "share/hadoop" / part / lib for part in ("common", "hdfs", "mapreduce", "yarn") for lib in ("", "lib")]
         jar_directories = [jar_directory for jar_directory in (top, *shared) if jar_directory.is_dir()]
@@ -107,7 +110,7 @@ class Hdfs:
             return {}
 
     def _failure(self, what: str) -> ClusterError:
-        return ClusterError(f"HDFS {what}; its last words: {self._log.read_text(errors='replace')[-1000:]}")
+        return ClusterError(f"HDFS {what}; its last output: {self._log.read_text(errors='replace')[-1000:]}")
 
     def pids(self) -> list[int]:
         """Return the process ids, with the NameNode's first."""

@@ -70,7 +70,7 @@ def warnings() -> list[str]:
     load, cores = os.getloadavg()[0], os.cpu_count() or 1
     if load <= BUSY_SHARE * cores:
         return []
-    return [f"the machine was busy before the run (load {load:.1f} on {cores} cores): the figures show what was left over"]
+    return [f"the machine was busy before the run (load {load:.1f} on {cores} cores): the results may be too low"]
 
 
 def machine_facts(directory: Path) -> dict[str, str]:

@@ -139,7 +139,10 @@ class LoadClient(asyncio.Protocol, ABC):
         self.count(count, time.perf_counter())
 
     def check_length(self, partial: bytes) -> None:
-        """Fail the load if a partial reply announces another length. Error replies are shorter, so the rest would never arrive."""
+        """Fail the load if a partial reply announces another length.
+
+        Error replies are shorter, so the rest would never arrive.
+        """
         if wire.FRAME_HEAD.unpack_from(partial)[0] == self.layout.size - 4:
             return
         whole_head = len(partial) >= wire.REPLY_HEAD_BYTES

@@ -41,7 +41,7 @@ def zookeeper_class_path(home: str | None) -> str:
     """Return the class path of the distribution at `home`, or of Debian's package. Raises ConfigError if there are no jars."""
     if home is None:
         if not ZOOKEEPER_JAR.exists():
-            raise ConfigError("there is no Apache ZooKeeper: `apt install zookeeper`, set ZOOKEEPER_HOME, or use --peer none")
+            raise ConfigError("cannot find Apache ZooKeeper: `apt install zookeeper`, set ZOOKEEPER_HOME, or use --peer none")
         return DEBIANS_CLASS_PATH
     directory = next((directory for directory in (Path(home, "lib"), Path(home)) if any(directory.glob("zookeeper-*.jar"))), None)
     if directory is None:
@@ -59,7 +59,7 @@ class ZooKeeperCluster(ProcessPerNode):
         super().__init__(directory, base_port=base_port)
         self.class_path = zookeeper_class_path(os.environ.get("ZOOKEEPER_HOME"))
         if shutil.which("java") is None:
-            raise ConfigError("Apache ZooKeeper needs a `java`, and there is none: install one, or use --peer none")
+            raise ConfigError("cannot find `java`, which Apache ZooKeeper needs: install it, or use --peer none")
 
     def node_directory(self, node: int) -> Path:
         return self.directory / f"node-{node}"
@@ -164,7 +164,7 @@ class LoggosCluster(Cluster):
 
     def check_alive(self) -> None:
         if self.process is not None and self.process.poll() is not None:
-            raise ClusterError(f"`loggos up` ended with {self.process.returncode}; {self.last_output()}")
+            raise ClusterError(f"`loggos up` exited with {self.process.returncode}; {self.last_output()}")
 
     def nodes(self) -> list[dict[str, Any]]:
         """Return the nodes that `loggos up --json` printed, or an empty list if it has not printed them yet."""
@@ -175,7 +175,7 @@ class LoggosCluster(Cluster):
         return nodes
 
     def root_pid(self, node: int) -> int | None:
-        """Return a node's pid: the one that `loggos up` printed or, after a restart, that of the child that listens on its port."""
+        """Return a node's pid: the one that `loggos up` printed or, after a restart, that of the child with its port."""
         if self.process is None or self.process.poll() is not None:
             return None
         children = [child for child in psutil.Process(self.process.pid).children() if is_running(child)]
@@ -188,7 +188,7 @@ class LoggosCluster(Cluster):
     def restart(self, node: int) -> None:
         """Do nothing, because `loggos up --restart` restarts the node. Raises ClusterError if `revive` is not set."""
         if not self.revive:
-            raise ClusterError("a Loggos node comes back only in a cluster that was started with revive=True")
+            raise ClusterError("cannot restart a Loggos node: the cluster was not started with revive=True")
 
     def terminate(self) -> list[int]:
         if self.process is None:

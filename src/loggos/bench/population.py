@@ -26,8 +26,8 @@ from loggos.host.processes import child_environment
 ZNODES_PER_SESSION: Final = 100
 ZNODES_PER_WAITER: Final = 2000
 POLL_S: Final = 0.5  # the interval between checks for a leader change
-TITLE: Final = "How the znodes and sessions were made"
-COLUMNS: Final = ("system", "znodes", "creates/s", "changes of the leader", "sessions", "opened/s", "expired")
+TITLE: Final = "Creation of the znodes and sessions"
+COLUMNS: Final = ("system", "znodes", "creates/s", "leader changes", "sessions", "opened/s", "expired")
 
 
 def title_suffix(size: int) -> str:
@@ -53,9 +53,9 @@ def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) ->
         process.stdin.flush()
         changes = count_leader_changes(partial(current_leader, cluster), process.stdout)
         line = process.stdout.readline()
-        made |= json.loads(line) if line else {"event": "failed", "why": "its process ended"}
+        made |= json.loads(line) if line else {"event": "failed", "why": "the worker exited"}
         if made["event"] != "made":
-            raise LoadError(f"{cluster.label} could not be given {size:,} znodes: {made['why']}")
+            raise LoadError(f"{cluster.label} failed to create {size:,} znodes: {made['why']}")
         made["leader_changes"] = changes
         yield made
     finally:
@@ -88,7 +88,10 @@ def current_leader(cluster: Cluster) -> int:
 def all_populated(
     clusters: Iterable[Cluster], size: int, report: Report, progress: Callable[[str], None], title: str = TITLE
 ) -> Iterator[None]:
-    """Populate each cluster in turn for the duration of the block, and add a table to the report. It does nothing if `size` is 0."""
+    """Populate each cluster in turn for the duration of the block, and add a table to the report.
+
+    It does nothing if `size` is 0.
+    """
     all_made: list[tuple[Cluster, dict[str, Any]]] = []
     with ExitStack() as stack:
         for cluster in clusters if size else ():

@@ -92,7 +92,7 @@ def run(options: RecoveryOptions) -> Report:
     fill_report(report, measured, options)
     if neighbour:
         what = f"{neighbour['syncs']:,} times {BLOCK_BYTES >> 20} MiB, the slowest in {neighbour['slowest_s']:.1f} s"
-        report.facts["neighbour"] = f"another process wrote and synced on the same disk all the while: {what}"
+        report.facts["neighbour"] = f"another process wrote and synced on the same disk throughout: {what}"
     return report
 
 
@@ -111,7 +111,7 @@ def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
     if options.peer == "zookeeper":
         found.append(ZooKeeperCluster(home / "zookeeper", base_port=free_base_port([one.base_port for one in found])))
     if not found:
-        raise ConfigError("nothing to measure: Loggos is left out and there is no peer")
+        raise ConfigError("nothing to measure: Loggos is skipped and there is no peer")
     return found
 
 
@@ -153,7 +153,9 @@ def wait_caught_up(cluster: ProcessPerNode, node: int) -> None:
             return
         cluster.check_alive()
         time.sleep(BENCH_POLL_S)
-    raise ClusterError(f"{cluster.label}: node {node} is not back after {RECOVERY_DEADLINE_S:.0f} s; {cluster.last_output()}")
+    raise ClusterError(
+        f"{cluster.label}: node {node} has not recovered after {RECOVERY_DEADLINE_S:.0f} s; {cluster.last_output()}"
+    )
 
 
 def zxid_of(cluster: ProcessPerNode, node: int) -> int:
@@ -207,7 +209,7 @@ def fill_report(report: Report, measured: list[RecoveryResult], options: Recover
             verdict = f"≤ {PEAK_GOAL:g}×: {'met' if ratio <= PEAK_GOAL else 'MISSED'}" if item.cluster.name == "loggos" else ""
             metrics = f"{one.seconds:.1f}", mib(one.before_bytes), mib(one.peak_bytes), f"{ratio:.2f}×"
             rows.append((item.cluster.label, one.what, *metrics, verdict))
-    report.tables.append(Table("How a follower comes back", COLUMNS, rows))
+    report.tables.append(Table("Follower recovery", COLUMNS, rows))
     report.data["size"] = options.size
     report.data["systems"] = {
         item.cluster.name: {"made": item.made, "returns": [asdict(one) for one in item.recoveries]} for item in measured

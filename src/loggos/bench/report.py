@@ -19,9 +19,9 @@ from rich.table import Table as RichTable
 
 HEADER: Final = """# Results
 
-What the benchmarks show: one section for each command, which `--record` writes anew. Both systems run on one machine, in
-one run, in turn, under one load generator; `bench/README.md` says how. A load average well above zero means that the machine
-had other work: then read the ratios, which share that burden, rather than the rates.
+Benchmark results, one section per command, which `--record` replaces. Both systems run on one machine, in
+one run, in turn, under one load generator; `bench/README.md` has the method. A load average well above zero means that
+the machine had other work. In that case, rely on the ratios rather than the rates.
 """  # the start of a new results file
 PATH_OPTIONS: Final = ("--record", "--data")
 DURATION_OPTIONS: Final = ("--seconds", "--warmup", "--repeats", "--rounds")

@@ -45,7 +45,7 @@ class SuiteOptions:
 def check_disk(parent: Path, kind: str) -> None:
     """Raise ConfigError if the file system type `kind` is memory-backed, because results from it would be meaningless."""
     if kind in MEMORY_FILE_SYSTEMS:
-        raise ConfigError(f"{parent} lies in memory, so its fdatasync costs nothing: name a directory on a disk with --data")
+        raise ConfigError(f"{parent} is in memory, where fdatasync costs nothing: choose a directory on a disk with --data")
 
 
 @contextmanager
@@ -69,7 +69,7 @@ def make_clusters(systems: Systems, home: Path, *, revive: bool = False) -> list
         port = free_base_port([cluster.base_port for cluster in clusters])
         clusters.append(ZooKeeperCluster(home / "zookeeper", base_port=port))
     if not clusters:
-        raise ConfigError("nothing to measure: Loggos is left out and there is no peer")
+        raise ConfigError("nothing to measure: Loggos is skipped and there is no peer")
     return clusters
 
 

@@ -79,16 +79,16 @@ def test_the_bounds_of_a_bounded_pareto_hold() -> None:
     [
         (lambda: distributions.exponential(0.0), "mean 0.0"),
         (lambda: distributions.exponential(math.nan), "mean nan"),
-        (lambda: distributions.erlang(1.0, 0), "0 phases"),
-        (lambda: distributions.erlang(1.0, 1000), "1000 phases"),
+        (lambda: distributions.erlang(1.0, 0), "phases, not 0"),
+        (lambda: distributions.erlang(1.0, 1000), "phases, not 1000"),
         (lambda: distributions.hyperexponential(1.0, 0.5), "at least 1"),
         (lambda: distributions.gamma(1.0, -1.0), "cv² -1.0"),
         (lambda: distributions.lognormal(math.inf, 1.0), "mean inf"),
         (lambda: distributions.bounded_pareto(2.0, 1.0, 1.0), "upper bound"),
         (lambda: distributions.recorded([]), "at least one"),
-        (lambda: distributions.recorded([1.0, -2.0]), "-2.0 at place 1"),
+        (lambda: distributions.recorded([1.0, -2.0]), "-2.0 at index 1"),
         (lambda: distributions.recorded([0.0, 0.0]), "all recorded durations are 0"),
-        (lambda: distributions.from_moments(1.0, math.nan), "cv² nan"),
+        (lambda: distributions.from_moments(1.0, math.nan), "cv² of nan"),
     ],
 )
 def test_what_is_no_law_is_refused(make: Callable[[], Distribution], what: str) -> None:

@@ -88,7 +88,7 @@ def test_a_model_without_end_is_refused() -> None:
         kernel.after(0.0, again)
 
     kernel.at(1.0, again)
-    with pytest.raises(InputError, match=r"ran 1000 events and stands at 1 s"):
+    with pytest.raises(InputError, match=r"ran 1000 events and reached 1 s"):
         kernel.run(events_max=1000)
 
 

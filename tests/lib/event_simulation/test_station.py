@@ -128,7 +128,7 @@ def test_a_station_may_be_given_work_by_its_own_end() -> None:
 def test_what_is_no_station_is_refused(kind: Kind) -> None:
     with pytest.raises(InputError, match="0 servers"):
         kind(Kernel(), print, servers=0)
-    with pytest.raises(InputError, match="room for 1 jobs"):
+    with pytest.raises(InputError, match="capacity 1:"):
         kind(Kernel(), print, servers=2, capacity=1)
     with pytest.raises(InputError, match="speed -1"):
         kind(Kernel(), print, speed=-1.0)

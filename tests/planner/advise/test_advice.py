@@ -25,7 +25,7 @@ def test_the_sample_application() -> None:
     answers = {verdict.service.name: verdict.answer for verdict in advice.verdicts}
     assert answers == {"coordination": "use it", "streams": "use it", "balance": "use it"}
     assert advice.meets and advice.fits
-    assert advice.summary == "Loggos does today: coordination, streams, balance."
+    assert advice.summary == "Loggos provides: coordination, streams, balance."
     assert advice.layouts[0].voters == (1, 1, 1) and advice.layouts[0].leader == "frankfurt"
 
 
@@ -37,7 +37,7 @@ def test_what_is_planned_names_what_does_it_today() -> None:
 
 def test_files_and_jobs_fit_today() -> None:
     advice = advise(Needs(uses=["files", "batch"], data_gb=100))
-    assert advice.fits and advice.summary == "Loggos does today: files, jobs."
+    assert advice.fits and advice.summary == "Loggos provides: files, jobs."
 
 
 def test_a_lock_service_fits_today() -> None:
@@ -50,10 +50,14 @@ def test_a_lock_service_fits_today() -> None:
     ("needs", "service", "said"),
     [
         (Needs(uses=["configuration"], data_gb=50), "coordination", "in every node's memory"),
-        (Needs(uses=["locks"], writes_per_s=500_000), "coordination", "shard the data over several cells"),
+        (Needs(uses=["locks"], writes_per_s=500_000), "coordination", "shard the data over several clusters"),
         (Needs(uses=["configuration"], item_kb=5_000, data_gb=1), "coordination", "one request is at most 1,024 KB"),
         (Needs(uses=["membership"], clients=50_000), "coordination", "sessions"),
-        (Needs(uses=["locks"], regions=["a", "b", "c"], survive="region", latency_ms=20), "coordination", "give up its survival"),
+        (
+            Needs(uses=["locks"], regions=["a", "b", "c"], survive="region", latency_ms=20),
+            "coordination",
+            "cannot survive its loss",
+        ),
         (Needs(uses=["events"], writes_per_s=1_000_000), "streams", "use Kafka or Redpanda"),
         (Needs(uses=["files"], data_gb=500_000), "files", "use HDFS or an object store"),
         (Needs(uses=["batch"], data_gb=500_000), "jobs", "Apache Spark or Dask"),
@@ -75,13 +79,13 @@ def test_consistency_across_regions_is_paid_in_round_trips() -> None:
 
 def test_what_cannot_be_survived_is_said() -> None:
     advice = advise(Needs(uses=["locks"], regions=["a", "b"], survive="region"))
-    assert not advice.meets and "name a third beside a and b" in advice.summary
+    assert not advice.meets and "add a third to a and b" in advice.summary
     assert advice.layouts and all(layout.total >= 3 for layout in advice.layouts)
 
 
 def test_eventual_consistency_is_told_of_the_cheaper_way() -> None:
     advice = advise(Needs(uses=["configuration"], consistency="eventual"))
-    assert any("answers from either side" in line for line in verdict(advice, "coordination").give_up)
+    assert any("stays available on both sides" in line for line in verdict(advice, "coordination").give_up)
 
 
 def test_every_service_and_use_is_covered_by_rules() -> None:
@@ -121,10 +125,10 @@ def test_any_needs_get_advice_with_reasons(needs: Needs) -> None:
         ("use = ['locks']", r"needs.toml:1: there is no key use: did you mean uses\?"),
         ("uses = ['lock']", r"needs.toml:1: uses.0: Invalid enum value 'lock'"),
         ("uses = ['locks']\nregions = ['a', 'a']", r"needs.toml:2: regions names 'a' twice"),
-        ("uses = ['locks']\nregions = ['a']\nhome = 'b'", r"needs.toml:3: home is 'b', which is none of the regions"),
-        ("uses = ['locks']\nregions = ['a', 'b']\n[rtt_ms]\na-c = 40", r"needs.toml:3: rtt_ms has 'a-c', which is no pair"),
-        ("uses = ['locks']\nsurvive = 'region'", r"needs.toml:2: survive is region, and there is one region"),
-        ("uses = ['locks']\nsurvive = 'zone'", r"needs.toml:2: survive is zone, and there is one zone"),
+        ("uses = ['locks']\nregions = ['a']\nhome = 'b'", r"needs.toml:3: home is 'b', which is not in regions"),
+        ("uses = ['locks']\nregions = ['a', 'b']\n[rtt_ms]\na-c = 40", r"needs.toml:3: rtt_ms has 'a-c', which is not a pair"),
+        ("uses = ['locks']\nsurvive = 'region'", r"needs.toml:2: survive is region, but there is only one region"),
+        ("uses = ['locks']\nsurvive = 'zone'", r"needs.toml:2: survive is zone, but there is only one zone"),
         ("writes_per_s = -1", r"needs.toml:1: writes_per_s: Expected `float` >= 0"),
     ],
 )
@@ -138,7 +142,9 @@ def test_needs_that_do_not_say_what_is_shared_are_refused_with_what_to_write(tex
     with pytest.raises(InputError) as caught:
         parse(text, "needs.toml")
     said = str(caught.value)
-    assert said.startswith('needs.toml does not say what the application shares: write for example uses = ["locks", "events"]')
+    assert said.startswith(
+        'needs.toml has no `uses`, which lists what the application shares: write for example uses = ["locks", "events"]'
+    )
     assert all(use in said for use in USES) and "\n" not in said
     example = said.split("for example ")[1].split(";")[0]
     assert parse(f"{text}{example}\n").uses == ["locks", "events"]
@@ -155,11 +161,11 @@ def test_answers_make_the_same_needs_as_a_file() -> None:
 @pytest.mark.parametrize(
     ("key", "said", "message"),
     [
-        ("uses", "locks, sheep", "'sheep' is none of"),
+        ("uses", "locks, sheep", "'sheep' is not one of"),
         ("uses", " ", "name at least one"),
-        ("writes_per_s", "many", "is no number: write for example 100"),
-        ("clients", "3.5", "is no whole number"),
-        ("survive", "everything", "is none of nothing, node, zone, region"),
+        ("writes_per_s", "many", "is not a number: write for example 100"),
+        ("clients", "3.5", "is not a whole number"),
+        ("survive", "everything", "is not one of nothing, node, zone, region"),
     ],
 )
 def test_answers_that_make_no_sense(key: str, said: str, message: str) -> None:

@@ -85,7 +85,7 @@ def test_the_number_of_servers_is_found_from_response_times() -> None:
     assert fitted.parameters["service_s"].low <= 0.2 <= fitted.parameters["service_s"].high
     assert fitted.valid_range[1] == pytest.approx(20, rel=0.02), "saturation ends it before twice the largest load does"
     assert "It saturates at" in fitted.words
-    with pytest.raises(InputError, match=r"M/M/4 saturates at .* it cannot carry 25"):
+    with pytest.raises(InputError, match=r"M/M/4 saturates at .* it cannot serve 25"):
         fitted.predict(25, force=True)
 
 

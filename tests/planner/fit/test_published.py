@@ -91,7 +91,9 @@ def test_raytracer_extrapolated_to_64(measured: int, error: str) -> None:
 def test_raytracer_up_to_20_refuses_64() -> None:
     fitted = fit(USL, first(6))
     assert fitted.status(64) == "out of range" and fitted.valid_range == (0, 40)
-    with pytest.raises(InputError, match="load 64 is out of range: usl was fitted up to 20 and holds up to 40; measure at 32 or"):
+    with pytest.raises(
+        InputError, match="load 64 is out of range: usl was fitted up to 20 and is valid up to 40; measure at 32 or"
+    ):
         fitted.predict(64)
     assert [fitted.status(load) for load in (0.5, 1, 20, 40, 40.1)] == [
         "extrapolated", "measured", "measured", "extrapolated", "out of range",

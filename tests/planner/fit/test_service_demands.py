@@ -37,12 +37,12 @@ def test_utilisation_is_predicted_within_what_was_measured() -> None:
     predicted = one.predict({"read": 300, "write": 100})
     assert predicted.low < expected < predicted.high
     assert one.predict({"read": 0, "write": 0}).value == pytest.approx(one.background.value / 4)
-    with pytest.raises(InputError, match=r"write at 900 a second is out of range: measured up to .*; measure at 450 or more"):
+    with pytest.raises(InputError, match=r"write at 900 per second is out of range: measured up to .*; measure at 450 or more"):
         one.predict({"read": 300, "write": 900})
     assert one.predict({"read": 300, "write": 900}, force=True).value > 2
     with pytest.raises(InputError, match="throughput of write is missing: give one for each of read, write"):
         one.predict({"read": 300})
-    with pytest.raises(InputError, match="scan is no class of this fit: it knows read, write"):
+    with pytest.raises(InputError, match="scan is not a class of this fit: its classes are read, write"):
         one.predict({"read": 1, "write": 1, "scan": 1})
 
 
@@ -55,17 +55,17 @@ def test_a_demand_is_never_negative() -> None:
 
 def test_what_tells_nothing_is_refused() -> None:
     rates, busy = measured(4)
-    with pytest.raises(InputError, match="read and again cannot be told apart, they rise and fall together: measure"):
+    with pytest.raises(InputError, match="read and again cannot be separated, because they are collinear: measure"):
         fit_demands({**rates, "again": rates["read"] * 2}, busy, servers=4)
     with pytest.raises(InputError, match="read has no throughput in any interval"):
         fit_demands({"read": np.zeros(40)}, busy)
-    with pytest.raises(InputError, match="the background and read cannot be told apart"):
+    with pytest.raises(InputError, match="the background and read cannot be separated"):
         fit_demands({"read": np.full(40, 7.0)}, busy)
     with pytest.raises(InputError, match="3 intervals are too few for 2 classes: measure 4 or more"):
         fit_demands({name: rate[:3] for name, rate in rates.items()}, busy[:3])
     with pytest.raises(InputError, match="noise is larger than signal"):
         fit_demands({"read": rates["read"]}, np.random.default_rng(0).uniform(0, 1, 40))
-    with pytest.raises(InputError, match="give shares of time, 0 to 1, not per cent"):
+    with pytest.raises(InputError, match="give a fraction from 0 to 1, not a percentage"):
         fit_demands({"read": rates["read"]}, busy * 100)
     with pytest.raises(InputError, match="read has 39 values and utilisation 40"):
         fit_demands({"read": rates["read"][1:]}, busy)

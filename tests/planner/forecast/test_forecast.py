@@ -183,7 +183,7 @@ def test_events_that_cannot_be_are_refused() -> None:
     values = hourly(1, HISTORY)
     end = START_S + HISTORY * HOUR_S
     for event, says in [
-        (GrowthEvent("past", START_S, 2.0), "is not after the history.*in the history already"),
+        (GrowthEvent("past", START_S, 2.0), "is not after the history.*already in the history"),
         (GrowthEvent("zero", end, 0.0), "a factor of 0.0; it must be more than 0"),
         (GrowthEvent("odd", end, Estimate(5.0, 1.0, 2.0)), "outside its own interval"),
         (GrowthEvent("short", end, 2.0, until_s=end - 1), "before it begins"),
@@ -214,7 +214,7 @@ def test_the_lead_time_moves_the_peak() -> None:
         ({"lead_s": -1.0}, "a lead time of -1.0 s"),
         ({"levels": (95.0,)}, "a level of 95.0"),
         ({"percentile": 1.0}, "a level of 1.0"),
-        ({"hours": 10_000}, "beyond twice the history nothing can be tested"),
+        ({"hours": 10_000}, "beyond twice the history cannot be tested"),
         ({"hours": 10**9}, "too many steps"),
         ({"seasons": ["moon"]}, "no season 'moon'"),
     ],
@@ -226,7 +226,7 @@ def test_impossible_wishes_are_refused(options: dict[str, object], says: str) ->
 
 def test_far_horizons_are_forced_and_said() -> None:
     made = ahead_of(hourly(1, 200), 500, force=True)
-    assert any(f.kind is FindingKind.HORIZON and "by force" in f.what for f in made.findings) and len(made.median.values) == 500
+    assert any(f.kind is FindingKind.HORIZON and "was forced" in f.what for f in made.findings) and len(made.median.values) == 500
 
 
 def test_a_short_history_is_naive_untested_and_says_so() -> None:

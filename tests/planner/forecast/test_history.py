@@ -21,17 +21,17 @@ def at(times: list[float] | Floats, values: list[float] | Floats) -> Series:
 @pytest.mark.parametrize(
     ("bad", "says"),
     [
-        (series([1.0, 2.0, 3.0]), r"has 3 point\(s\) with a value; a forecast needs 12"),
+        (series([1.0, 2.0, 3.0]), r"has 3 point\(s\) with a value; a forecast needs at least 12"),
         (series([float("nan")] * 50), r"has 0 point\(s\)"),
         (series([5.0] * 100), "is 5 in all 100 points: nothing shows how it varies.*stuck or capped"),
-        (series([1.0] * 50 + [-2.0] + [3.0] * 50), "is -2 at 2023-11-16T02:00:00Z; a load is never below 0.*Give its rate"),
+        (series([1.0] * 50 + [-2.0] + [3.0] * 50), "is -2 at 2023-11-16T02:00:00Z; a load is never below 0.*give its rate"),
         (at(np.r_[0.0:50.0, 49.0:60.0], np.arange(61.0)), "times do not increase after 49 s; sort its rows by time"),
         (
             at(np.r_[0.0:30.0, 1e6:1000030.0], np.arange(60.0)),
-            r"16,665 of 16,668 steps have no value; take .* the part without gaps",
+            r"16,665 of 16,668 steps have no value; use .* the part without gaps",
         ),
         (at(np.r_[0.0:30.0, 1e12 : 1e12 + 30], np.arange(60.0)), "more than 100,000 days; is a time wrong"),
-        (at(np.r_[0.0:30.0, 70.0:100.0], np.arange(60.0)), "40 of 100 steps have no value; take --every 1min:max"),
+        (at(np.r_[0.0:30.0, 70.0:100.0], np.arange(60.0)), "40 of 100 steps have no value; use --every 1min:max"),
     ],
 )
 def test_what_cannot_be_used_says_why_and_what_to_do(bad: Series, says: str) -> None:
@@ -58,7 +58,7 @@ def test_a_year_of_minutes_becomes_hours_that_keep_their_peaks() -> None:
     assert np.allclose(history.values, minutes.reshape(-1, 60).max(axis=1))
     [said] = ledger.findings()
     assert (
-        said.kind is FindingKind.RESAMPLED and "the highest of each 1 h" in said.what and "the mean is 49% higher" in said.advice
+        said.kind is FindingKind.RESAMPLED and "the maximum of each 1 h" in said.what and "the mean is 49% higher" in said.advice
     )
 
 
@@ -79,7 +79,7 @@ def test_an_uneven_series_is_brought_to_its_usual_step() -> None:
     truth = 100.0 + 40.0 * np.sin(2 * np.pi * (np.arange(len(history.values)) + 0.5) / 12)
     assert np.abs(history.values - truth).mean() < 8.0
     [said] = ledger.findings()
-    assert said.kind is FindingKind.IRREGULAR and "brought to steps of 2 h" in said.what
+    assert said.kind is FindingKind.IRREGULAR and "resampled to steps of 2 h" in said.what
 
 
 def test_wide_gaps_of_an_uneven_series_stay_gaps() -> None:

@@ -47,7 +47,7 @@ def test_a_plainer_model_is_named_with_what_the_other_foresaw() -> None:
     made = forecast(series(switched(1, 19), 3 * HOUR_S), 30 * DAY_S, seed=1, paths=300)
     assert made.model == WHOLE_DAYS and not made.beats_naive and WHOLE_DAYS in made.summary()
     [said] = [finding.what for finding in made.findings if finding.kind is FindingKind.MODEL]
-    assert "did well on the past, but foresees peaks of" in said and f"{WHOLE_DAYS} is used" in said
+    assert "did well in the backtest, but predicts peaks of" in said and f"{WHOLE_DAYS} is used" in said
 
 
 def test_no_model_is_said_to_be_used_but_the_one_that_is() -> None:
@@ -55,7 +55,7 @@ def test_no_model_is_said_to_be_used_but_the_one_that_is() -> None:
     load = np.where(np.arange(600) % 220 < 40, 1_000.0, 1.0) * np.exp(np.random.default_rng(1).normal(0.0, 0.1, 600))
     made = forecast(series(load), 10 * DAY_S, seed=1, paths=300)
     [said] = [finding.what for finding in made.findings if finding.kind is FindingKind.MODEL]
-    assert "did well on the past, but foresees" in said and f"{made.model} is used" in said
+    assert "did well in the backtest, but predicts" in said and f"{made.model} is used" in said
     assert made.model != NAIVE and "the last season is repeated" not in said
 
 
@@ -66,9 +66,9 @@ def test_what_tells_futures_from_a_history() -> None:
     assert "peaks of" in str(find_implausibility(3 * same, history)) and "highest so far" in str(
         find_implausibility(3 * same, history)
     )
-    assert "every stretch as long" in str(find_implausibility(same / 2, history))
+    assert "every past period of that length" in str(find_implausibility(same / 2, history))
     assert "a mean of" in str(find_implausibility(np.where(np.arange(168) == 5, same.max(), same / 3), history))
-    assert "nothing for 30% of the time" in str(find_implausibility(np.where(np.arange(168) % 10 < 3, 0.0, same), history))
+    assert "no load for 30% of the time" in str(find_implausibility(np.where(np.arange(168) % 10 < 3, 0.0, same), history))
     assert find_implausibility(np.full((50, 168), np.inf), history) is not None
 
 

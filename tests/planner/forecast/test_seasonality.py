@@ -73,7 +73,7 @@ def test_named_seasons_are_taken_or_refused() -> None:
     assert find_seasons(history, ["week", "day"], FindingLog()) == (24, 168)
     assert find_seasons(history, [12 * 3_600.0], FindingLog()) == (12,)
     assert find_seasons(history, [], FindingLog()) == ()
-    for wrong, says in [("moon", "no season 'moon'"), (5_000.0, "is not 2 to"), (10 * 86_400.0, "do not hold two seasons")]:
+    for wrong, says in [("moon", "no season 'moon'"), (5_000.0, "is not 2 to"), (10 * 86_400.0, "do not cover two seasons")]:
         with pytest.raises(InputError, match=says):
             find_seasons(history, [wrong], FindingLog())  # type: ignore[list-item]
 

@@ -59,5 +59,5 @@ def test_steps_that_can_be_forecast(load: Series, ahead: Callable[[Series], obje
 
 def test_peaks_within_a_step() -> None:
     means = series(hourly(1, 500))
-    [said] = [finding for finding in forecast(means, DAY_S, seed=1).findings if "peaks within" in finding.what]
+    [said] = [finding for finding in forecast(means, DAY_S, seed=1).findings if "shorter peaks" in finding.what]
     assert np.array_equal(typed(means, said.advice).values, means.values)

@@ -110,7 +110,7 @@ def test_outages_of_one_node_and_of_a_quorum() -> None:
 def test_what_cannot_be_is_refused() -> None:
     with pytest.raises(InputError, match="4 nodes are needed and there are 3: add nodes or need fewer"):
         availability.k_of_n(4, [0.9] * 3)
-    with pytest.raises(InputError, match=r"availability of a node is 99.9: a probability lies between 0 and 1"):
+    with pytest.raises(InputError, match=r"availability of a node is 99.9: a probability must be between 0 and 1"):
         availability.majority([99.9] * 3)
     with pytest.raises(InputError, match="a group without nodes"):
         availability.majority([])

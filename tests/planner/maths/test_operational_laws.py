@@ -74,11 +74,15 @@ def test_laws_are_each_others_inverse() -> None:
 
 
 def test_contradicting_measurements_are_refused() -> None:
-    with pytest.raises(InputError, match="10 users who think 5 s cannot complete 3 requests a second: at most 2; measure"):
+    with pytest.raises(
+        InputError, match="10 users with a think time of 5 s cannot complete 3 requests a second: at most 2; measure"
+    ):
         operational_laws.interactive_response(10, 3, think_s=5)
     with pytest.raises(InputError, match="losing 3 of 3 nodes leaves none: at least 4 nodes are needed"):
         operational_laws.headroom(3, 3, 0.8)
-    with pytest.raises(InputError, match=r"station 2 at 1\.5 utilisation, so it never catches up: it takes less than 2 a second"):
+    with pytest.raises(
+        InputError, match=r"station 2 at 1\.5 utilisation, so it never catches up: it serves fewer than 2 a second"
+    ):
         operational_laws.balanced_open([0.1, 0.5], 3)
     with pytest.raises(InputError, match="demands_s, number 2, is -1"):
         operational_laws.bottleneck([1.0, -1.0])

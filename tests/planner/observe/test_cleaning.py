@@ -110,7 +110,7 @@ def test_a_gauge_taken_for_a_counter_is_suspected() -> None:
 def test_a_negative_counter_and_a_single_point_are_refused() -> None:
     with pytest.raises(InputError, match="a counter is never below 0"):
         counter_rate(every(10.0, [1, -2, 3]))
-    with pytest.raises(InputError, match="two scrapes at least"):
+    with pytest.raises(InputError, match="at least two scrapes"):
         counter_rate(every(10.0, [1]))
 
 
@@ -171,11 +171,11 @@ def test_only_gaps_that_are_short_enough_are_filled() -> None:
 
 
 def test_impossible_grids_are_refused() -> None:
-    with pytest.raises(InputError, match="is a time wrong"):
+    with pytest.raises(InputError, match="check the times"):
         resample(Series("x", "", np.array([0.0, 1e15]), np.array([1.0, 2.0])), 1.0)
     with pytest.raises(InputError, match="it must be more than 0"):
         resample(every(1.0, [1, 2]), 0.0)
-    with pytest.raises(InputError, match="no rule"):
+    with pytest.raises(InputError, match="unknown aggregation"):
         resample(every(1.0, [1, 2]), 1.0, "median")  # type: ignore[arg-type]
 
 

@@ -129,7 +129,7 @@ def test_missing_and_unreadable_cells_are_left_out_and_said() -> None:
 def test_a_cut_last_line_is_said() -> None:
     seen = parse("time,x,y\n1700000000,1,2\n1700000060,3,4\n17000")
     [bad] = [finding for finding in seen.findings if finding.kind is FindingKind.BAD_LINE]
-    assert bad.where == "load.csv:4" and "cut" in bad.advice
+    assert bad.where == "load.csv:4" and "truncated" in bad.advice
 
 
 def test_comments_and_blank_lines_keep_line_numbers_true() -> None:
@@ -199,9 +199,9 @@ def test_an_unknown_zone_is_refused() -> None:
         ("time,name\n1700000000,foo\n", "no column holds numbers"),
         ("time,x,x\n1700000000,1,2\n", "same name"),
         ("time load\n2024-03-01T12:00:00Z 5\n", "'2024-03-01T12:00:00Z 5' is a single cell: .*--csv 'delimiter= '"),
-        ("time,x\n2024-03-01,6.2 K\n", "'6.2 K' are no plain numbers"),
+        ("time,x\n2024-03-01,6.2 K\n", "'6.2 K' are not plain numbers"),
         ('time,x\n1700000000,"1\n' + "2\n" * 70_000, "quote"),
-        ("time,x\n1700000000,1\n" + "1700000060,foo\n" * 5, "are no numbers"),
+        ("time,x\n1700000000,1\n" + "1700000060,foo\n" * 5, "are not numbers"),
     ],
 )
 def test_what_cannot_be_used_is_refused_with_the_reason(text: str, says: str) -> None:
@@ -307,7 +307,7 @@ def test_a_file_far_beyond_the_limit_is_refused_before_it_is_read(tmp_path: Path
     with (tmp_path / "large.csv").open("wb") as file:
         file.write(b"time,a,b\n" + b"".join(b"%d,1,2\n" % (1_700_000_000 + 60 * row) for row in range(1_000_000)))
         file.truncate(2 << 30)  # takes no room
-    with pytest.raises(InputError, match=r"holds about [\d,]+ values, and 16,000,000 are the most that is read"):
+    with pytest.raises(InputError, match=r"holds about [\d,]+ values, and 16,000,000 is the limit"):
         read_csv(tmp_path / "large.csv")
 
 

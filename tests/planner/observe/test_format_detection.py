@@ -106,7 +106,7 @@ def test_a_load_generator_s_table_is_known_however_it_was_saved(tmp_path: Path) 
     assert found.one("latency").values.tolist() == pytest.approx([0.05] * 6) and "elapsed" not in str(found.findings)
     jmeter = "Time Stamp,Elapsed,Label,Success\n" + "".join(f"{1767618000000 + 100 * one},50,home,true,\n" for one in range(80))
     found = seen(tmp_path, jmeter + "17676")
-    assert found.one("requests").values.tolist() == [10.0] * 6 and "1 row(s) from here on are cut" in str(found.findings)
+    assert found.one("requests").values.tolist() == [10.0] * 6 and "1 row(s) from here on are truncated" in str(found.findings)
 
 
 def test_locust_s_history_counts_its_total_once(tmp_path: Path) -> None:
@@ -117,7 +117,7 @@ def test_locust_s_history_counts_its_total_once(tmp_path: Path) -> None:
             text += f"{int(BEGIN.timestamp()) + second},{second},{method},{name},{rate}.0,0.0,12,{rate * second}\n"
     rate, said = request_rate(seen(tmp_path, text, "stats_history.csv"), None)
     assert rate.values.tolist() == [15.0] * 20
-    assert "Requests/s is taken for the load" in str(said[0]) and "is the total of the others" in str(said[1])
+    assert "using Requests/s as the load" in str(said[0]) and "is the total of the others" in str(said[1])
 
 
 def test_hey_s_rows_and_summaries(tmp_path: Path) -> None:

@@ -154,16 +154,16 @@ def test_get_is_used_where_post_is_not_allowed() -> None:
     [
         (
             error(422, "execution", "query timed out\nin expression evaluation"),
-            "refused the query: execution: query timed out in expr",
+            "rejected the query: execution: query timed out in expr",
         ),
         (Reply(401, b"no\nway"), "answers 401 Unauthorized: no way; give a bearer token"),
-        (Reply(404, b""), "answers 404 Not Found: nothing more; is the address right"),
+        (Reply(404, b""), "answers 404 Not Found: empty body; is the address right"),
         (Reply(503, b"<html>busy</html>"), "answers 503 Service Unavailable: <html>busy</html>; the server is busy"),
         (
             Reply(302, b"", {"Location": "https://u:pw@elsewhere/login"}),
-            "sends us to 'https://elsewhere/login'; give that address",
+            "redirects to 'https://elsewhere/login'; give that address",
         ),
-        (Reply(200, b"<html>login</html>"), "no answer of the Prometheus HTTP API"),
+        (Reply(200, b"<html>login</html>"), "not a response of the Prometheus HTTP API"),
         (Reply(200, b'{"status":', {}, claimed=5_000), "cannot be reached"),
         (success("matrix", []), "has no data for 'load'"),
     ],
@@ -189,7 +189,7 @@ def test_a_silent_server_and_a_slow_one_are_given_up() -> None:
         return Reply(200, b"{}")
 
     with server(silent) as (address, _):
-        with pytest.raises(InputError, match=r"did not answer within 0.2 s; take a coarser step"):
+        with pytest.raises(InputError, match=r"did not answer within 0.2 s; use a coarser step"):
             PrometheusClient(address, timeout_s=0.2).query("load")
         release.set()
     seconds = iter(range(0, 1_000, 40))  # a clock on which every read takes 40 s
@@ -207,12 +207,12 @@ def test_nobody_there_is_one_clear_line() -> None:
 @pytest.mark.parametrize(
     ("options", "says"),
     [
-        ({"address": "localhost:9090"}, "no address of a Prometheus server"),
-        ({"address": "ftp://x"}, "no address"),
+        ({"address": "localhost:9090"}, "not a valid Prometheus address"),
+        ({"address": "ftp://x"}, "not a valid Prometheus address"),
         ({"address": "http://u:pw@x"}, "give them as user and password"),
-        ({"address": "http://x:port"}, "no address"),
-        ({"address": "http://[::1"}, "no address"),
-        ({"address": "http://x", "token": "a\r\nX: y"}, "no header may"),
+        ({"address": "http://x:port"}, "not a valid address"),
+        ({"address": "http://[::1"}, "not a valid address"),
+        ({"address": "http://x", "token": "a\r\nX: y"}, "invalid in a header"),
         ({"address": "http://x", "token": "a", "user": "b"}, "not both"),
         ({"address": "http://x", "timeout_s": 0.0}, "time limit"),
     ],
@@ -227,7 +227,7 @@ def test_impossible_servers_are_refused_at_once(options: dict[str, object], says
 def test_pieces_cover_every_step_once(steps: int, step_s: float, points_max: int) -> None:
     end = START + (steps - 1) * step_s
     if steps > points_max * 1_000:
-        with pytest.raises(InputError, match="take a step of"):
+        with pytest.raises(InputError, match="use a step of"):
             list(split_range(START, end, step_s, points_max))
         return
     parts = list(split_range(START, end, step_s, points_max))

@@ -52,7 +52,7 @@ def test_native_histograms_and_text_are_not_taken_for_numbers() -> None:
     [
         (
             b'{"status":"error","errorType":"bad_data","error":"parse error at 1:3"}',
-            "refused the query: bad_data: parse error at 1:3",
+            "rejected the query: bad_data: parse error at 1:3",
         ),
         (b"<html>login</html>", "it begins '<html>login</html>'"),
         (
@@ -60,8 +60,8 @@ def test_native_histograms_and_text_are_not_taken_for_numbers() -> None:
             "is the address right",
         ),
         (b'{"status":"success"}', "a result of type none"),
-        (b"[" * 100_000, "no answer"),
-        (b"\xff\xfe", "no answer"),
+        (b"[" * 100_000, "not a response"),
+        (b"\xff\xfe", "not a response"),
     ],
 )
 def test_everything_else_is_one_clear_line(raw: bytes, says: str) -> None:

@@ -101,7 +101,7 @@ def test_a_bad_line_is_named_and_the_rest_read() -> None:
 
 def test_what_is_no_exposition_is_refused(tmp_path: Path) -> None:
     (tmp_path / "page.html").write_text("<html>\n<body>no\n</html>\n")
-    with pytest.raises(InputError, match="is no Prometheus text: 3 of 3 lines"):
+    with pytest.raises(InputError, match="is not Prometheus text: 3 of 3 lines"):
         read_exposition(tmp_path / "page.html")
 
 

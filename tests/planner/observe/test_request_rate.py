@@ -34,20 +34,20 @@ def test_a_rate_is_brought_to_the_second_and_that_is_said() -> None:
     rate, _ = request_rate(Observation((series(600, name="requests_per_minute"),)), None)
     assert rate.values[0] == 10
     rate, said = request_rate(Observation((series(600),)), None)
-    assert rate.values[0] == 600 and "names no unit" in str(said[0])
+    assert rate.values[0] == 600 and "has no unit" in str(said[0])
 
 
 @pytest.mark.parametrize("unit", ["%", "ms", "B", "°C"])
 def test_what_is_no_number_of_requests_is_refused(unit: str) -> None:
-    with pytest.raises(InputError, match="no number of requests"):
+    with pytest.raises(InputError, match="not a request rate"):
         request_rate(Observation((series(5, unit),)), None)
-    with pytest.raises(InputError, match="no number of requests"):
+    with pytest.raises(InputError, match="not a request rate"):
         request_rate(Observation((series(5, unit, host="a"), series(5, unit, host="b"))), None, others=True)
 
 
 @pytest.mark.parametrize("name", ["cpu", "bytes_sent", "p99 latency", "load_ratio", "Temperatur °C"])
 def test_a_name_can_say_that_it_is_no_number_of_requests(name: str) -> None:
-    with pytest.raises(InputError, match="by its name it is no number of requests"):
+    with pytest.raises(InputError, match="by its name it is not a request rate"):
         request_rate(Observation((series(5, name=name),)), None)
     assert request_rate(Observation((series(5, "1/s", name),)), None)[0].values[0] == 5
     assert request_rate(Observation((series(5, name=f"{name} of requests"),)), None)[0].values[0] == 5
@@ -62,7 +62,7 @@ def test_a_name_can_say_the_time_in_the_words_of_some_countries(name: str) -> No
 def test_places_are_added_up_and_other_names_are_not() -> None:
     two = series(3, "1/s", host="a"), series(4, "1/s", host="b")
     rate, said = request_rate(Observation(two), None)
-    assert rate.values.tolist() == [7.0] * 20 and "told apart by host, are added up" in str(said[-1])
+    assert rate.values.tolist() == [7.0] * 20 and "labelled by host, are added up" in str(said[-1])
     assert request_rate(Observation(two), 'load{host="b"}')[0].values[0] == 4
     with pytest.raises(InputError, match="name one with --series"):
         request_rate(Observation((*two, series(1, name="errors"))), None)
@@ -72,7 +72,7 @@ def test_counters_are_known_by_what_they_do() -> None:
     counted = 100.0 * np.arange(1, 21)
     counted[12:] -= counted[11]
     rate, said = request_rate(Observation((series(counted),)), None)
-    assert rate.values.tolist() == pytest.approx([100 / 60] * 19) and "taken as a counter" in str(said[0])
+    assert rate.values.tolist() == pytest.approx([100 / 60] * 19) and "treated as a counter" in str(said[0])
     gauge = series(100 + 50 * np.sin(np.arange(20)), name="open_connections_count")
     assert request_rate(Observation((gauge,), metric_types={gauge.name: "counter"}), None)[0].values.max() > 100
 
@@ -89,6 +89,6 @@ def test_other_steps_are_taken_as_said() -> None:
 
 def test_a_window_shorter_than_the_step_is_said() -> None:
     (said,) = check_window_coverage("sum(rate(http_requests_total[5m]))", 3600)
-    assert "a window of 5 min, asked every 1 h, sees 8% of the time" in said.what and "[60m]" in said.advice
+    assert "a window of 5 min, evaluated every 1 h, sees 8% of the time" in said.what and "[60m]" in said.advice
     for query in ("sum(rate(x[1h]))", "max_over_time(sum(rate(x[5m]))[1h:5m])", "up"):
         assert check_window_coverage(query, 3600) == ()

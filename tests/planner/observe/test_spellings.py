@@ -148,7 +148,7 @@ def test_labels_typed_now_so_now_so_are_said() -> None:
     rows = [f"2026-01-05 0{hour}:00Z,{name},{hour}\n" for hour, name in enumerate(("café", "cafe\u0301", "Café", "café"))]
     seen = read("time,shop,requests\n" + "".join(rows), CsvFormat(label_columns=["shop"]))
     assert [(one.labels["shop"], len(one.values)) for one in seen.series] == [("café", 3), ("Café", 1)]
-    assert "'café' and 'Café' are taken for two series" in str(seen.findings)
+    assert "'café' and 'Café' are treated as two series" in str(seen.findings)
 
 
 def test_rows_of_processors_are_series_of_their_own() -> None:

@@ -61,7 +61,7 @@ def test_a_node_carries_what_just_meets_the_objective(mean_ms: float, latency_ms
 
 
 def test_an_objective_below_the_latency_of_a_request_alone() -> None:
-    with pytest.raises(capacity.UnreachableLatencyError, match=r"23\.03 ms already"):
+    with pytest.raises(capacity.UnreachableLatencyError, match=r"23\.03 ms; raise"):
         station(5.0, Objective(latency_ms=23.0, quantile=0.99))
     assert station(5.0, Objective(latency_ms=23.1, quantile=0.99)).max_load(1) > 0
 

@@ -14,7 +14,7 @@ BAD = [
     ("not TOML", SMALL.replace("[load]", "[load"), r"shop.toml is not TOML: .*line 11"),
     ("unknown key", SMALL.replace("per_s = 1000", "per_sec = 1000"), r"shop.toml:12: there is no key load.per_sec: did you mean"),
     ("unknown table", SMALL + "[lod]\nx = 1\n", r"there is no key lod: did you mean load\?"),
-    ("unknown key of a node", SMALL + "cpus = 3\n", r"shop.toml:22: there is no key node.0.cpus: it can be name,"),
+    ("unknown key of a node", SMALL + "cpus = 3\n", r"shop.toml:22: there is no key node.0.cpus: the keys are name,"),
     ("not a number", SMALL.replace("per_s = 1000", 'per_s = "many"'), r"shop.toml:12: load.per_s: Expected"),
     ("a negative rate", SMALL.replace("per_s = 1000", "per_s = -5"), r"shop.toml:12: load.per_s is -5: it must .* above 0"),
     ("no number", SMALL.replace("per_s = 1000", "per_s = nan"), r"shop.toml:12: load.per_s is not a finite number"),
@@ -29,7 +29,7 @@ BAD = [
     (
         "an interval beside its value",
         SMALL.replace("per_s = 1000", "per_s = { value = 5, low = 6, high = 7 }"),
-        r"shop.toml:12: load.per_s: its interval \[6, 7\] does not hold its value 5",
+        r"shop.toml:12: load.per_s: its interval \[6, 7\] does not contain its value 5",
     ),
     (
         "too few points",
@@ -57,7 +57,7 @@ def test_bad_input_is_named_by_line(what: str, text: str, message: str) -> None:
 
 def test_an_objective_below_the_zero_load_latency_is_refused_with_the_figure() -> None:
     """5 ms of exponential service: the 99th percentile is 5 ln 100 = 23.03 ms with no load at all."""
-    with pytest.raises(InputError, match=r"shop.toml:7: the objective of 20 ms cannot be met: the p99 .* is 23.03 ms already"):
+    with pytest.raises(InputError, match=r"shop.toml:7: the objective of 20 ms cannot be met: the p99 .* is 23.03 ms; raise"):
         plan_text(SMALL.replace("latency_ms = 50", "latency_ms = 20"), "shop.toml")
 
 

@@ -136,7 +136,7 @@ def test_two_zones_and_voters_are_refused_and_a_third_zone_nearly_does() -> None
 def test_one_zone_cannot_be_more_available_than_itself() -> None:
     found = make_plan(intent(site={"zone_availability": 0.998}))
     assert isinstance(found, Refusal)
-    assert "0.998 of the time at the most" in found.why[0]
+    assert "0.998 of the time at most" in found.why[0]
     assert any("objective.availability = 0.995" in line for line in found.nearly)
     assert any("site.zones = 2" in line for line in found.nearly)
 
@@ -144,14 +144,14 @@ def test_one_zone_cannot_be_more_available_than_itself() -> None:
 def test_too_few_machines_to_be_had() -> None:
     kind = NodeType(name="rare", price_per_month=1, cores=4, memory_gb=16, most=2)
     found = make_plan(msgspec.structs.replace(intent(), node=[kind]))
-    assert isinstance(found, Refusal) and "3 nodes are needed, and 2 can be had" in found.why[0]
+    assert isinstance(found, Refusal) and "3 nodes are needed, but only 2 are available" in found.why[0]
 
 
 def test_nodes_beyond_the_laws_peak_or_beyond_what_was_measured_are_refused() -> None:
     law = Scaling(gamma=100, alpha=0.05, beta=0.01, over="nodes")
     over = msgspec.structs.replace(intent(load={"per_s": 2000}), demand=msgspec.structs.replace(intent().demand, service=None))
     bent = make_plan(msgspec.structs.replace(over, demand=msgspec.structs.replace(over.demand, scaling=law)))
-    assert isinstance(bent, Refusal) and "more than the scalability law gives at its best" in bent.why[0]
+    assert isinstance(bent, Refusal) and "exceed the peak of the scalability law" in bent.why[0]
     far = Scaling(gamma=100, alpha=0.0, beta=0.0, over="nodes", measured_to=5)
     short = make_plan(msgspec.structs.replace(over, demand=msgspec.structs.replace(over.demand, scaling=far)))
     assert isinstance(short, Refusal) and "to 10 nodes, twice what was measured" in short.why[0]
@@ -224,7 +224,7 @@ def test_sensitivity_is_monotone_and_names_what_fails() -> None:
     assert changes["latency objective 25 ms"].nodes is not None
     assert changes["cost of a request × 1.5"].cost >= changes["cost of a request × 1.25"].cost
     tight = {change.what: change for change in sensitivity(plan(intent(objective={"latency_ms": 24.0})))}
-    assert tight["latency objective 12 ms"].nodes is None and "23.03 ms already" in tight["latency objective 12 ms"].words
+    assert tight["latency objective 12 ms"].nodes is None and "23.03 ms; raise" in tight["latency objective 12 ms"].words
 
 
 def test_a_scenario_that_nothing_carries_is_a_risk_that_is_named() -> None:

@@ -24,7 +24,7 @@ from loggos.planner.report.figures import Outlook, date_ticks, downsample_max
 from loggos.planner.types import Estimate
 from tests.planner.plan.samples import intent
 
-SECTIONS = ["The load, and what is carried", "What it costs", "What would change it", "Why", "Cross-checks"]
+SECTIONS = ["Load and capacity", "Cost", "Sensitivity", "Why", "Cross-checks"]
 
 
 def plan_report() -> Report:
@@ -129,7 +129,7 @@ def test_a_page_says_from_when_on_how_many_are_needed() -> None:
     report = of_plan.report(answer, outlook)
     text = markdown.render(report)
     words = (
-        "Today's peak needs 5 × machine. From 2026-04-17 on (2026-04-12 at the earliest) 6 are needed, from 2026-06-21 on 7; 8 if"
+        "Today's peak needs 5 × machine. From 2026-04-17 on (2026-04-12 at the earliest) 6 are needed, from 2026-06-21 on 7; 8"
     )
     assert words in text, "500 requests/s are here, 512 come in the middle of April"
     rows = [line.strip("| ").split(" | ") for line in text.splitlines() if re.match(r"\| \d+ \| \d+ \|", line)]
@@ -140,7 +140,7 @@ def test_a_page_says_from_when_on_how_many_are_needed() -> None:
         ("8", "320", "896"),
     ]
     page = html.render(report)
-    assert "7 × machine carry: 768" in page and ": 6 needed</text>" in page and ">Jun 2026</text>" in page
+    assert "7 × machine capacity: 768" in page and ": 6 needed</text>" in page and ">Jun 2026</text>" in page
 
 
 def test_an_axis_of_time_names_dates() -> None:

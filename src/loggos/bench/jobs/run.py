@@ -97,12 +97,12 @@ class _JobBenchmark:
              "" if name in ours else "; ".join([f"{took[own].cpu_s / each.cpu_s:.2f}" for own in ours]))
             for name, each in took.items()
         ]  # fmt: skip
-        self._report.tables.append(Table(title, ("who", "CPU s", "wall s", "peak MB", "CPU of each of ours to this"), rows))
+        self._report.tables.append(Table(title, ("system", "CPU s", "wall s", "peak MB", "Loggos CPU / this CPU"), rows))
         self._report.data[title] = {name: [each._asdict() for each in own] for name, own in rounds.items()}
 
     def _is_available(self, what: str, found: object) -> bool:
         if not found:
-            self._report.notes.append(f"left out, for it is not here: {what}")
+            self._report.notes.append(f"skipped, because it is not installed: {what}")
         return bool(found)
 
     def _peers(self) -> Commands:

@@ -29,7 +29,10 @@ RETENTION: Final = {"retention.bytes": str(32 << 20), "segment.bytes": str(16 <<
 
 @contextmanager
 def flooded(servers: str) -> Iterator[dict[str, float]]:
-    """Run the producer during the block. The yielded dict is filled with its statistics afterwards. Raises LoadError if it fails."""
+    """Run the producer during the block.
+
+    The yielded dict is filled with its statistics afterwards. Raises LoadError if it fails.
+    """
     command = [sys.executable, "-m", "loggos.bench.streams.flood", servers]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
     result: dict[str, float] = {}
@@ -40,7 +43,7 @@ def flooded(servers: str) -> Iterator[dict[str, float]]:
     finally:
         out, _ = process.communicate()
     if process.returncode:
-        raise LoadError("the producer beside the load failed: its error is above")
+        raise LoadError("the background producer failed: see its error above")
     result |= json.loads(out)
 
 

@@ -235,5 +235,5 @@ def _value(message: Any, size: int) -> bytes:
 def _read(consumer: Consumer, count: int, size: int) -> list[bytes]:
     values = [_value(message, size) for message in consumer.consume(count, TIMEOUT_S)]
     if len(values) < count:
-        raise LoadError(f"{count - len(values)} of {count} records did not come within {TIMEOUT_S:.0f} s")
+        raise LoadError(f"{count - len(values)} of {count} records did not arrive within {TIMEOUT_S:.0f} s")
     return values

@@ -200,7 +200,7 @@ class ApacheKafka(Brokers):
         found = next(iter(self._jars.glob("kafka-clients-*.jar")), None)
         number = found.stem.removeprefix("kafka-clients-") if found else "of unknown version"
         order = "synced before it is acknowledged" if self._settings else "acknowledged before it is synced"
-        return f"Apache Kafka {number}, heap {HEAP}, else as it comes: {order}"
+        return f"Apache Kafka {number}, heap {HEAP}, otherwise defaults: {order}"
 
     def stop(self) -> None:
         for process in self._processes:
@@ -217,9 +217,9 @@ class ApacheKafka(Brokers):
 def find_jars(home: str | None) -> Path:
     """Return the directory of Kafka's jars. Raises ConfigError if the jars or Java are missing."""
     if shutil.which("java") is None:
-        raise ConfigError("Apache Kafka needs a `java`, and there is none: install one, or use --peer none")
+        raise ConfigError("cannot find `java`, which Apache Kafka needs: install it, or use --peer none")
     if home is None:
-        raise ConfigError("there is no Apache Kafka: unpack one and set KAFKA_HOME to its folder, or use --peer none")
+        raise ConfigError("cannot find Apache Kafka: unpack it and set KAFKA_HOME to its directory, or use --peer none")
     directory = next((directory for directory in (Path(home, "libs"), Path(home)) if any(directory.glob("kafka_2*.jar"))), None)
     if directory is None:
         raise ConfigError(f"KAFKA_HOME is {home}, and neither that nor its libs/ holds Kafka's jars: correct or unset it")

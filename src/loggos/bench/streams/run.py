@@ -147,7 +147,7 @@ def _fill_report(report: Report, measured: list[StreamsResult]) -> None:
         for item in measured if item.latency_ms
     ]  # fmt: skip
     columns = ("system", "ready s", f"p50 ms at {RATE:,}/s", "p99 ms", "memory of a broker MB", "gap after SIGKILL s")
-    report.tables.append(Table("The rest", columns, rest))
+    report.tables.append(Table("Startup, latency, memory and failover", columns, rest))
     report.data["streams"] = {
         item.brokers.label: {"rates": item.rates, "cpu_us": item.cpu_us, "late_ms": item.latency_ms} for item in measured
     }

@@ -60,7 +60,10 @@ ul.words { list-style-position: outside; } dl.groups > dt { font-weight: 600; }
 
 
 def page(title: str, body: str, refresh_s: int = 0) -> str:
-    """Return a complete HTML document. `body` is not escaped. If `refresh_s` is not 0, browsers reload the page at that interval."""
+    """Return a complete HTML document.
+
+    `body` is not escaped. If `refresh_s` is not 0, browsers reload the page at that interval.
+    """
     refresh = f'<meta http-equiv="refresh" content="{refresh_s}">' if refresh_s else ""
     return (
         '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'

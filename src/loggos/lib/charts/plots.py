@@ -118,7 +118,10 @@ def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Seq
 
 
 def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence[str], margin: str = " axes") -> str:
-    """Wrap SVG elements in a figure, with a legend if there are `names`. `margin` is the CSS class that makes space for a y axis."""
+    """Wrap SVG elements in a figure, with a legend if there are `names`.
+
+    `margin` is the CSS class that makes space for a y axis.
+    """
     keys = "".join(f'<span><i class="s{index % COLOURS} key"></i>{escape(name)}</span>' for index, name in enumerate(names))
     legend = f'<div class="legend">{keys}</div>' if names else ""
     head = f'<svg class="plot{margin}" height="{height:g}" role="img" aria-label="{escape(label, quote=True)}">'
@@ -230,9 +233,16 @@ def draw_lines(
 
 
 def line_chart(
-    label: str, drawn: Sequence[Line], x_label: str, y_label: str, levels: Sequence[ReferenceLine] = (), format_x: Formatter = format_number,
-    *, x_ticks: Sequence[ReferenceLine] = (), moments: Sequence[ReferenceLine] = (),
-) -> str:  # fmt: skip
+    label: str,
+    drawn: Sequence[Line],
+    x_label: str,
+    y_label: str,
+    levels: Sequence[ReferenceLine] = (),
+    format_x: Formatter = format_number,
+    *,
+    x_ticks: Sequence[ReferenceLine] = (),
+    moments: Sequence[ReferenceLine] = (),
+) -> str:
     """Return a line chart with interval bands, and with a legend if there are several lines.
 
     `levels` and `moments` are horizontal and vertical reference lines. `format_x` formats an x value, for example as a date.

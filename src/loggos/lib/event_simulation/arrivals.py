@@ -22,7 +22,7 @@ from loggos.lib.event_simulation.randomness import RandomSource
 def poisson(rate_per_s: float, rng: RandomSource) -> Iterator[float]:
     """Return a Poisson process with a constant rate."""
     if not 0.0 < rate_per_s < math.inf:
-        raise InputError(f"a rate of {rate_per_s} arrivals a second: it is above 0 and finite")
+        raise InputError(f"a rate of {rate_per_s} arrivals per second: it must be above 0 and finite")
     return renewal(exponential(1.0 / rate_per_s), rng)
 
 
@@ -36,7 +36,7 @@ def batches(times: Iterable[float], size: Callable[[], int]) -> Iterator[float]:
     for time_s in times:
         count = size()
         if count < 0:
-            raise InputError(f"a batch of {count} arrivals at {time_s:g} s: a size is not negative")
+            raise InputError(f"a batch of {count} arrivals at {time_s:g} s: the size must not be negative")
         for _ in range(count):
             yield time_s
 
@@ -47,13 +47,13 @@ def recorded(times_s: Sequence[float], *, speed_up: float = 1.0) -> Iterator[flo
     Raises InputError if a time is not finite or is earlier than the previous one.
     """
     if not 0.0 < speed_up < math.inf:
-        raise InputError(f"speed_up {speed_up}: it is above 0 and finite")
+        raise InputError(f"speed_up {speed_up}: it must be above 0 and finite")
     for index, time_s in enumerate(times_s):
         if not math.isfinite(time_s):
-            raise InputError(f"recorded arrival {time_s} at place {index}: a time is a finite number of seconds")
+            raise InputError(f"recorded arrival {time_s} at index {index}: it must be a finite number of seconds")
         if index and time_s < times_s[index - 1]:
             raise InputError(
-                f"recorded arrival at place {index} is {times_s[index - 1] - time_s:g} s before its predecessor: "
+                f"recorded arrival at index {index} is {times_s[index - 1] - time_s:g} s before its predecessor: "
                 "the clock was set back, or several recordings were joined; sort them, or cut at the gap"
             )
     first_s = times_s[0] if times_s else 0.0
@@ -73,11 +73,11 @@ def piecewise(rates: Sequence[tuple[float, float]], rng: RandomSource, *, period
     """
     starts = [start_s for start_s, _ in rates]
     if not rates or starts[0] != 0.0:
-        raise InputError("rates by parts: the first part starts at 0 s")
+        raise InputError("piecewise rates: the first piece must start at 0 s")
     if any(later <= earlier for earlier, later in itertools.pairwise(starts)) or not starts[-1] < period_s:
-        raise InputError(f"rates by parts: the starts {starts} rise, and lie within the period, {period_s} s")
+        raise InputError(f"piecewise rates: the starts {starts} must increase and be within the period, {period_s} s")
     if min(rate for _, rate in rates) < 0.0:
-        raise InputError("rates by parts: a rate is not negative")
+        raise InputError("piecewise rates: a rate must not be negative")
     highest = max(rate for _, rate in rates)
     end_s = starts[-1] if rates[-1][1] == 0.0 and period_s == math.inf else math.inf
 
@@ -118,6 +118,8 @@ def _thinned(
     for time_s in candidates:
         rate = rate_per_s(time_s)
         if not 0.0 <= rate <= rate_max_per_s:
-            raise InputError(f"a rate of {rate} a second at {time_s:g} s: it lies between 0 and the maximum, {rate_max_per_s}")
+            raise InputError(
+                f"a rate of {rate} per second at {time_s:g} s: it must be between 0 and the maximum, {rate_max_per_s}"
+            )
         if uniform() * rate_max_per_s < rate:
             yield time_s

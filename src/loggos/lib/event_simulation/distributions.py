@@ -51,7 +51,7 @@ def erlang(mean_s: float, phases: int) -> Distribution:
     """Return the distribution of the sum of `phases` identical exponentials, whose cv² is 1 / phases."""
     _check_positive("mean", mean_s)
     if not 1 <= phases <= 256:  # with more, the product of the uniform numbers could underflow
-        raise InputError(f"an Erlang law of {phases} phases: from 1 to 256; beyond it take gamma, or deterministic")
+        raise InputError(f"an Erlang distribution needs 1 to 256 phases, not {phases}: use gamma or deterministic for more")
 
     def sampler(rng: RandomSource) -> Sampler:
         uniform, log, scale = rng.random, math.log, -mean_s / phases
@@ -72,7 +72,7 @@ def hyperexponential(mean_s: float, cv2: float) -> Distribution:
     """Return a mixture of two exponentials with balanced means. `cv2` must be at least 1."""
     _check_positive("mean", mean_s)
     if not 1.0 <= cv2 < math.inf:
-        raise InputError(f"a hyperexponential law with cv² {cv2}: it is at least 1 and finite; below 1 take gamma or Erlang")
+        raise InputError(f"a hyperexponential cv² of {cv2}: it must be at least 1 and finite; below 1 use gamma or Erlang")
     often = 0.5 * (1.0 + math.sqrt((cv2 - 1.0) / (cv2 + 1.0)))
     short_s, long_s = mean_s / (2.0 * often), mean_s / (2.0 * (1.0 - often))
 
@@ -131,7 +131,7 @@ def bounded_pareto(low_s: float, high_s: float, shape: float) -> Distribution:
     _check_positive("lower bound", low_s)
     _check_positive("shape", shape)
     if not low_s < high_s < math.inf:
-        raise InputError(f"a bounded Pareto law from {low_s} s to {high_s} s: the upper bound is above the lower one, and finite")
+        raise InputError(f"Pareto bounds of {low_s} s and {high_s} s: the upper bound must be finite and above the lower one")
     rest = 1.0 - math.pow(low_s / high_s, shape)
 
     def moment(k: float) -> float:
@@ -158,7 +158,7 @@ def recorded(durations_s: Sequence[float]) -> Distribution:
         raise InputError("no recorded durations: give at least one")
     for index, value in enumerate(values):
         if not 0.0 <= value < math.inf:
-            raise InputError(f"recorded duration {value} at place {index}: a duration is finite and not negative")
+            raise InputError(f"recorded duration {value} at index {index}: it must be finite and not negative")
     mean_s = math.fsum(values) / len(values)
     if mean_s == 0.0:
         raise InputError("all recorded durations are 0: nothing can be simulated with them; was the unit cut off?")
@@ -172,9 +172,12 @@ def recorded(durations_s: Sequence[float]) -> Distribution:
 
 
 def from_moments(mean_s: float, cv2: float) -> Distribution:
-    """Return a distribution with this mean and cv²: deterministic at 0, gamma below 1, exponential at 1, else hyperexponential."""
+    """Return a distribution with this mean and cv².
+
+    It is deterministic at 0, gamma below 1, exponential at 1, and hyperexponential above.
+    """
     if not 0.0 <= cv2 < math.inf:
-        raise InputError(f"a law with cv² {cv2}: it is finite and not negative")
+        raise InputError(f"a cv² of {cv2}: it must be finite and not negative")
     if cv2 == 0.0:
         return deterministic(mean_s)
     if cv2 < 1.0:
@@ -200,4 +203,4 @@ def _normal(rng: RandomSource) -> Sampler:
 
 def _check_positive(what: str, value: float) -> None:
     if not 0.0 < value < math.inf:
-        raise InputError(f"{what} {value}: it is above 0 and finite")
+        raise InputError(f"{what} {value}: it must be above 0 and finite")

@@ -54,7 +54,7 @@ class Kernel:
 
     def at(self, time_s: float, action: Action, argument: object = None) -> None:
         """Schedule an event at a time that is not in the past."""
-        assert time_s >= self.now_s, f"an event at {time_s} s, planned at {self.now_s} s"
+        assert time_s >= self.now_s, f"an event at {time_s} s, scheduled at {self.now_s} s"
         self._number = number = self._number + 1
         heapq.heappush(self._heap, (time_s, number, action, argument))
 
@@ -94,7 +94,7 @@ class Kernel:
         while heap and heap[0][0] <= until_s and not self._is_stopped:
             if ran >= events_max:
                 raise InputError(
-                    f"the simulation ran {events_max} events and stands at {self.now_s:g} s: it may never end. "
+                    f"the simulation ran {events_max} events and reached {self.now_s:g} s: it may never end. "
                     "Limit its arrivals or its time, or raise events_max"
                 )
             self.now_s, _, action, argument = pop(heap)

@@ -36,9 +36,7 @@ class Station(ABC):
         self, kernel: Kernel, done: Callable[[Any], object], *, servers: int = 1, capacity: float = math.inf, speed: float = 1.0
     ) -> None:
         if servers < 1 or capacity < servers:
-            raise InputError(
-                f"a station of {servers} servers with room for {capacity} jobs: at least one server, and room for each"
-            )
+            raise InputError(f"a station of {servers} servers and capacity {capacity}: it needs 1 <= servers <= capacity")
         self._kernel = kernel
         self._done = done
         self.servers = servers
@@ -89,7 +87,10 @@ class Station(ABC):
 
     @property
     def busy_s(self) -> float:
-        """The number of busy servers, integrated over time. Divide it by the servers and the elapsed time to get the utilisation."""
+        """The number of busy servers, integrated over time.
+
+        Divide it by the servers and the elapsed time to get the utilisation.
+        """
         return self._busy_s + min(self.in_system, self.servers) * (self._kernel.now_s - self._since_s)
 
     def _update_integrals(self) -> None:
@@ -231,5 +232,5 @@ class ProcessorSharingStation(Station):
 
 def _check_speed(speed: float) -> float:
     if not 0.0 <= speed < math.inf:
-        raise InputError(f"a server of speed {speed}: it is finite and not negative; 0 is a stall")
+        raise InputError(f"a server of speed {speed}: it must be finite and not negative; 0 is a stall")
     return speed

@@ -70,15 +70,17 @@ class Advice:
         text = "; ".join(parts)
         if not self.meets:
             why = voter_layouts.explain_infeasible(self.needs)
-            text += f". {why[:1].upper()}{why[1:]}" if why else ". No layout of voters survives and is available as asked"
-            text += "; the layouts below are what nearly does"
+            text += (
+                f". {why[:1].upper()}{why[1:]}" if why else ". No voter layout has the requested fault tolerance and availability"
+            )
+            text += "; the layouts below come closest"
         return text[:1].upper() + text[1:] + "."
 
 
 ANSWERS: Final[dict[Answer, str]] = {
-    "use it": "Loggos does today:",
+    "use it": "Loggos provides:",
     "use it when it is built": "planned, not built yet:",
-    "use something else": "beyond Loggos:",
+    "use something else": "beyond the limits of Loggos:",
 }
 
 

@@ -48,24 +48,24 @@ QUESTIONS: Final = (
     ),
     Question(
         "consistency",
-        "How fresh must reads be? linearizable: the last write; sequential: in order, perhaps a moment old; eventual: some day",
+        "How fresh must reads be? linearizable: the last write; sequential: in order, possibly stale; eventual: no guarantee",
         "linearizable",
         ("linearizable", "sequential", "eventual"),
     ),
     Question("ordering", "Which writes must be seen in order: all, those of one key, none?", "key", ("total", "key", "none")),
-    Question("access", "How are data touched?", "small", ("small", "append", "random", "scan")),
-    Question("mode", "Does somebody wait for the answers?", "online", ("online", "batch", "both")),
+    Question("access", "What is the access pattern?", "small", ("small", "append", "random", "scan")),
+    Question("mode", "Is the workload online (a user waits), batch or both?", "online", ("online", "batch", "both")),
     Question("writes_per_s", "Writes per second at the peak", "100"),
     Question("reads_per_s", "Reads per second at the peak", "1000"),
     Question("item_kb", "Size of one item in KB", "1"),
     Question("data_gb", "All data in GB, before replication", "0.1"),
     Question("clients", "How many processes connect", "10"),
-    Question("latency_ms", "What most writes may take, in ms", "50"),
-    Question("availability", "Share of time in which it must work (0.999: 8.8 hours a year without)", "0.999"),
-    Question("regions", "Regions, with commas between", "here"),
+    Question("latency_ms", "Latency objective for writes, in ms", "50"),
+    Question("availability", "Availability objective (0.999 allows 8.8 hours of downtime a year)", "0.999"),
+    Question("regions", "Regions, separated by commas", "here"),
     Question("home", "Region where most writes come from (empty: the first)", "", when=has_several_regions),
     Question("zones", "Zones (rooms, racks with their own power) in each region", "1"),
-    Question("survive", "The largest loss that it must survive", "node", ("nothing", "node", "zone", "region")),
+    Question("survive", "The largest failure that it must survive", "node", ("nothing", "node", "zone", "region")),
 )
 NUMBERS: Final = ("writes_per_s", "reads_per_s", "item_kb", "data_gb", "latency_ms", "availability")
 COUNTS: Final = ("clients", "zones")
@@ -77,17 +77,17 @@ def parse_answer(question: Question, answer: str) -> Any:
     parts = [part.strip() for part in text.split(",") if part.strip()]
     for part in parts if question.many else [text]:
         if question.choices and part not in question.choices:
-            raise InputError(f"{question.key}: {part!r} is none of {', '.join(question.choices)}")
+            raise InputError(f"{question.key}: {part!r} is not one of {', '.join(question.choices)}")
     if question.many or question.key == "regions":
         if not parts:
             raise InputError(f"{question.key}: name at least one")
         return parts
     if question.key in COUNTS and not text.isdigit():
-        raise InputError(f"{question.key}: {text!r} is no whole number: write for example {question.default}")
+        raise InputError(f"{question.key}: {text!r} is not a whole number: write for example {question.default}")
     try:
         return int(text) if question.key in COUNTS else float(text) if question.key in NUMBERS else text
     except ValueError:
-        raise InputError(f"{question.key}: {text!r} is no number: write for example {question.default}") from None
+        raise InputError(f"{question.key}: {text!r} is not a number: write for example {question.default}") from None
 
 
 def needs_from_answers(answers: Answers) -> Needs:

@@ -18,13 +18,13 @@ from loggos.planner.plan.toml_reader import locate, read
 
 Use = Literal["locks", "election", "configuration", "membership", "events", "files", "batch", "services", "requests"]
 USES: Final[Mapping[Use, str]] = {
-    "locks": "one process at a time does something",
+    "locks": "only one process at a time may act",
     "election": "one of several processes leads",
-    "configuration": "small values that many processes read and follow",
-    "membership": "who is alive, and where",
+    "configuration": "small values that many processes read and watch",
+    "membership": "which processes are alive, and where",
     "events": "streams of records that others consume later",
     "files": "large objects, written once and read often",
-    "batch": "jobs over much data",
+    "batch": "jobs over large data sets",
     "services": "processes that must be placed on machines and kept running",
     "requests": "requests that are spread over several servers",
 }
@@ -97,8 +97,8 @@ def parse(text: str, where: str = "needs") -> Needs:
     except InputError as error:
         if "missing required field `uses`" not in str(error):
             raise
-        what = f'write for example uses = ["locks", "events"]; it can hold {", ".join(USES)}'
-        raise InputError(f"{where} does not say what the application shares: {what}") from None
+        what = f'write for example uses = ["locks", "events"]; the choices are {", ".join(USES)}'
+        raise InputError(f"{where} has no `uses`, which lists what the application shares: {what}") from None
     for key, problem in find_problems(needs):
         raise InputError(f"{locate(text, where, (key,))}: {problem}")
     return needs
@@ -117,15 +117,15 @@ def find_problems(needs: Needs) -> list[tuple[str, str]]:
     if first_duplicate(needs.regions):
         found.append(("regions", f"regions names {first_duplicate(needs.regions)!r} twice: name each once"))
     if needs.home and needs.home not in needs.regions:
-        found.append(("home", f"home is {needs.home!r}, which is none of the regions: write one of {', '.join(needs.regions)}"))
+        found.append(("home", f"home is {needs.home!r}, which is not in regions: use one of {', '.join(needs.regions)}"))
     known = [f"{a}-{b}" for a in needs.regions for b in needs.regions]
     for pair in needs.rtt_ms:
         if pair not in known:
-            found.append(("rtt_ms", f"rtt_ms has {pair!r}, which is no pair of regions: write for example {known[-1]!r}"))
+            found.append(("rtt_ms", f"rtt_ms has {pair!r}, which is not a pair of regions: write for example {known[-1]!r}"))
     if needs.survive == "region" and len(needs.regions) < 2:
-        found.append(("survive", "survive is region, and there is one region: name the others in regions"))
+        found.append(("survive", "survive is region, but there is only one region: list the others in regions"))
     if needs.survive == "zone" and needs.zones * len(needs.regions) < 2:
-        found.append(("survive", "survive is zone, and there is one zone: write how many zones each region has in zones"))
+        found.append(("survive", "survive is zone, but there is only one zone: set zones to the number of zones per region"))
     return found
 
 

@@ -69,17 +69,17 @@ def spans_regions(context: RuleContext) -> bool:
 
 def describe_remote_writes(context: RuleContext) -> str:
     """Describe the write latency of clients that are far from the leader."""
-    text = f"clients far from the leader pay their own way to it: up to {context.best.write_far_ms:.3g} ms a write"
-    return f"{text}, where {context.best.write_home_ms:.3g} ms is paid from {context.needs.home_region}"
+    text = f"clients far from the leader add their own round trip: up to {context.best.write_far_ms:.3g} ms per write"
+    return f"{text}, compared with {context.best.write_home_ms:.3g} ms from {context.needs.home_region}"
 
 
 def describe_pacelc(context: RuleContext) -> str:
     """Describe the trade-off between consistency, availability and latency."""
     if context.needs.consistency == "eventual":
         return (
-            "in a partition the minority side stops writing although stale answers would have done (CAP: consistency before"
-            " availability); without one, writes still pay the round trip (PACELC: PC/EC). If that is too dear, keep these data"
-            " in a store that answers from either side, and settle conflicts yourself"
+            "in a partition the minority side stops writing although stale reads would be acceptable (CAP: consistency before"
+            " availability); without one, writes still pay the round trip (PACELC: PC/EC). If that costs too much, keep this data"
+            " in a store that stays available on both sides, and resolve conflicts yourself"
         )
     text = "in a partition the side without a majority stops (CAP: consistency before availability)"
     return f"{text}; without one, every write pays the round trip of a majority (PACELC: PC/EC)"
@@ -97,21 +97,22 @@ def misses_latency_objective(context: RuleContext) -> bool:
 
 COORDINATION_RULES: Final = (
     AdviceRule(
-        "coordination", "why", always, constant_text("what is shared is small and precious: it goes through one replicated log")
+        "coordination",
+        "why",
+        always,
+        constant_text("the shared state is small and critical, so it goes through one replicated log"),
     ),
     AdviceRule(
         "coordination",
         "why",
         lambda context: context.needs.uses_any("locks"),
-        constant_text(
-            "locks carry fencing tokens that only grow, so that a holder that was paused cannot overwrite its successor's work"
-        ),
+        constant_text("locks carry increasing fencing tokens, so that a paused holder cannot overwrite its successor's work"),
     ),
     AdviceRule(
         "coordination",
         "why",
         lambda context: context.needs.uses_any("election"),
-        lambda context: f"when the leader is killed, writes go on after {s.FAILOVER_MS:g} ms at the median (measured, 3 nodes)",
+        lambda context: f"when the leader is killed, writes resume after {s.FAILOVER_MS:g} ms at the median (measured, 3 nodes)",
     ),
     AdviceRule(
         "coordination",
@@ -134,8 +135,8 @@ COORDINATION_RULES: Final = (
         "configure",
         lambda context: context.needs.consistency == "linearizable",
         lambda context: (
-            f"sync before a read where a stale answer would do harm ({context.best.write_home_ms:.3g} ms of network from"
-            f" {context.needs.home_region}, as a write); other reads are local and quick"
+            f"sync before a read where a stale result would do harm ({context.best.write_home_ms:.3g} ms of network from"
+            f" {context.needs.home_region}, like a write); other reads are local and fast"
         ),
     ),
     AdviceRule(
@@ -143,7 +144,7 @@ COORDINATION_RULES: Final = (
         "configure",
         lambda context: s.WRITES_PER_S / 2 < context.needs.writes_per_s <= s.WRITES_PIPELINED_PER_S / 2,
         lambda context: (
-            f"pipeline writes (send without waiting for each answer): {s.WRITES_PIPELINED_PER_S:,.0f}/s were measured so,"
+            f"pipeline writes (do not wait for each reply): {s.WRITES_PIPELINED_PER_S:,.0f}/s were measured that way,"
             f" {s.WRITES_PER_S:,.0f}/s one at a time"
         ),
     ),
@@ -162,7 +163,7 @@ COORDINATION_RULES: Final = (
         "give up",
         lambda context: context.best.total > 3,
         lambda context: (
-            f"every write is sent to {context.best.total - 1} followers: more voters survive more and are never quicker"
+            f"every write is sent to {context.best.total - 1} followers: more voters tolerate more failures but are never faster"
         ),
     ),
     AdviceRule(
@@ -184,8 +185,8 @@ COORDINATION_RULES: Final = (
         "limit",
         lambda context: context.needs.writes_per_s > s.WRITES_PIPELINED_PER_S / 2,
         lambda context: (
-            f"{context.needs.writes_per_s:,.0f} writes/s are too near the {s.WRITES_PIPELINED_PER_S:,.0f} that were"
-            " measured with deep pipelines: shard the data over several cells, or use a partitioned store (Kafka for events,"
+            f"{context.needs.writes_per_s:,.0f} writes/s are too close to the {s.WRITES_PIPELINED_PER_S:,.0f} that were"
+            " measured with deep pipelines: shard the data over several clusters, or use a partitioned store (Kafka for events,"
             " Cassandra for records)"
         ),
     ),
@@ -213,17 +214,15 @@ COORDINATION_RULES: Final = (
         "coordination",
         "limit",
         lambda context: context.needs.clients > s.CLIENTS_MAX,
-        lambda context: (
-            f"{context.needs.clients:,} clients: beyond about {s.CLIENTS_MAX:,} sessions put a proxy or local caches between"
-        ),
+        lambda context: f"{context.needs.clients:,} clients: beyond about {s.CLIENTS_MAX:,} sessions add a proxy or local caches",
     ),
     AdviceRule(
         "coordination",
         "limit",
         misses_latency_objective,
         lambda context: (
-            f"a write takes {context.best.write_home_ms:.3g} ms of network alone, and {context.needs.latency_ms:g} ms were asked"
-            " for: put all voters in one region and give up its survival, or accept a copy that lags (asynchronous replication)"
+            f"a write takes {context.best.write_home_ms:.3g} ms of network alone, and {context.needs.latency_ms:g} ms is the"
+            " objective: put all voters in one region, which cannot survive its loss, or use asynchronous replication"
         ),
     ),
     AdviceRule(
@@ -231,7 +230,7 @@ COORDINATION_RULES: Final = (
         "measure",
         always,
         constant_text(
-            "`loggos bench coordination` on your machines: the figures above are one 2-core machine's, and fdatasync decides"
+            "`loggos bench coordination` on your machines: the numbers above are from one 2-core machine, and depend on fdatasync"
         ),
     ),
     AdviceRule(
@@ -265,7 +264,7 @@ OTHER_RULES: Final = (
         "give up",
         lambda context: context.needs.ordering == "total",
         constant_text(
-            "records are in order within a partition only: one order of all needs a single partition, at one node's speed"
+            "records are in order within a partition only: a total order needs a single partition, at one node's speed"
         ),
     ),
     AdviceRule(
@@ -320,7 +319,7 @@ OTHER_RULES: Final = (
         "jobs",
         "give up",
         lambda context: context.needs.mode == "online",
-        constant_text("jobs are for throughput, not for answers while somebody waits: keep the online path apart"),
+        constant_text("jobs are for throughput, not for interactive requests: keep the online path separate"),
     ),
     AdviceRule(
         "jobs",
@@ -328,9 +327,11 @@ OTHER_RULES: Final = (
         lambda context: context.needs.data_gb > 1000 * s.FILES_TB_MAX,
         constant_text("beyond seven machines use Apache Spark or Dask on a cluster made for it"),
     ),
-    AdviceRule("fleet", "why", always, constant_text("processes are placed by what they need and moved when machines fail")),
+    AdviceRule(
+        "fleet", "why", always, constant_text("processes are placed by their resource needs and moved when machines fail")
+    ),
     AdviceRule("fleet", "configure", always, constant_text("try policies on a recorded trace with `loggos fleet whatif`")),
-    AdviceRule("balance", "why", always, constant_text("requests go to the server that is likely to answer soonest")),
+    AdviceRule("balance", "why", always, constant_text("requests go to the server that is likely to respond soonest")),
     AdviceRule(
         "balance",
         "configure",

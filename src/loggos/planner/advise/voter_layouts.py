@@ -63,7 +63,10 @@ def ranked_layouts(needs: Needs) -> list[VoterLayout]:
 
 
 def rank_key(needs: Needs, layout: VoterLayout) -> tuple[int, float, int, float, float, tuple[int, ...]]:
-    """Return a sort key, smaller for better layouts. Layouts that miss the requirements rank by how large a failure they survive."""
+    """Return a sort key, smaller for better layouts.
+
+    Layouts that miss the requirements rank by how large a failure they survive.
+    """
     missing = (
         0 if meets_needs(needs, layout) else 1 + max(0, LOSS_LEVELS.index(needs.survive) - LOSS_LEVELS.index(layout.survives))
     )
@@ -143,9 +146,9 @@ def explain_infeasible(needs: Needs) -> str:
     if needs.survive == "region" and len(needs.regions) < 3:
         named = " and ".join(needs.regions)
         count = "two regions" if len(needs.regions) == 2 else "one region"
-        return f"{count} cannot survive the loss of one, for a majority is needed: name a third beside {named}"
+        return f"{count} cannot survive the loss of one, because a majority is needed: add a third to {named}"
     if needs.survive == "zone" and len(needs.regions) * needs.zones < 3:
-        return "fewer than 3 zones cannot survive the loss of one, for a majority is needed: name a third (zones = 3)"
+        return "fewer than 3 zones cannot survive the loss of one, because a majority is needed: add a third (zones = 3)"
     return ""
 
 

@@ -117,12 +117,12 @@ class Fit:
             raise InputError(f"a load of {load:g}: give a finite number, 0 or above")
         end = self.model.saturation_load(self.regression.parameters)
         if load >= end:
-            raise InputError(f"{self.model.name} saturates at {end:.4g} {self.points.load_name}: it cannot carry {load:g}")
+            raise InputError(f"{self.model.name} saturates at {end:.4g} {self.points.load_name}: it cannot serve {load:g}")
         if self.status(load) == "out of range" and not force:
             raise InputError(
                 f"{self.points.load_name} {load:g} is out of range: {self.model.name} was fitted up to"
-                f" {self.points.load.max():g} and holds up to {self.valid_range[1]:g}; measure at {load / RANGE_FACTOR:g} or"
-                " more, or force the answer"
+                f" {self.points.load.max():g} and is valid up to {self.valid_range[1]:g}; measure at {load / RANGE_FACTOR:g} or"
+                " more, or force the prediction"
             )
 
     def _t_multiplier(self) -> float:
@@ -136,10 +136,10 @@ def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: 
     few points, the load or the value is constant, or the noise exceeds the signal.
     """
     if not 0 < level < 1:
-        raise InputError(f"level is {level:g}: the probability of an interval lies between 0 and 1")
+        raise InputError(f"level is {level:g}: a confidence level must be between 0 and 1")
     candidates = [models] if isinstance(models, CurveModel) else list(models)
     if not candidates:
-        raise InputError("no model to fit: name one at least")
+        raise InputError("no model to fit: give at least one")
     if len(points) and np.ptp(points.load) == 0:
         raise InputError(
             f"{points.message_prefix}{points.load_name} is {points.load[0]:g} at all {len(points)} points: measure at other loads"
@@ -210,7 +210,8 @@ def _with_beta(beta: float) -> CurveModel:
 def _require_signal(model: CurveModel, points: Points, found: regress.Regression) -> regress.Regression:
     if found.adjusted_r_squared < SIGNAL_MIN:
         raise InputError(
-            f"{points.message_prefix}noise is larger than signal for {model.name}: it explains {max(0.0, found.adjusted_r_squared):.0%}"
+            f"{points.message_prefix}noise is larger than signal for {model.name}:"
+            f" it explains {max(0.0, found.adjusted_r_squared):.0%}"
             f" of the variation of {points.value_name}, and points scatter by {found.residual_standard_error:.3g} around it;"
             f" measure each load longer or more often, and loads beyond {points.load.min():g} to {points.load.max():g}, up to"
             " saturation"
@@ -281,20 +282,20 @@ def _explain(
     sentences = [f"{model.name} is {model.description}."]
     if math.isfinite(chosen.held_back_error):
         sentences.append(
-            f"It was fitted to {len(points)} points; when {way}, it missed by {size(chosen.held_back_error)} (root mean square)."
+            f"It was fitted to {len(points)} points; when {way}, its error was {size(chosen.held_back_error)} (root mean square)."
         )
     for candidate in others:
         if candidate.trouble:
             sentences.append(f"{candidate.name} could not be fitted: {candidate.trouble.split(';')[0]}.")
         elif candidate.held_back_error < chosen.held_back_error:
             sentences.append(
-                f"{candidate.name} missed by {size(candidate.held_back_error)}, no less to speak of, with more parameters."
+                f"{candidate.name} had an error of {size(candidate.held_back_error)}, about the same, but more parameters."
             )
         else:
-            sentences.append(f"{candidate.name} missed by {size(candidate.held_back_error)}.")
+            sentences.append(f"{candidate.name} had an error of {size(candidate.held_back_error)}.")
     sentences.append(
         f"It explains {found.r_squared:.1%} of the variation, points scatter by {size(found.residual_standard_error)} around it,"
-        f" and it holds up to {RANGE_FACTOR:g} times the largest measured {points.load_name}, {points.load.max():g}."
+        f" and it is valid up to {RANGE_FACTOR:g} times the largest measured {points.load_name}, {points.load.max():g}."
     )
     end = model.saturation_load(found.parameters)
     if math.isfinite(end):

@@ -78,7 +78,7 @@ AMDAHL: Final = CurveModel(
 )
 LINEAR: Final = CurveModel(
     "linear",
-    "a straight line: every unit of load adds the same",
+    "a straight line: each unit of load adds the same amount",
     ("intercept", "slope"),
     lambda loads, p: p[0] + p[1] * loads,
     _line_starts,
@@ -87,7 +87,7 @@ LINEAR: Final = CurveModel(
 )
 POWER: Final = CurveModel(
     "power",
-    "a power law: every doubling of load multiplies by the same",
+    "a power law: each doubling of the load multiplies the value by the same factor",
     ("scale", "exponent"),
     lambda loads, p: p[0] * loads ** p[1],
     lambda points: [np.array([_steepest_slope(points), exponent]) for exponent in (1.0, 0.5)],
@@ -101,7 +101,7 @@ def demand(servers: int = 1) -> CurveModel:
     checks.count("servers", servers)
     return CurveModel(
         f"demand on {servers}" if servers > 1 else "demand",
-        "the utilisation law: every request takes the same seconds of service, on top of a constant background",
+        "the utilisation law: every request has the same service demand, on top of a constant background",
         ("background", "demand_s"),
         lambda loads, p: p[0] + p[1] * loads / servers,
         lambda points: [np.array([0.01, _steepest_slope(points) * servers])],

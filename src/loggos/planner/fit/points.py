@@ -39,7 +39,8 @@ class Points:
                     )
                 if number < 0:
                     raise InputError(
-                        f"{self.message_prefix}point {index + 1}: {name} is {number:g}, below 0: if it is a rate of a counter, the"
+                        f"{self.message_prefix}point {index + 1}: {name} is {number:g}, below 0:"
+                        " if it is a rate of a counter, the"
                         " counter was reset; leave the point out or measure it again"
                     )
 
@@ -69,7 +70,7 @@ def points_from_series(load: Series, value: Series) -> Points:
     if not here.size:
         raise InputError(
             f"{source}: {load.name} and {value.name} have no time in common: sample both at the same times,"
-            " or bring both to the same steps"
+            " or resample both to the same step"
         )
     return Points(load.values[here], value.values[there], load.name, value.name, ordered=True, source=source)
 

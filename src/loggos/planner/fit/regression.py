@@ -66,7 +66,7 @@ def solve(model: CurveModel, points: Points, relative: bool = False, near: Float
         if np.isfinite(found.cost) and (best is None or found.cost < best.cost):
             best = found
     if best is None:
-        raise InputError(f"{points.message_prefix}no {model.name} curve comes near these points: measure at loads further apart")
+        raise InputError(f"{points.message_prefix}no {model.name} curve fits these points: measure at loads further apart")
     parameters = np.where(best.x - low <= AT_BOUND * typical, low, best.x)
     return parameters, slopes(parameters)
 
@@ -121,7 +121,8 @@ def _check_enough_points(model: CurveModel, points: Points) -> None:
     distinct = np.unique(points.load).size
     if len(points) < parameter_count + 1 or distinct < max(2, parameter_count):
         raise InputError(
-            f"{points.message_prefix}{len(points)} points at {distinct} loads are too few for {model.name}: measure {parameter_count + 1} points"
+            f"{points.message_prefix}{len(points)} points at {distinct} loads are too few for {model.name}:"
+            f" measure {parameter_count + 1} points"
             f" or more, at {max(2, parameter_count)} different loads or more, the largest near saturation"
         )
     if np.ptp(points.value) == 0:

@@ -51,8 +51,9 @@ class ServiceDemands:
             largest = RANGE_FACTOR * self.throughput_max[name]
             if rate > largest and not force:
                 raise InputError(
-                    f"{name} at {rate:g} a second is out of range: measured up to {self.throughput_max[name]:g}, the fit holds"
-                    f" up to {largest:g}; measure at {rate / RANGE_FACTOR:g} or more, or force the answer"
+                    f"{name} at {rate:g} per second is out of range: measured up to {self.throughput_max[name]:g},"
+                    " the fit is valid"
+                    f" up to {largest:g}; measure at {rate / RANGE_FACTOR:g} or more, or force the prediction"
                 )
         row = np.array([1.0, *(throughput_per_s[name] for name in self.demands_s)])
         values = np.array([self.background.value, *(demand.value for demand in self.demands_s.values())])
@@ -80,7 +81,9 @@ def fit_demands(
     busy = servers * _checked_column("utilisation", utilisation, utilisation.size)
     if (utilisation > 1).any():
         index = int(np.flatnonzero(utilisation > 1)[0])
-        raise InputError(f"utilisation {utilisation[index]:g} in interval {index + 1}: give shares of time, 0 to 1, not per cent")
+        raise InputError(
+            f"utilisation {utilisation[index]:g} in interval {index + 1}: give a fraction from 0 to 1, not a percentage"
+        )
     table = np.column_stack([np.ones(busy.size), *(_checked_column(name, throughputs_per_s[name], busy.size) for name in names)])
     dof = busy.size - table.shape[1]
     if not names or dof < 1:
@@ -126,7 +129,7 @@ def _gram_inverse(table: Floats, names: list[str]) -> Floats:
         labels = ["the background", *names]
         alike = sorted(np.argsort(-np.abs(right[-1]))[:2])
         raise InputError(
-            f"{labels[alike[0]]} and {labels[alike[1]]} cannot be told apart, they rise and fall together: measure intervals in"
+            f"{labels[alike[0]]} and {labels[alike[1]]} cannot be separated, because they are collinear: measure intervals in"
             " which their shares differ, and some at low load"
         )
     inverse: Floats = (right.T / values**2) @ right / np.outer(lengths, lengths)
@@ -139,4 +142,4 @@ def _check_class_names(wanted: list[str], given: list[str]) -> None:
             raise InputError(f"throughput of {name} is missing: give one for each of {', '.join(wanted)}")
     for name in given:
         if name not in wanted:
-            raise InputError(f"{name} is no class of this fit: it knows {', '.join(wanted)}")
+            raise InputError(f"{name} is not a class of this fit: its classes are {', '.join(wanted)}")

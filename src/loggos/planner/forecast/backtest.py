@@ -67,7 +67,10 @@ class Score(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Backtest:
-    """The chosen model, and all scores with the seasonal naive one first. `test_steps` is 0 if the history was too short to test."""
+    """The chosen model, and all scores with the seasonal naive one first.
+
+    `test_steps` is 0 if the history was too short to test.
+    """
 
     chosen: str
     scores: tuple[Score, ...] = ()

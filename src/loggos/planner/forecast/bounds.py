@@ -42,7 +42,7 @@ def upper_bound(series: Series, given: float | None, finding_log: FindingLog) ->
     bound = _implied_bound(series)
     if highest > bound * _ROUNDING or bound == math.inf:
         return math.inf
-    what = f"by its unit or name, {series.name} cannot exceed {bound:g}: the forecast stays within that"
+    what = f"by its unit or name, {series.name} cannot exceed {bound:g}, so the forecast is capped there"
     finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, advice="`plan forecast --max` sets another bound, or none with inf")
     return bound
 

@@ -30,7 +30,7 @@ _BLOCKS = 40  # blocks that replace days if the history is under 4 days, or its 
 
 
 class MeasuredCoverage(NamedTuple):
-    """Out of `cuts` forecasts of real series, the fraction `held` in which the recommended capacity at `percentile` was enough."""
+    """Out of `cuts` forecasts of real series, the fraction `held` in which the capacity at `percentile` was enough."""
 
     percentile: float
     held: float

@@ -88,7 +88,7 @@ class Forecast:
     def quantile(self, q: float) -> Series:
         """Return the `q` quantile of the load at each time. Raises InputError if `q` is outside 0 to 1."""
         if not 0 <= q <= 1:
-            raise InputError(f"a quantile of {q}; it must lie between 0 and 1")
+            raise InputError(f"invalid quantile {q}: it must be between 0 and 1")
         return _derived_series(self.median, f"quantile {q:g}", np.quantile(self.paths, q, axis=0))
 
     def exceedance_probability(self, capacity: float) -> Series:
@@ -97,7 +97,7 @@ class Forecast:
         return _derived_series(self.median, f"exceeds {capacity:g}", (so_far > capacity).mean(axis=0), "1")
 
     def exhaustion_time_s(self, capacity: float, risk: float = 0.05) -> float | None:
-        """Return the first time at which the probability of having exceeded `capacity` is above `risk`, or None if it never is."""
+        """Return when the probability of having exceeded `capacity` first passes `risk`, or None if it never does."""
         over = np.flatnonzero(self.exceedance_probability(capacity).values > risk)
         return float(self.median.times_s[int(over[0])]) if len(over) else None
 
@@ -201,12 +201,15 @@ def _raise_record_peaks(futures: Floats, lead: int, history: History, yearly: Fl
 
 def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], percentile: float, paths: int) -> None:
     if not (math.isfinite(horizon_s) and horizon_s > 0 and math.isfinite(lead_s) and lead_s >= 0):
-        raise InputError(f"a horizon of {horizon_s} s after a lead time of {lead_s} s; one must be above 0, the other not below")
+        raise InputError(
+            f"a horizon of {horizon_s} s after a lead time of {lead_s} s; the horizon must be above 0,"
+            " and the lead time at least 0"
+        )
     for level in (*levels, percentile):
         if not 0 < level < 1:
-            raise InputError(f"a level of {level}; levels and the percentile lie between 0 and 1, such as 0.95")
+            raise InputError(f"a level of {level}; levels and the percentile must be between 0 and 1, such as 0.95")
     if paths < _PATHS_MIN:
-        raise InputError(f"{paths} paths; an interval needs {_PATHS_MIN} at least")
+        raise InputError(f"{paths} paths; an interval needs at least {_PATHS_MIN}")
 
 
 def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log: FindingLog, force: bool) -> tuple[int, int]:
@@ -216,17 +219,17 @@ def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log:
     size = len(history.values)
     if wanted / history.step_s > FORECAST_SIMULATED_MAX / _PATHS_MIN:
         coarser = next((wide for wide in COARSER_S if wanted / wide <= FORECAST_SIMULATED_MAX / _PATHS_MIN), None)
-        advice = "shorten the horizon" if coarser is None else f"take coarser ones: {every_option(coarser, 'max')}"
+        advice = "shorten the horizon" if coarser is None else f"use a coarser step: {every_option(coarser, 'max')}"
         raise InputError(f"{format_duration(wanted)} are too many steps of {format_duration(history.step_s)}; {advice}")
     steps = lead + max(1, math.ceil(horizon_s / history.step_s - 1e-9))
     have = format_duration(size * history.step_s)
     if steps > _HORIZON_FACTOR_MAX * size:
         if not force:
             raise InputError(
-                f"{format_duration(wanted)} ahead of {have} of history: beyond twice the history nothing can be tested; "
+                f"{format_duration(wanted)} ahead of {have} of history: a horizon beyond twice the history cannot be tested; "
                 "measure longer, shorten the horizon, or force it"
             )
-        what = f"{format_duration(wanted)} ahead of {have} of history, by force: the intervals are guesses"
+        what = f"{format_duration(wanted)} ahead of {have} of history was forced: the intervals are untested"
         finding_log.add(FindingKind.HORIZON, Severity.SERIOUS, what)
     return steps, lead
 
@@ -236,13 +239,13 @@ def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, f
     for event in events:
         factors = event.factor if isinstance(event.factor, Estimate) else (event.factor,)
         if not all(math.isfinite(factor) and factor > 0 for factor in factors[:3]) or not 0 <= event.ramp_s < math.inf:
-            raise InputError(f"event {event.name}: a factor of {event.factor}; it must be more than 0: 1.2 for a fifth more")
+            raise InputError(f"event {event.name}: a factor of {event.factor}; it must be more than 0: 1.2 means 20 % more")
         if isinstance(event.factor, Estimate) and not event.factor.low <= event.factor.value <= event.factor.high:
-            raise InputError(f"event {event.name}: its factor {event.factor} lies outside its own interval")
+            raise InputError(f"event {event.name}: its factor {event.factor} is outside its own interval")
         if event.at_s <= end_s:
             raise InputError(
                 f"event {event.name} at {format_time(event.at_s)} is not after the history, which ends at {format_time(end_s)}: "
-                "what it did is in the history already"
+                "its effect is already in the history"
             )
         if event.until_s <= event.at_s:
             raise InputError(f"event {event.name} ends at {format_time(event.until_s)}, before it begins")
@@ -316,10 +319,10 @@ def _simulate_best_model(
         rejected.setdefault(name, reason)
     if rejected:
         first, reason = next(iter(rejected.items()))
-        what = f"{first} did well on the past, but foresees {reason}: {name} is used instead"
+        what = f"{first} did well in the backtest, but predicts {reason}: {name} is used instead"
         if first == name:
-            what = f"{name} with intervals as wide as its past errors ask for foresees {reason}: they are narrower"
-        finding_log.add(FindingKind.MODEL, Severity.WARNING, what, advice="growth that is planned is added as events")
+            what = f"{name} predicts {reason} with intervals as wide as its backtest errors: narrower ones are used"
+        finding_log.add(FindingKind.MODEL, Severity.WARNING, what, advice="add planned growth as events")
     return name, median, futures
 
 
@@ -333,11 +336,11 @@ def _note_backtest(tested: Backtest, model: str, history: History, steps: int, f
         what = f"the history is too short to test any model: {model} is used, its intervals are untested"
         finding_log.add(FindingKind.MODEL, Severity.SERIOUS, what, advice="measure at least twice as long")
     elif model == tested.chosen == NAIVE:
-        what = "no model beats the seasonal naive forecast on the past beyond chance: the last season is repeated"
-        finding_log.add(FindingKind.MODEL, Severity.NOTE, what, advice="planned growth is added as events")
+        what = "no model beats the seasonal naive forecast significantly in the backtest: the last season is repeated"
+        finding_log.add(FindingKind.MODEL, Severity.NOTE, what, advice="add planned growth as events")
     if 0 < tested.test_steps < steps:
         span, ahead = format_duration(tested.test_steps * history.step_s), format_duration(steps * history.step_s)
-        what = f"models were tested {span} ahead, the forecast goes {ahead} ahead: beyond, its intervals are untested"
+        what = f"models were tested {span} ahead, the forecast goes {ahead} ahead: its later intervals are untested"
         finding_log.add(FindingKind.HORIZON, Severity.WARNING, what, advice="shorten the horizon, or measure longer")
 
 
@@ -346,11 +349,11 @@ def _note_training(training: TrainingData, history: History, finding_log: Findin
     if len(spikes):
         worst = int(np.abs(training.spikes).argmax())
         what = f"{len(spikes):,} of {len(training.raw):,} values are outliers, the largest {training.raw[worst]:,.4g}"
-        advice = "they do not move the trend, and may come again in the peak; if they were faults, take them out"
+        advice = "they do not move the trend, but may recur in the peak; remove them if they were measurement errors"
         finding_log.add(FindingKind.OUTLIER, Severity.NOTE, what, format_time(history.time_s(worst)), advice)
     if history.step_s >= 300 and not history.highest:
-        what = f"each value stands for {format_duration(history.step_s)}: unless it is the highest, peaks within are not seen"
-        advice = f"export finer steps and take {every_option(history.step_s, 'max')}, or leave headroom for bursts"
+        what = f"each value covers {format_duration(history.step_s)}: unless it is the maximum, shorter peaks are invisible"
+        advice = f"export finer steps and use {every_option(history.step_s, 'max')}, or leave headroom for bursts"
         finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)
 
 

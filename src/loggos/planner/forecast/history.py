@@ -63,8 +63,8 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
     times, values = series.times_s[is_finite], series.values[is_finite]
     if len(values) < POINTS_MIN:
         raise InputError(
-            f"{name} has {len(values)} point(s) with a value; a forecast needs {POINTS_MIN} at least, "
-            "and two weeks of hours to know days and weeks: measure longer"
+            f"{name} has {len(values)} point(s) with a value; a forecast needs at least {POINTS_MIN}, "
+            "and two weeks of hourly data for daily and weekly seasons: measure longer"
         )
     steps = np.diff(times)
     if (steps <= 0).any():
@@ -74,11 +74,11 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
     start_s, step_s, grid, highest = _to_grid(name, times, values, finding_log)
     size, measured = len(grid), np.isfinite(grid)
     if (missing := size - int(measured.sum())) > MISSING_SHARE_MAX * size:
-        wider = next((every_option(wide_s, "max") for wide_s in COARSER_S if wide_s >= 2 * step_s), "longer ones")
-        raise InputError(f"{name}: {missing:,} of {size:,} steps have no value; take {wider}, or the part without gaps")
+        wider = next((every_option(wide_s, "max") for wide_s in COARSER_S if wide_s >= 2 * step_s), "a longer step")
+        raise InputError(f"{name}: {missing:,} of {size:,} steps have no value; use {wider}, or the part without gaps")
     if missing:
         grid = _fill_gaps(grid, step_s)
-        what = f"{name}: {missing:,} of {size:,} steps have no value: filled from the same time of near days, and not judged on"
+        what = f"{name}: {missing:,} of {size:,} steps have no value: filled from nearby days, and excluded from the backtest"
         finding_log.add(FindingKind.FILLED, Severity.WARNING if missing > 0.05 * size else Severity.NOTE, what)
     return History(series.name, series.unit, start_s, step_s, grid, measured, highest)
 
@@ -129,9 +129,9 @@ def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding
     more = float(np.nanmean(grid.values)) / max(float(values.mean()), 1e-300) - 1
     what = (
         f"{name}: {len(values):,} values, {format_duration(step_s)} apart, are too many to forecast: "
-        f"the highest of each {format_duration(wide_s)} is taken"
+        f"the maximum of each {format_duration(wide_s)} is used"
     )
-    advice = f"peaks are kept, and the mean is {more:.0%} higher: for means take {every_option(wide_s, 'mean')}"
+    advice = f"peaks are kept, and the mean is {more:.0%} higher: for means use {every_option(wide_s, 'mean')}"
     finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)
     return grid
 
@@ -146,8 +146,8 @@ def _regularise(name: str, times: Floats, values: Floats, usual_s: float, findin
     near = times[after] - times[after - 1] <= _BRIDGED_STEPS * step_s
     empty = np.isnan(grid.values) & near
     grid.values[empty] = np.interp(middles[empty], times, values)
-    what = f"{name} is unevenly sampled: it is brought to steps of {format_duration(step_s)}, the highest value of each"
-    advice = f"{int(empty.sum()):,} of {len(empty):,} steps had none, and lie on the line between their neighbours"
+    what = f"{name} is unevenly sampled: it is resampled to steps of {format_duration(step_s)}, the highest value of each"
+    advice = f"{int(empty.sum()):,} of {len(empty):,} steps had no value, and were interpolated"
     finding_log.add(FindingKind.IRREGULAR, Severity.WARNING, what, advice=advice)
     return grid
 
@@ -167,7 +167,7 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
     if values[lowest] < 0 and not allow_negative:
         raise InputError(
             f"{name} is {values[lowest]:,.6g} at {format_time(float(times[lowest]))}; a load is never below 0: "
-            "was a counter taken as it is? Give its rate; if it is a fault of the measurement, leave that row out"
+            "if it is a counter, give its rate; if it is a measurement error, remove that row"
         )
     if values.max() == values.min():
         raise InputError(

@@ -350,7 +350,7 @@ def _block_medians(deseasonalised: Floats, block: int) -> Floats:
 
 
 def _block_steps(periods: tuple[int, ...], size: int) -> int:
-    """Return the block length: the shortest season if the window holds 12, else 1 step, multiplied to stay within `_BLOCKS_MAX`."""
+    """Return the block length: the shortest season if the window holds 12, else 1 step. It grows to respect `_BLOCKS_MAX`."""
     unit = periods[0] if periods and size >= 12 * periods[0] else 1
     return unit * max(1, -(-size // (unit * _BLOCKS_MAX)))
 

@@ -26,12 +26,12 @@ def find_implausibility(futures: Floats, history: Floats) -> str | None:
     highest, lowest = _peak_range(history, width)
     peaks = futures.max(axis=1)
     if not np.isfinite(peaks).all():
-        return "values without bound"
+        return "infinite values"
     usual, high = float(np.median(peaks)), float(np.quantile(peaks, 0.95))
     if high > _EXCESS_FACTOR_MAX * max(growth, 1.0) * highest:
-        return f"peaks of {high:,.4g}, where the highest so far was {highest:,.4g}"
+        return f"peaks of {high:,.4g}, although the highest so far was {highest:,.4g}"
     if usual < _PEAK_FACTOR_MIN * min(growth, 1.0) * lowest:
-        return f"peaks of {usual:,.4g}, where every stretch as long had one of {lowest:,.4g} at least"
+        return f"peaks of {usual:,.4g}, although every past period of that length reached {lowest:,.4g}"
     sums = np.concatenate(([0.0], np.cumsum(history)))
     means = (sums[width:] - sums[:-width]) / width
     mean = float(np.median(futures.mean(axis=1)))
@@ -40,11 +40,11 @@ def find_implausibility(futures: Floats, history: Floats) -> str | None:
         <= mean
         <= _EXCESS_FACTOR_MAX * max(growth, 1.0) * float(means.max())
     ):
-        return f"a mean of {mean:,.4g}, where it was {float(means.min()):,.4g} to {float(means.max()):,.4g}"
+        return f"a mean of {mean:,.4g}, although it was {float(means.min()):,.4g} to {float(means.max()):,.4g}"
     bound = _IDLE_OF_MEAN * float(np.abs(history).mean())
     off, then = float((history <= bound).mean()), float((futures <= bound).mean())
     if max(off, then) > _IDLE_SHARE_MIN and not off / 2 <= then <= 2 * off:
-        return f"nothing for {then:.0%} of the time, where it was {off:.0%}"
+        return f"no load for {then:.0%} of the time, compared with {off:.0%}"
     return None
 
 

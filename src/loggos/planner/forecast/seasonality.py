@@ -108,15 +108,16 @@ def _requested_period(history: History, season: str | float) -> int:
     if period is None:
         counts = range(min(int(length_s / history.step_s), FORECAST_PERIOD_MAX), 1, -1)
         wider = next((length_s / count for count in counts if length_s / count % 60 == 0), None)
-        advice = "name another one" if wider is None else f"take steps that divide it: {every_option(wider, 'max')}"
+        advice = "choose another season" if wider is None else f"use a step that divides it: {every_option(wider, 'max')}"
         raise InputError(
-            f"a season of {format_duration(length_s)} is not 2 to {FORECAST_PERIOD_MAX:,} steps of {format_duration(history.step_s)}"
+            f"a season of {format_duration(length_s)} is not 2 to {FORECAST_PERIOD_MAX:,} steps"
+            f" of {format_duration(history.step_s)}"
             f"; {advice}"
         )
     if len(history.values) < 2 * period:
         have = format_duration(len(history.values) * history.step_s)
         raise InputError(
-            f"{have} do not hold two seasons of {format_duration(length_s)}; measure longer, or leave the season out"
+            f"{have} do not cover two seasons of {format_duration(length_s)}; measure longer, or leave the season out"
         )
     return period
 
@@ -279,6 +280,6 @@ def note_shifts(history: History, shifts: Sequence[LevelShift], finding_log: Fin
     for shift in shifts:
         at = format_time(history.time_s(shift.at))
         share = "" if shift.ratio == 1 else f" ({shift.ratio - 1:+.0%})"  # a shift from or to 0 has no ratio
-        what = f"the level shifted by {shift.size:+,.4g}{share}: what came before counts for its shape only"
-        advice = "the intervals hold no further steps: add the ones that are planned as events"
+        what = f"the level shifted by {shift.size:+,.4g}{share}: earlier values were adjusted to the latest level"
+        advice = "the intervals assume no further shifts: add planned ones as events"
         finding_log.add(FindingKind.LEVEL_SHIFT, Severity.WARNING, what, at, advice)

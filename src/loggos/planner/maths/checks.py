@@ -28,14 +28,14 @@ def not_negative(name: str, value: float) -> float:
 def probability(name: str, value: float) -> float:
     """Require a number from 0 to 1."""
     if not 0 <= value <= 1:
-        raise InputError(f"{name} is {value:g}: a probability lies between 0 and 1")
+        raise InputError(f"{name} is {value:g}: a probability must be between 0 and 1")
     return float(value)
 
 
 def quantile(name: str, value: float) -> float:
     """Require a number strictly between 0 and 1."""
     if not 0 < value < 1:
-        raise InputError(f"{name} is {value:g}: a quantile lies between 0 and 1, both excluded (0.99: all but 1 in 100)")
+        raise InputError(f"{name} is {value:g}: a quantile must be strictly between 0 and 1, such as 0.99")
     return float(value)
 
 

@@ -97,7 +97,7 @@ def schweitzer(
         if change <= TOLERANCE * max(1.0, float(customers.max())):
             return build_solution(throughput, residence, demands, counts)
     raise InputError(
-        f"the approximate analysis has not settled after {PLANNER_SWEEPS_MAX:,} sweeps: demands of {demands.min():g} to"
+        f"the approximate analysis has not converged after {PLANNER_SWEEPS_MAX:,} sweeps: demands of {demands.min():g} to"
         f" {demands.max():g} s are too far apart; leave out stations whose demand is negligible"
     )
 

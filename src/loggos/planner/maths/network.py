@@ -54,7 +54,8 @@ def closed_arguments(
     think_times = checks.vector("think_s", think_s) if think_s is not None else np.zeros(classes)
     if len(populations) != classes or think_times.size != classes:
         raise InputError(
-            f"{classes} rows of demands, {len(populations)} populations and {think_times.size} think times: give one for each class"
+            f"{classes} rows of demands, {len(populations)} populations and {think_times.size} think times:"
+            " give one for each class"
         )
     customers = checks.vector("populations", populations)
     if whole:

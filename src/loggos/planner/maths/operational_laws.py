@@ -45,7 +45,7 @@ def interactive_response(users: float, throughput_per_s: float, think_s: float) 
     answer -= checks.not_negative("think_s", think_s)
     if answer < 0:
         raise InputError(
-            f"{users:g} users who think {think_s:g} s cannot complete {throughput_per_s:g} requests a second:"
+            f"{users:g} users with a think time of {think_s:g} s cannot complete {throughput_per_s:g} requests a second:"
             f" at most {users / think_s:g}; measure users, throughput and think time over the same interval"
         )
     return answer
@@ -167,7 +167,7 @@ def _check_stable(per_server: Floats, arrival_per_s: float) -> None:
     if busy >= 1:
         raise InputError(
             f"{arrival_per_s:g} requests a second keep station {station + 1} at {busy:.4g} utilisation, so it never catches up:"
-            f" it takes less than {1 / float(per_server[station]):g} a second; lower its demand or add servers"
+            f" it serves fewer than {1 / float(per_server[station]):g} a second; lower its demand or add servers"
         )
 
 

@@ -53,7 +53,7 @@ def read_access_log(path: Path) -> Observation:
             if found is None:
                 if line.strip() and not line.startswith("#"):
                     bad += 1
-                    what = f"{line[:60].strip()!r} is no request: left out"
+                    what = f"{line[:60].strip()!r} is not a log entry: skipped"
                     finding_log.add(FindingKind.BAD_LINE, Severity.WARNING, what, f"{source}:{number}")
                 continue
             text, status, seconds = found
@@ -70,9 +70,9 @@ def read_access_log(path: Path) -> Observation:
         durations = np.array(durations_s)
         requests.add(np.array(times), np.array(failed, dtype=bool), durations if np.isfinite(durations).any() else None)
     if bad > _BAD_SHARE_MAX * number:
-        raise InputError(f"{source}: {bad:,} of {number:,} lines are no requests as nginx, Apache or HAProxy log them")
+        raise InputError(f"{source}: {bad:,} of {number:,} lines are not nginx, Apache or HAProxy log entries")
     if naive:
-        what = f"{naive:,} times name no zone: taken as UTC"
+        what = f"{naive:,} times have no zone: assuming UTC"
         finding_log.add(FindingKind.TIME_ZONE, Severity.NOTE, what, source)
     return requests.observation(finding_log)
 

@@ -57,7 +57,7 @@ def series_from_points(
     times, raw = np.asarray(times_s, dtype=np.float64), np.asarray(values, dtype=np.float64)
     finite = np.isfinite(times) & np.isfinite(raw)
     if not finite.all():
-        what = f"{name}: {int((~finite).sum()):,} of {len(raw):,} points are not finite: left out"
+        what = f"{name}: {int((~finite).sum()):,} of {len(raw):,} points are not finite: skipped"
         finding_log.add(FindingKind.MISSING, Severity.WARNING, what)
     if not finite.any():
         raise InputError(f"{name}: no point has a finite value; check the query or the column")
@@ -73,7 +73,7 @@ def increases(series: Series) -> Cleaned:
     finding_log = FindingLog()
     name = series_label(series.name, series.labels)
     if len(series.values) < 2:
-        raise InputError(f"{name}: {len(series.values)} point(s); a rate needs two scrapes at least")
+        raise InputError(f"{name}: {len(series.values)} point(s); a rate needs at least two scrapes")
     if (lowest := float(series.values.min())) < 0:
         at = format_time(float(series.times_s[int(series.values.argmin())]))
         raise InputError(
@@ -82,7 +82,7 @@ def increases(series: Series) -> Cleaned:
     steps = np.diff(series.values)
     resets = np.flatnonzero(steps < 0)
     for i in resets:
-        what = f"{name} fell from {series.values[i]:,.6g} to {series.values[i + 1]:,.6g}: it was reset, and counted on from 0"
+        what = f"{name} fell from {series.values[i]:,.6g} to {series.values[i + 1]:,.6g}: it was reset to 0"
         advice = "what was counted just before the reset is lost: the rate there is a little low"
         finding_log.add(FindingKind.RESET, Severity.NOTE, what, format_time(float(series.times_s[i + 1])), advice)
     if len(resets) > max(3, len(steps) // 10):
@@ -100,7 +100,10 @@ def increases(series: Series) -> Cleaned:
 
 
 def counter_resets(found: Observation) -> tuple[Finding, ...]:
-    """Return findings for the resets of all counters in an observation. A negative value is a finding too, instead of an error."""
+    """Return findings for the resets of all counters in an observation.
+
+    A negative value is a finding too, instead of an error.
+    """
     finding_log = FindingLog()
     for series in found.series:
         if found.is_counter(series) and len(series.values) > 1:  # a single scrape cannot show a reset
@@ -176,7 +179,7 @@ def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Clean
     if not (math.isfinite(step_s) and step_s > 0):
         raise InputError(f"a step of {step_s} s; it must be more than 0")
     if rule not in _RULES:
-        raise InputError(f"there is no rule {rule!r}; take one of {', '.join(_RULES)}")
+        raise InputError(f"unknown aggregation {rule!r}: use one of {', '.join(_RULES)}")
     if not len(series.values):
         raise InputError(f"{name} has no points; check the query or the column")
     low, high = math.floor(series.times_s[0] / step_s), math.floor(series.times_s[-1] / step_s)
@@ -184,7 +187,7 @@ def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Clean
     if size > OBSERVE_GRID_POINTS_MAX:
         span = format_duration(float(series.times_s[-1] - series.times_s[0]))
         raise InputError(
-            f"{name}: {span} in steps of {format_duration(step_s)} is {size:,} points; is a time wrong? Else take a coarser step"
+            f"{name}: {span} in steps of {format_duration(step_s)} is {size:,} points; check the times, or use a coarser step"
         )
     indices = np.clip(np.floor(series.times_s / step_s).astype(np.int64) - low, 0, size - 1)
     starts = np.flatnonzero(np.concatenate(([True], np.diff(indices) > 0)))
@@ -200,7 +203,7 @@ def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Clean
         first = format_time(float((low + missing[0]) * step_s))
         what = f"{name}: {len(missing):,} of {size:,} steps of {format_duration(step_s)} have no point, the first at {first}"
         finding_log.add(
-            FindingKind.MISSING, severity, what, advice="fill them explicitly, take a coarser step, or use a part without gaps"
+            FindingKind.MISSING, severity, what, advice="fill them explicitly, use a coarser step, or use a part without gaps"
         )
     times = (low + np.arange(size, dtype=np.float64)) * step_s
     return Cleaned(Series(series.name, series.unit, times, grid, series.labels, series.source), finding_log.findings())
@@ -233,7 +236,7 @@ def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
     `how` is "previous", "linear" or "zero". Use "zero" for event counts that are not reported while there are no events.
     """
     if how not in ("previous", "linear", "zero"):
-        raise InputError(f"there is no way {how!r} to fill; take previous, linear or zero")
+        raise InputError(f"unknown fill method {how!r}: use previous, linear or zero")
     missing = np.isnan(series.values)
     edges = np.diff(np.concatenate(([False], missing, [False])).astype(np.int8))
     finding_log = FindingLog()
@@ -244,8 +247,8 @@ def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
         length_s = float(end - first) * step_s
         inside = first > 0 and (end < len(values) or how != "linear")
         if length_s > longest_s or (how != "zero" and not inside):
-            reason = f"longer than {format_duration(longest_s)}" if length_s > longest_s else "nothing stands before or after it"
-            what = f"a gap of {format_duration(length_s)} is left open: {reason}"
+            reason = f"longer than {format_duration(longest_s)}" if length_s > longest_s else "it has no value before or after it"
+            what = f"a gap of {format_duration(length_s)} is not filled: {reason}"
             finding_log.add(FindingKind.GAP, Severity.WARNING, what, format_time(float(series.times_s[first])))
             continue
         count += int(end - first)

@@ -90,7 +90,7 @@ class ColumnDetector:
         if not values:
             mixed = next((cells[0] for cells in map(self._cells, rest) if cells and cells[0][0].isdigit()), None)
             if mixed is not None:
-                raise InputError(f"{where}: cells such as {mixed!r} are no plain numbers: export them without units")
+                raise InputError(f"{where}: cells such as {mixed!r} are not plain numbers: export them without units")
             raise InputError(
                 f"{where}: no column holds numbers; name those that do (--csv values=NAME), the separator (--csv delimiter=;) or "
                 "the decimal mark (--csv decimal=,)"
@@ -129,7 +129,7 @@ class ColumnDetector:
                     return index
         if len(self._names) == 1:
             what = f"{self._rows[0][0][:40]!r} is a single cell" if self._rows else "there is a single column"
-            advice = "name what parts times from values, as in --csv 'delimiter= ', and quote no whole lines"
+            advice = "set the delimiter, as in --csv 'delimiter= ', and do not quote whole lines"
             raise InputError(f"{where}: {what}: {advice}")
         raise InputError(f"{where}: no column holds times; name the one that does: --csv time=NAME")
 
@@ -157,7 +157,10 @@ class ColumnDetector:
         )
 
     def _detect_labels(self, when: tuple[int, ...], numeric: list[int], values: Iterable[int]) -> list[int]:
-        """Return the fewest columns that distinguish rows with the same time. The result is empty if none are needed or none do."""
+        """Return the fewest columns that distinguish rows with the same time.
+
+        The result is empty if none are needed or none do.
+        """
         rows = [row for row in self._rows if len(row) == len(self._names)]
         rows_per_time = Counter(tuple(row[index] for index in when) for row in rows)
         known = len(rows_per_time)

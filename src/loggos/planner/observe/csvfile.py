@@ -67,13 +67,16 @@ class CsvFormat:
 
 
 def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
-    """Read a table, which may be gzipped. Raises InputError if the file is missing or binary, or has no readable times or values."""
+    """Read a table, which may be gzipped.
+
+    Raises InputError if the file is missing or binary, or has no readable times or values.
+    """
     finding_log = FindingLog()
     lines = TextLines(Path(path), OBSERVE_LINE_BYTES_MAX)
     found = parse_csv(lines, str(path), wanted, finding_log)
     if not lines.used_fallback_encoding:
         return found
-    what = "bytes that are no UTF-8 are taken as Windows-1252"
+    what = "the file is not valid UTF-8: assuming Windows-1252"
     finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, str(path), "save the file as UTF-8 if letters look wrong")
     return Observation(found.series, finding_log.findings(), found.metric_types)
 
@@ -141,8 +144,8 @@ class _CsvReader:
             raise self._too_large_error(f"about {points:,.0f}")
 
     def _too_large_error(self, count: str) -> InputError:
-        most = f"{OBSERVE_POINTS_MAX:,} are the most that is read"
-        return InputError(f"{self.source} holds {count} values, and {most}; take a coarser step, less time, or fewer columns")
+        most = f"{OBSERVE_POINTS_MAX:,} is the limit"
+        return InputError(f"{self.source} holds {count} values, and {most}; use a coarser step, less time, or fewer columns")
 
     def _note_detected_format(self, sheet: Sheet, layout: ColumnLayout) -> None:
         """Add a finding for each detected setting that could have been different."""
@@ -154,10 +157,10 @@ class _CsvReader:
             add(FindingKind.FORMAT, Severity.WARNING, sheet.marks.doubt, self.source, f"if that is wrong: --csv decimal={other}")
         if layout.found:
             names = ", ".join(sheet.names[place] for place in layout.labels)
-            add(FindingKind.FORMAT, Severity.NOTE, f"several rows have one time: {names} tells the series apart", where)
+            add(FindingKind.FORMAT, Severity.NOTE, f"several rows have the same time: the series are labelled by {names}", where)
         if layout.ignored:
             some = f"{', '.join(layout.ignored[:8])}{' …' if len(layout.ignored) > 8 else ''}"
-            advice = "name them as labels if they tell series apart: --csv labels=NAME"
+            advice = "make them labels if they identify series: --csv labels=NAME"
             add(FindingKind.UNSUPPORTED, Severity.NOTE, f"columns without numbers are not read: {some}", where, advice)
 
     # --- rows ----------------------------------------------------------------------------------------------------------------
@@ -222,7 +225,7 @@ class _CsvReader:
         for line, row in zip(*block, strict=True):
             if len(row) != width:
                 what = f"{len(row)} cells where the header or the first rows have {width}"
-                advice = "the last line may be cut; a cell may hold the delimiter"
+                advice = "the last line may be truncated, or a cell may contain the delimiter"
                 self.finding_log.add(FindingKind.BAD_LINE, Severity.WARNING, what, f"{self.source}:{line}", advice)
                 if len(row) <= time:
                     self.rows += 1
@@ -239,9 +242,9 @@ class _CsvReader:
         self.bad_cells += len(bad)
         for at in bad:
             name, where = split_unit(sheet.names[place])[0], f"{self.source}:{lines[at]}"
-            advice = "take out units; a decimal comma is named by --csv decimal=,"
+            advice = "remove units; for a decimal comma, use --csv decimal=,"
             self.finding_log.add(
-                FindingKind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is no number: left out", where, advice
+                FindingKind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is not a number: skipped", where, advice
             )
         return np.frombuffer(values)
 
@@ -256,7 +259,7 @@ class _CsvReader:
             )
         if self.bad_cells > _BAD_SHARE_MAX * self.cells:
             first = next((f for f in self.finding_log.findings() if f.kind is FindingKind.BAD_VALUE), None)
-            raise InputError(f"{self.source}: {self.bad_cells:,} of {self.cells:,} values are no numbers ({first})")
+            raise InputError(f"{self.source}: {self.bad_cells:,} of {self.cells:,} values are not numbers ({first})")
 
     def _build_all_series(self, sheet: Sheet, layout: ColumnLayout) -> tuple[Series, ...]:
         """Build a series for each value column and label combination, in order of first appearance."""
@@ -282,8 +285,10 @@ class _CsvReader:
         for value in {value: None for labels in self.known for _, value in labels}:
             other = folded.setdefault(value.casefold(), value)
             if other != value:
-                what = f"{other!r} and {value!r} are taken for two series: they differ in upper and lower case only"
-                self.finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, self.source, "write them alike if they are one")
+                what = f"{other!r} and {value!r} are treated as two series, but differ only in case"
+                self.finding_log.add(
+                    FindingKind.FORMAT, Severity.WARNING, what, self.source, "spell them the same if they are one series"
+                )
 
     def _build_series(
         self, sheet: Sheet, place: int, labels: Labels, times: Floats, values: Floats, line_numbers: NDArray[np.int64]
@@ -299,11 +304,11 @@ class _CsvReader:
                 self.finding_log.add(FindingKind.MISSING, Severity.NOTE, f"{shown} has no value", self._where(line_numbers[at]))
             else:
                 self.finding_log.add(
-                    FindingKind.NOT_FINITE, Severity.WARNING, f"{shown} is {values[at]}: left out", self._where(line_numbers[at])
+                    FindingKind.NOT_FINITE, Severity.WARNING, f"{shown} is {values[at]}: skipped", self._where(line_numbers[at])
                 )
         if not kept.any():
             self.finding_log.add(
-                FindingKind.TOO_FEW, Severity.SERIOUS, f"{shown} has no value at all", self.source, "the series is left out"
+                FindingKind.TOO_FEW, Severity.SERIOUS, f"{shown} has no value at all", self.source, "the series is skipped"
             )
             return None
         if not kept.all():
@@ -323,7 +328,7 @@ class _CsvReader:
         return f"{self.source}:{place}"
 
     def _note_naive_times(self, series: tuple[Series, ...], count: int) -> None:
-        what = f"{count:,} times name no zone: taken as UTC"
+        what = f"{count:,} times have no zone: assuming UTC"
         self.finding_log.add(FindingKind.TIME_ZONE, Severity.NOTE, what, self.source, "local time? --csv zone=Europe/Berlin")
         if any(_has_daylight_saving_gap(one) for one in series):
             what = "one hour is missing on a Sunday night: this looks like local time across a change to daylight saving"

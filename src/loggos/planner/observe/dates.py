@@ -82,7 +82,9 @@ def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
         return None
     first, second = max(int(found[1]) for found in parts), max(int(found[3]) for found in parts)
     if first > 12 and second > 12:
-        raise InputError(f"{where}: some dates have the day first, others the month: write them alike, best with the year first")
+        raise InputError(
+            f"{where}: some dates have the day first, others the month: use one format, preferably with the year first"
+        )
     if first > 12 or second > 12:
         return "day" if first > 12 else "month"
     if parts[0][2] == ".":
@@ -92,7 +94,7 @@ def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
         return "day" if evenness["day"] < evenness["month"] else "month"
     example = cells[0].strip()
     raise InputError(
-        f"{where}: {example} can be read in two ways, day or month first: say which (--csv dates=day, or dates=month), "
+        f"{where}: {example} can be read in two ways, day or month first: choose one (--csv dates=day, or dates=month), "
         "or write the year first"
     )
 

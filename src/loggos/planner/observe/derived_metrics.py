@@ -53,7 +53,7 @@ def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
     above = np.flatnonzero(values > 1.02)
     if len(above):
         first = format_time(float(rate.times_s[int(above[0])]))
-        what = f"{series_label(rate.name, rate.labels)}: busy for more than all of the time in {len(above):,} step(s), first at {first}"
+        what = f"{series_label(rate.name, rate.labels)}: utilisation is above 100 % in {len(above):,} step(s), first at {first}"
         advice = f"are there more than {servers:g} servers, or is the counter not in seconds?"
         finding_log.add(FindingKind.SATURATED, Severity.SERIOUS, what, advice=advice)
     return Cleaned(Series("utilisation", "1", rate.times_s, values, rate.labels, rate.source), finding_log.findings())
@@ -98,7 +98,7 @@ def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[floa
     order.
     """
     if not 0 <= q <= 1:
-        raise InputError(f"a quantile of {q}; it must lie between 0 and 1")
+        raise InputError(f"invalid quantile {q}: it must be between 0 and 1")
     edges, counts = np.asarray(bounds, dtype=np.float64), np.asarray(cumulative, dtype=np.float64)
     if len(edges) != len(counts) or not len(edges) or edges[-1] != math.inf:
         raise InputError('the last bucket must be le="+Inf", with a count for each bound; select all buckets of the histogram')
@@ -148,7 +148,7 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
         what = f"{len(times) - len(found):,} of {len(times):,} steps had no observation: no quantile there"
         finding_log.add(FindingKind.MISSING, Severity.NOTE, what)
     if open_above := sum(math.isinf(estimate.high) for _, estimate in found):
-        what = f"in {open_above:,} of {len(found):,} steps the quantile lies above the last bound, {bounds[-2]:g}"
+        what = f"in {open_above:,} of {len(found):,} steps the quantile is above the last bound, {bounds[-2]:g}"
         finding_log.add(
             FindingKind.BUCKETS, Severity.SERIOUS, what, advice="it is at least that; add larger buckets to the histogram"
         )

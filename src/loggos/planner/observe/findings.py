@@ -151,7 +151,7 @@ class Observation:
         wanted = series_label(name, labels)
         if found:
             some = ", ".join(series_label(series.name, series.labels) for series in found[:5])
-            raise InputError(f"{len(found)} series are called {wanted}: {some}; name the labels that tell them apart")
+            raise InputError(f"{len(found)} series are called {wanted}: {some}; add the labels that distinguish them")
         names = sorted({series.name for series in self.series})
         some = ", ".join(names[:10]) + (" …" if len(names) > 10 else "")
         raise InputError(f"there is no series {wanted}; the source holds {some or 'none at all'}")

@@ -61,11 +61,11 @@ def _is_exposition(first_lines: list[str]) -> bool:
 
 # Each format other than a table: its name, a test of the first lines, and its reader.
 FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path], Observation]], ...]] = (
-    ("an answer of CloudWatch", is_cloudwatch, read_cloudwatch),
-    ("what k6 writes", is_k6_json, read_k6_json),
+    ("a CloudWatch response", is_cloudwatch, read_cloudwatch),
+    ("k6 output", is_k6_json, read_k6_json),
     ("JSON", is_json, read_dump),
-    ("what promtool prints", lambda begin: any(_PROMTOOL.search(line) for line in begin), read_dump),
-    ("what sar prints", is_sar, read_sar),
+    ("promtool output", lambda begin: any(_PROMTOOL.search(line) for line in begin), read_dump),
+    ("sar output", is_sar, read_sar),
     ("a summary of wrk or hey", is_summary, lambda path: read_summary(read_small_text(path), str(path))),
     ("an access log", is_access_log, read_access_log),
     ("Prometheus text", _is_exposition, read_exposition),

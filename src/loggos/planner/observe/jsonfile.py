@@ -42,7 +42,7 @@ def decode_json(raw: bytes, shape: type[T], source: str, what: str) -> T:
         start = raw[:60].decode("utf-8", errors="replace").strip()
         if "trailing characters" in str(error):
             raise InputError(
-                f"{source} is no {what}, but holds several JSON documents, and begins {start!r}: write them as a table, "
+                f"{source} is not a {what}: it holds several JSON documents, and begins {start!r}: write them as a table, "
                 "such as with jq -r '[.time, .value] | @csv'"
             ) from error
-        raise InputError(f"{source} is no {what}: {error}; it begins {start!r}") from error
+        raise InputError(f"{source} is not a {what}: {error}; it begins {start!r}") from error

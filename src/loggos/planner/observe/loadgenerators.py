@@ -114,7 +114,10 @@ def _read_blocks(
     for lines, rows in sheet.blocks():
         if cut := [line for line, row in zip(lines, rows, strict=True) if len(row) < least]:
             finding_log.add(
-                FindingKind.BAD_LINE, Severity.WARNING, f"{len(cut)} row(s) from here on are cut: left out", f"{path}:{cut[0]}"
+                FindingKind.BAD_LINE,
+                Severity.WARNING,
+                f"{len(cut)} row(s) from here on are truncated: skipped",
+                f"{path}:{cut[0]}",
             )
             lines = [line for line, row in zip(lines, rows, strict=True) if len(row) >= least]
         rows = [row if len(row) == width else [*row[:width], *[""] * (width - len(row))] for row in rows if len(row) >= least]
@@ -155,7 +158,7 @@ def read_k6_json(path: Path) -> Observation:
             try:
                 found = decode(line)
             except msgspec.DecodeError as error:
-                finding_log.add(FindingKind.BAD_LINE, Severity.WARNING, f"{error}: left out", f"{path}:{number}")
+                finding_log.add(FindingKind.BAD_LINE, Severity.WARNING, f"{error}: skipped", f"{path}:{number}")
                 continue
             if found.type == "Point":
                 points.append((found.metric, _seconds(found.data.time), found.data.value))
@@ -185,7 +188,7 @@ def read_summary(text: str, source: str) -> Observation:
     """
     rate, average = _RATE.search(text), _AVERAGE.search(text)
     if rate is None:
-        raise InputError(f"{source} names no rate of requests (Requests/sec: …)")
+        raise InputError(f"{source} has no request rate (Requests/sec: …)")
     finding_log = FindingLog()
     advice = "to fit a law, write the load and the rate of several runs into a table, for `loggos plan fit`"
     finding_log.add(FindingKind.TOO_FEW, Severity.NOTE, "one run of a load generator is one point", source, advice)

@@ -43,10 +43,10 @@ _ADVICE = {
     401: "give a bearer token (--token) or a name and its password (--user NAME:PASSWORD)",
     403: "these credentials may not query",
     404: "is the address right, with its path prefix?",
-    413: "take a coarser step or a shorter range",
+    413: "use a coarser step or a shorter range",
     422: "check the query",
-    429: "the server is busy: try later, or take a coarser step",
-    503: "the server is busy or starting, or the query took too long: try later, or take a coarser step",
+    429: "the server is busy: try later, or use a coarser step",
+    503: "the server is busy or starting, or the query took too long: try later, or use a coarser step",
 }
 
 
@@ -71,7 +71,7 @@ class PrometheusClient:
     def __post_init__(self) -> None:
         parts = _split(self.address)
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment:
-            raise ConfigError(f"{_redact(self.address)!r} is no address of a Prometheus server; write http://host:9090")
+            raise ConfigError(f"{_redact(self.address)!r} is not a valid Prometheus address; write http://host:9090")
         if parts.username is not None or parts.password is not None:
             raise ConfigError(
                 "the address holds a user or password: give them as user and password, so that no message shows them"
@@ -79,7 +79,7 @@ class PrometheusClient:
         if self.token and self.user:
             raise ConfigError("give a bearer token or a user and password, not both")
         if not all(32 < ord(char) < 127 for char in self.token):
-            raise ConfigError("the bearer token holds characters that no header may; does a line end stick to it?")
+            raise ConfigError("the bearer token has characters that are invalid in a header: check for a trailing newline")
         if not (math.isfinite(self.timeout_s) and self.timeout_s > 0):
             raise ConfigError(f"the time limit is {self.timeout_s} s; it must be more than 0")
         if not 2 <= self.points_max <= PROMETHEUS_POINTS_MAX:
@@ -132,7 +132,7 @@ class PrometheusClient:
                 Severity.WARNING,
                 "credentials are sent unencrypted",
                 self.address,
-                "use https where the way is not safe",
+                "use https on untrusted networks",
             )
         return finding_log
 
@@ -146,11 +146,11 @@ class PrometheusClient:
             return body
         if 300 <= status < 400:
             raise InputError(
-                f"{self.address} answers {status} {reason} and sends us to {reason!r}; give that address, if you trust it"
+                f"{self.address} answers {status} {reason} and redirects to {reason!r}; give that address, if you trust it"
             )
         excerpt = " ".join(body[:300].decode("utf-8", errors="replace").split())
         raise InputError(
-            f"{self.address} answers {status} {reason}: {excerpt or 'nothing more'}; {_ADVICE.get(status, 'see its log')}"
+            f"{self.address} answers {status} {reason}: {excerpt or 'empty body'}; {_ADVICE.get(status, 'see its log')}"
         )
 
     def _exchange(self, method: str, what: str, form: str) -> tuple[int, str, bytes]:
@@ -173,7 +173,7 @@ class PrometheusClient:
             return answer.status, _redact(target or answer.reason), self._read_body(answer, started)
         except TimeoutError as error:
             raise InputError(
-                f"{self.address} did not answer within {self.timeout_s:g} s; take a coarser step or a shorter range, or more time"
+                f"{self.address} did not answer within {self.timeout_s:g} s; use a coarser step or a shorter range, or more time"
             ) from error
         except (OSError, http.client.HTTPException, ValueError) as error:
             reason = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
@@ -222,7 +222,7 @@ def split_range(
     if steps > points_max * PROMETHEUS_PIECES_MAX:
         raise InputError(
             f"{format_duration(end_s - start_s)} in steps of {format_duration(step_s)} is {steps:,} points; "
-            f"take a step of {format_duration((end_s - start_s) / (points_max * 10))} or more"
+            f"use a step of {format_duration((end_s - start_s) / (points_max * 10))} or more"
         )
     start_ms, step_ms = round(start_s * 1_000), round(step_s * 1_000)
     for first in range(0, steps, points_max):
@@ -255,7 +255,7 @@ def _split(address: str) -> SplitResult:
         parts = urlsplit(address)
         _ = parts.port
     except ValueError as error:
-        raise ConfigError(f"{_redact(address)!r} is no address: {error}") from error
+        raise ConfigError(f"{_redact(address)!r} is not a valid address: {error}") from error
     return parts
 
 

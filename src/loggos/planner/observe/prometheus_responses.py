@@ -99,7 +99,7 @@ def add_response(raw: bytes, source: str, expression: str, builder: SeriesBuilde
     envelope = _decode(raw, _Envelope, source)
     if envelope.status != "success":
         reason = " ".join((envelope.error or "no reason given").split())[:500]
-        raise InputError(f"{source} refused the query: {envelope.errorType or 'error'}: {reason}")
+        raise InputError(f"{source} rejected the query: {envelope.errorType or 'error'}: {reason}")
     for warning in (*(envelope.warnings or ()), *(envelope.infos or ())):
         finding_log.add(FindingKind.SERVER, Severity.WARNING, " ".join(warning.split())[:500], source)
     data = bytes(envelope.data)
@@ -129,9 +129,11 @@ def parse_promtool_text(lines: Iterable[str], source: str = "input") -> Observat
         if found and key:
             points += _add_point((parse_number(found[2]) or 0.0, found[1]), key, source, builder, finding_log, line)
         elif text.strip():
-            finding_log.add(FindingKind.BAD_LINE, Severity.SERIOUS, f"{text[:60]!r} is no point: left out", f"{source}:{line}")
+            finding_log.add(
+                FindingKind.BAD_LINE, Severity.SERIOUS, f"{text[:60]!r} is not a data point: skipped", f"{source}:{line}"
+            )
     if not points:
-        raise InputError(f"{source} holds no points; expected JSON of the HTTP API, or what promtool query prints")
+        raise InputError(f"{source} holds no points; expected JSON of the HTTP API, or the output of promtool query")
     return build_observation(builder, finding_log)
 
 
@@ -149,7 +151,7 @@ def _add_series(
         key = SeriesKey(name, split_unit(name)[1], labels)
         if one.histograms or one.histogram is not None:
             advice = "query a number of it, such as histogram_quantile(0.99, …) or histogram_count(…)"
-            finding_log.add(FindingKind.UNSUPPORTED, Severity.SERIOUS, f"{name} is a native histogram: left out", source, advice)
+            finding_log.add(FindingKind.UNSUPPORTED, Severity.SERIOUS, f"{name} is a native histogram: skipped", source, advice)
         for point in _points(one):
             _add_point(point, key, source, builder, finding_log)
 
@@ -164,7 +166,7 @@ def _add_point(point: Point, key: SeriesKey, source: str, builder: SeriesBuilder
     value = parse_metric_value(point[1])
     if value is None:
         where = f"{source}:{line}" if line else source
-        finding_log.add(FindingKind.BAD_VALUE, Severity.SERIOUS, f"{key.name}: {point[1][:40]!r} is no number: left out", where)
+        finding_log.add(FindingKind.BAD_VALUE, Severity.SERIOUS, f"{key.name}: {point[1][:40]!r} is not a number: skipped", where)
         return False
     builder.add(key, point[0], value, line)
     return True
@@ -172,6 +174,6 @@ def _add_point(point: Point, key: SeriesKey, source: str, builder: SeriesBuilder
 
 def _decode(raw: bytes, shape: type[T], source: str) -> T:
     try:
-        return decode_json(raw, shape, source, "answer of the Prometheus HTTP API")
+        return decode_json(raw, shape, source, "response of the Prometheus HTTP API")
     except InputError as error:
         raise InputError(f"{error}; is the address right?") if source.startswith("http") else error from None

@@ -67,7 +67,10 @@ def parse_exposition(
 
 
 def parse_sample(text: str) -> Sample | None:
-    """Parse a line into name, labels, value and optional timestamp in seconds, ignoring exemplars. Returns None if it is invalid."""
+    """Parse a line into name, labels, value and optional timestamp in seconds, ignoring exemplars.
+
+    Returns None if it is invalid.
+    """
     head = _NAME.match(text)
     name, at = (head[0], head.end()) if head else ("", 0)
     if text[at : at + 1] in (" ", "\t") and text[at:].lstrip().startswith("{"):
@@ -134,9 +137,13 @@ class _ScrapeParser:
             sample = parse_sample(text)
             if sample is None:
                 self.bad += 1
-                what = f"{text[:60]!r} is no sample: left out"
+                what = f"{text[:60]!r} is not a sample: skipped"
                 self.finding_log.add(
-                    FindingKind.BAD_LINE, Severity.SERIOUS, what, f"{self.source}:{line}", "the scrape may be cut or mixed up"
+                    FindingKind.BAD_LINE,
+                    Severity.SERIOUS,
+                    what,
+                    f"{self.source}:{line}",
+                    "the scrape may be truncated or interleaved",
                 )
             else:
                 self._sample(line, sample)
@@ -191,7 +198,7 @@ class _ScrapeParser:
         total = self.samples + self.bad
         if not self.samples or self.bad > _BAD_SHARE_MAX * total:
             first = next((str(f) for f in self.finding_log.findings() if f.kind is FindingKind.BAD_LINE), "it holds no samples")
-            raise InputError(f"{self.source} is no Prometheus text: {self.bad:,} of {total:,} lines are no samples ({first})")
+            raise InputError(f"{self.source} is not Prometheus text: {self.bad:,} of {total:,} lines are not samples ({first})")
         scrapes = self.scrape + bool(self.seen)
         if self.timeless and scrapes > 1:
             raise InputError(
@@ -199,7 +206,7 @@ class _ScrapeParser:
                 '"# <time>" before each scrape'
             )
         if self.timeless:
-            what = "one scrape without a time: levels can be read, rates cannot"
+            what = "one scrape without a time: gauges can be read, but rates cannot"
             self.finding_log.add(
                 FindingKind.TOO_FEW, Severity.WARNING, what, self.source, "scrape again later and append, with the time"
             )

@@ -21,7 +21,10 @@ def check_window_coverage(query: str, step_s: float) -> tuple[Finding, ...]:
     if not windows or max(windows) >= 0.99 * step_s:
         return ()
     widest = max(windows)
-    what = f"a window of {format_duration(widest)}, asked every {format_duration(step_s)}, sees {widest / step_s:.0%} of the time"
+    what = (
+        f"a window of {format_duration(widest)}, evaluated every {format_duration(step_s)},"
+        f" sees {widest / step_s:.0%} of the time"
+    )
     minutes = f"{step_s / 60:g}m" if step_s % 60 == 0 else f"{step_s:g}s"
-    advice = f"bursts between are missed: write [{minutes}] for the average load, or ask every --step-s {widest:g}"
+    advice = f"bursts between windows are missed: write [{minutes}] for the average load, or use --step-s {widest:g}"
     return (Finding(FindingKind.GAP, Severity.SERIOUS, what, advice=advice),)

@@ -53,7 +53,7 @@ class RequestAggregator:
             self._steps.setdefault(step, [0, 0, 0.0])[1] += 1
 
     def _too_long_error(self, steps: int) -> InputError:
-        return InputError(f"{self.source} spans {steps:,} steps of {format_duration(self._step_s)}: take a part of it")
+        return InputError(f"{self.source} spans {steps:,} steps of {format_duration(self._step_s)}: use a shorter part of it")
 
     def observation(self, finding_log: FindingLog) -> Observation:
         """Return the aggregated series. Raises InputError if there are no requests or too many steps."""
@@ -64,7 +64,7 @@ class RequestAggregator:
             raise self._too_long_error(last - first + 1)
         if last - first + 1 >= _EDGES_FROM:
             first, last = first + 1, last - 1
-            what = f"the first and the last {format_duration(self._step_s)} are left out: they may be cut"
+            what = f"the first and the last {format_duration(self._step_s)} are skipped: they may be incomplete"
             finding_log.add(FindingKind.TRUNCATED, Severity.NOTE, what, self.source)
         nothing = [0, 0, 0.0]
         counts, failures, seconds = np.array([self._steps.get(step, nothing) for step in range(first, last + 1)]).T

@@ -63,7 +63,7 @@ def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Findi
     match = _LENGTH.fullmatch(length.strip())
     unit = _PER.get((match[2] or "s").lower().removesuffix("s") or "s") if match else None
     if match is None or unit is None:
-        raise InputError(f"--every {option}: write a length and what stands for it, such as 1h:max or 15min:mean")
+        raise InputError(f"--every {option}: give a step and an aggregation, such as 1h:max or 15min:mean")
     found, findings = resample(series, float(match[1]) * unit, cast(Aggregation, rule or "max"))
     return drop_missing(found), findings
 
@@ -86,16 +86,18 @@ def request_rate(found: Observation, name: str | None, others: bool = False) -> 
     selected = select_series(found, name)
     parts = _total_or_all(selected)
     if name is None and len({one.name for one in found.series}) > 1:
-        what = f"of several series {selected[0].name} is taken for the load"
-        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, selected[0].source, "another? name it with --series")
+        what = f"there are several series: using {selected[0].name} as the load"
+        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, selected[0].source, "select another with --series")
     if len(parts) < len(selected):
-        what = f"{series_label(parts[0].name, parts[0].labels)} is the total of the others: it alone is taken"
+        what = f"{series_label(parts[0].name, parts[0].labels)} is the total of the others: using only that series"
         finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, parts[0].source)
     for series in parts:
         if found.is_counter(series):
             is_declared = series.name.endswith("_total") or found.metric_types.get(series.name) == "counter"
             if not is_declared:
-                what = f"{series_label(series.name, series.labels)} only rises, but for falls to nearly 0: taken as a counter"
+                what = (
+                    f"{series_label(series.name, series.labels)} only rises, apart from drops to nearly 0: treated as a counter"
+                )
                 finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, series.source)
             rate, findings = arrival_rate(series)
             finding_log.extend(findings)
@@ -104,7 +106,7 @@ def request_rate(found: Observation, name: str | None, others: bool = False) -> 
             rates.append(series)
         elif what:
             advice = f"name another series, or its unit: --csv 'unit={series.name}:1/s'"
-            raise InputError(f"{series.source}: {what} is no number of requests: {advice}")
+            raise InputError(f"{series.source}: {what} is not a request rate: {advice}")
         else:
             rates.append(_to_per_second(series, finding_log))
     return (rates[0] if len(rates) == 1 else _sum_series(rates, finding_log)), finding_log.findings()
@@ -123,9 +125,13 @@ def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
         inside = _IN_NAME.search(series.name)
         seconds = rate_period_s(inside[3] or f"1/{inside[1] or inside[2]}") if inside else None
         if seconds is None:
-            what = f"{name} names no unit: taken as requests per second"
+            what = f"{name} has no unit: assuming requests per second"
             finding_log.add(
-                FindingKind.FORMAT, Severity.NOTE, what, series.source, f"per minute? then say --csv 'unit={series.name}:1/min'"
+                FindingKind.FORMAT,
+                Severity.NOTE,
+                what,
+                series.source,
+                f"if it is per minute, use --csv 'unit={series.name}:1/min'",
             )
             return series
     assert seconds is not None, "what is no rate was told apart before"
@@ -144,7 +150,7 @@ def _explain_non_rate(series: Series) -> str:
     if series.unit.lower() not in _COUNTS:
         return "" if rate_period_s(series.unit) is not None else f"{name} is in {series.unit}, which"
     is_other = _NON_RATE_NAMES.search(series.name) and not _REQUESTS.search(series.name) and not _IN_NAME.search(series.name)
-    return f"{name} names no unit, and by its name it" if is_other else ""
+    return f"{name} has no unit, and by its name it" if is_other else ""
 
 
 def rate_period_s(unit: str) -> float | None:
@@ -167,11 +173,11 @@ def _sum_series(rates: list[Series], finding_log: FindingLog) -> Series:
     labels = ", ".join(rates[0].labels)
     if len(times) * 2 < max(len(rate.times_s) for rate in rates):
         raise InputError(
-            f"{source}: {name} has {len(rates)} series, told apart by {labels}, which share few times and cannot be added up: "
+            f"{source}: {name} has {len(rates)} series, labelled by {labels}, which share few times and cannot be added up: "
             f"name one, --series '{series_label(name, rates[0].labels)}'"
         )
     total = sum(rate.values[np.searchsorted(rate.times_s, times)] for rate in rates)
     finding_log.add(
-        FindingKind.FORMAT, Severity.NOTE, f"{len(rates)} series of {name}, told apart by {labels}, are added up", source
+        FindingKind.FORMAT, Severity.NOTE, f"{len(rates)} series of {name}, labelled by {labels}, are added up", source
     )
     return Series(name, "1/s", times, np.asarray(total, dtype=np.float64), {}, source)

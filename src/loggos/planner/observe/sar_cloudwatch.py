@@ -48,7 +48,10 @@ def is_sar(first_lines: Sequence[str]) -> bool:
 
 
 def read_sar(path: Path) -> Observation:
-    """Read one series per column, labelled by processor, disk or other device. Raises InputError if there are no rows or no date."""
+    """Read one series per column, labelled by processor, disk or other device.
+
+    Raises InputError if there are no rows or no date.
+    """
     finding_log, source = FindingLog(), str(path)
     builder = SeriesBuilder(source, finding_log)
     day_s, last_s, label = 0.0, -1.0, ""
@@ -57,7 +60,7 @@ def read_sar(path: Path) -> Observation:
         if head := _HEAD.match(line):
             day = parse_timestamp(head[2], "month" if "/" in head[2] else detect_date_order([head[2]], source))
             if day is None:
-                raise InputError(f"{source}:{number}: {head[2]} is no day")
+                raise InputError(f"{source}:{number}: {head[2]} is not a valid date")
             day_s, last_s, names = day.seconds, -1.0, []
             continue
         row = _ROW.match(line)
@@ -80,7 +83,7 @@ def read_sar(path: Path) -> Observation:
     if not series:
         raise InputError(f"{source} holds no rows of sar; run it with LC_ALL=C, or write a table with sadf -d")
     finding_log.add(
-        FindingKind.TIME_ZONE, Severity.NOTE, "sar names no zone: taken as UTC", source, "sadf -d -U writes exact times"
+        FindingKind.TIME_ZONE, Severity.NOTE, "sar's times have no zone: assuming UTC", source, "sadf -d -U writes exact times"
     )
     return Observation(series, finding_log.findings())
 
@@ -120,7 +123,7 @@ def read_cloudwatch(path: Path) -> Observation:
     """Read one series per metric and statistic. A Sum stays a count per period; it is not converted to a rate."""
     finding_log, source = FindingLog(), str(path)
     builder = SeriesBuilder(source, finding_log)
-    answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "answer of CloudWatch")
+    answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "CloudWatch response")
     for result in answer.MetricDataResults or ():
         key = SeriesKey(result.Label or result.Id, "", ())
         _add_points(builder, key, zip(result.Timestamps, result.Values, strict=False), source, finding_log)
@@ -153,7 +156,7 @@ def _add_points(
         moment = parse_timestamp(str(when), None)
         time_s = when if isinstance(when, float) else None if moment is None else moment.seconds
         if time_s is None:
-            finding_log.add(FindingKind.BAD_TIME, Severity.SERIOUS, f"{str(when)[:40]!r} is no time: left out", source)
+            finding_log.add(FindingKind.BAD_TIME, Severity.SERIOUS, f"{str(when)[:40]!r} is not a valid time: skipped", source)
         else:
             found.append((time_s, PLAIN.number(str(value))))
     for time_s, number in sorted(found, key=lambda point: point[0]):

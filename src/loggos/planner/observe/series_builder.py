@@ -70,14 +70,16 @@ class SeriesBuilder:
             if math.isnan(value):
                 self._ledger.add(FindingKind.MISSING, Severity.NOTE, f"{name} has no value", where)
             else:
-                self._ledger.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: left out", where)
+                self._ledger.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: skipped", where)
             return
         if not abs(time_s) <= TIME_MAX_S:
-            self._ledger.add(FindingKind.BAD_TIME, Severity.SERIOUS, f"{time_s:g} s is no time: left out", self._where(line))
+            self._ledger.add(
+                FindingKind.BAD_TIME, Severity.SERIOUS, f"{time_s:g} s is not a valid time: skipped", self._where(line)
+            )
             return
         self._points += 1
         if self._points > self._points_max:
-            raise InputError(f"{self.source} holds more than {self._points_max:,} values; take a coarser step or a shorter span")
+            raise InputError(f"{self.source} holds more than {self._points_max:,} values; use a coarser step or a shorter span")
         points.times_s.append(time_s)
         points.values.append(value)
         points.line_numbers.append(line)
@@ -90,7 +92,7 @@ class SeriesBuilder:
             if not len(times):
                 name = series_label(key.name, dict(key.labels))
                 self._ledger.add(
-                    FindingKind.TOO_FEW, Severity.SERIOUS, f"{name} has no value at all", self.source, "the series is left out"
+                    FindingKind.TOO_FEW, Severity.SERIOUS, f"{name} has no value at all", self.source, "the series is skipped"
                 )
                 continue
             values = np.frombuffer(points.values, dtype=np.float64)
@@ -127,7 +129,7 @@ def sort_and_deduplicate(
         what = (
             f"{name}: {len(back):,} point(s) earlier than a point before them, first {format_time(float(times_s[first]))}: sorted"
         )
-        advice = "if several sources were joined, keep them apart by a label; if a clock was set back, these times are doubtful"
+        advice = "if several sources were joined, give each a label; if a clock was set back, these times are unreliable"
         finding_log.add(FindingKind.OUT_OF_ORDER, Severity.WARNING, what, where(int(line_numbers[first])), advice)
         order = np.argsort(times_s, kind="stable")
         times_s, values, line_numbers = times_s[order], values[order], line_numbers[order]
@@ -138,10 +140,10 @@ def sort_and_deduplicate(
     repeated = np.setdiff1d(np.arange(len(times_s)), starts)
     differ = np.maximum.reduceat(values, starts) > np.minimum.reduceat(values, starts)
     first = int(repeated[0])
-    what = f"{name}: {len(repeated):,} further point(s) at a time that has one, first {format_time(float(times_s[first]))}: "
+    what = f"{name}: {len(repeated):,} point(s) with a duplicate time, first {format_time(float(times_s[first]))}: "
     if differ.any():
-        what += f"at {int(differ.sum()):,} time(s) the values differ, the {duplicates} counts"
-        advice = "series that were mixed up need a label; counts of parts are joined with duplicates='sum'"
+        what += f"at {int(differ.sum()):,} time(s) the values differ, and the {duplicates} is used"
+        advice = "add a label if these are different series, or use duplicates='sum' for partial counts"
         finding_log.add(FindingKind.DUPLICATE, Severity.WARNING, what, where(int(line_numbers[first])), advice)
     else:
         finding_log.add(FindingKind.DUPLICATE, Severity.NOTE, what + "the values agree", where(int(line_numbers[first])))
@@ -175,7 +177,8 @@ def note_gaps(series: Series, finding_log: FindingLog) -> None:
     longest = int(gaps[np.argmax(steps[gaps])])
     missing = float(np.sum(steps[gaps] - usual)) / float(series.times_s[-1] - series.times_s[0])
     what = (
-        f"{series_label(series.name, series.labels)}: {len(gaps):,} gap(s) between points usually {format_duration(usual)} apart; "
+        f"{series_label(series.name, series.labels)}:"
+        f" {len(gaps):,} gap(s) between points usually {format_duration(usual)} apart; "
         f"the longest, {format_duration(float(steps[longest]))}, follows {format_time(float(series.times_s[longest]))}; "
         f"{missing:.1%} of the span has no data"
     )

@@ -56,10 +56,10 @@ class TimeColumnParser:
         if (found := detect_epoch_unit(numbers)) is not None:
             return UNIT_SECONDS[found], 0.0
         if are_serial_dates(numbers):
-            what = f"times such as {numbers[0]:g} are taken as a spreadsheet's days since 1899-12-30"
-            self._ledger.add(FindingKind.FORMAT, Severity.NOTE, what, self._source, "seconds? then say so: --csv time_unit=s")
+            what = f"times such as {numbers[0]:g} are read as spreadsheet days since 1899-12-30"
+            self._ledger.add(FindingKind.FORMAT, Severity.NOTE, what, self._source, "if they are seconds, use --csv time_unit=s")
             return 86_400.0, SERIAL_EPOCH_S
-        what = "times are too small for seconds since 1970: taken as elapsed seconds"
+        what = "times are too small for seconds since 1970: assuming elapsed seconds"
         advice = "seasons by hour of day or day of week cannot be known; name the unit (--csv time_unit=ms) or give full times"
         self._ledger.add(FindingKind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
         return 1.0, 0.0
@@ -120,7 +120,7 @@ class TimeColumnParser:
     def _parse_checked(self, cell: str, line: int, labels: Labels) -> float:
         time_s = self._parse_cell(cell.strip(), line, labels)
         if time_s is not None and not abs(time_s) <= TIME_MAX_S:
-            self._note_bad_time(f"{time_s:g} s is no time: the row is left out", line)
+            self._note_bad_time(f"{time_s:g} s is not a valid time: the row is skipped", line)
             time_s = None
         return math.nan if time_s is None else time_s
 
@@ -130,13 +130,13 @@ class TimeColumnParser:
             scale, zero = self._scale
             unit = next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(value) < high), scale)
             if not zero and unit != scale and not self._is_unit_explicit and abs(value * scale) >= 1e11:
-                self._note_bad_time(f"time {cell[:40]} is not in the unit of the other times: left out", line)
+                self._note_bad_time(f"time {cell[:40]} is not in the unit of the other times: skipped", line)
                 return None
             return value * scale + zero
         moment = parse_timestamp(cell, self._order)
         if moment is None:
             advice = "write times as 2024-03-01T12:00:00Z, or as epoch seconds"
-            self._note_bad_time(f"{cell[:40]!r} is no time: the row is left out", line, advice)
+            self._note_bad_time(f"{cell[:40]!r} is not a valid time: the row is skipped", line, advice)
             return None
         if moment.offset_s is not None:
             return moment.seconds
@@ -156,7 +156,7 @@ class TimeColumnParser:
         time_s, anomaly = clock.utc(local_s)
         where = f"{self._source}:{line}"
         if anomaly == "twice":
-            what = "this local time happens twice as the clock goes back: told apart by the order of the lines"
+            what = "this local time occurs twice as the clock goes back: resolved by the order of the lines"
             self._ledger.add(FindingKind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
         elif anomaly == "never":
             what = "this local time does not exist, the clock goes forward: read as an hour later"

@@ -65,7 +65,10 @@ def parse_iso8601(text: str) -> Timestamp | None:
 
 
 def parse_time_of_day(day_s: float, text: str) -> Timestamp | None:
-    """Add a time of day in a non-ISO format to the day that starts at `day_s`. Empty text means midnight, and None means invalid."""
+    """Add a time of day in a non-ISO format to the day that starts at `day_s`.
+
+    Empty text means midnight, and None means invalid.
+    """
     match = _OTHER_CLOCK.fullmatch(text)
     if match is None:
         return None

@@ -41,8 +41,8 @@ class UnreachableLatencyError(InputError):
     def __init__(self, zero_load_ms: float, objective: Objective) -> None:
         self.zero_load_ms = zero_load_ms
         super().__init__(
-            f"the objective of {objective.latency_ms:g} ms cannot be met: the {objective.words} of a request that is alone is"
-            f" {zero_load_ms:.4g} ms already; relax it above that, or measure what the time goes into"
+            f"the objective of {objective.latency_ms:g} ms cannot be met: the {objective.words} on an idle node is"
+            f" {zero_load_ms:.4g} ms; raise the objective above that, or reduce the service time"
         )
 
 
@@ -136,7 +136,10 @@ def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
 
 
 def response_quantile(mean: float, cv2: float, waits: float, wait: float, quantile: float) -> float:
-    """Return a response time quantile, by bisection. The fraction `waits` of requests has an exponential wait with mean `wait`."""
+    """Return a response time quantile, by bisection.
+
+    The fraction `waits` of requests has an exponential wait with mean `wait`.
+    """
     low = service_quantile(mean, cv2, quantile)
     if waits <= 0 or wait <= 0:
         return low
@@ -195,7 +198,10 @@ class ConcurrencyUslModel(CapacityModel):
 
     @property
     def quantile_factor(self) -> float:
-        """The ratio of the objective's quantile to the mean, assuming exponential response times. It is 1 for a mean objective."""
+        """The ratio of the objective's quantile to the mean, assuming exponential response times.
+
+        It is 1 for a mean objective.
+        """
         quantile = self.objective.quantile
         return 1.0 if quantile is None else -log(1 - quantile)
 

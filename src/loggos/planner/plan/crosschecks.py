@@ -55,8 +55,8 @@ def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
     left = min(survivors(best.nodes, intent.site, case) for case in loss_cases(intent.survive))
     allowed = utilisation_before_loss(best.nodes, best.nodes - left, intent.utilisation_max)
     busy = best.utilisation.value
-    words = f"to stay at {intent.utilisation_max:g} after losing {best.nodes - left} of {best.nodes} nodes, they may be busy to"
-    yield CrossCheck("headroom for losses", busy <= allowed + 1e-9, f"{words} {allowed:.3f}; the plan's are busy to {busy:.3f}")
+    words = f"to stay at {intent.utilisation_max:g} after losing {best.nodes - left} of {best.nodes} nodes, utilisation may be"
+    yield CrossCheck("headroom for losses", busy <= allowed + 1e-9, f"{words} {allowed:.3f}; the plan's is {busy:.3f}")
 
 
 def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
@@ -67,8 +67,11 @@ def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
     offered = middle_scenario(plan).per_s * estimate(service.mean_ms).value / 1000 / best.kind.speed
     cores = offered + STAFFING_QUALITY * sqrt(offered)
     have = best.alive * best.kind.cores
-    words = f"{format_number(offered)} cores are busy at all times; with one queue for all, {format_number(cores)} would do; {have} are left"
-    yield CrossCheck("square-root staffing", have >= cores, f"{words} after losses. The rest pays for split queues and headroom")
+    words = (
+        f"{format_number(offered)} cores are busy at all times; with one queue for all,"
+        f" {format_number(cores)} would be enough; {have} are left"
+    )
+    yield CrossCheck("square-root staffing", have >= cores, f"{words} after losses. The rest covers per-node queues and headroom")
 
 
 def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
@@ -78,7 +81,10 @@ def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
     flow, best = middle_scenario(plan), plan.chosen
     recommended = sizing_rules.kafka_cluster(flow.produce_mb_per_s, flow.consume_mb_per_s, plan.groups["streams"].total)
     have, memory = best.nodes * best.kind.cores, best.nodes * best.kind.memory_gb
-    words = f"{format_number(recommended.write_equivalent)} MB/s of write equivalents ask for {recommended.cores} cores and {recommended.memory_gib} GiB"
+    words = (
+        f"{format_number(recommended.write_equivalent)} MB/s of write equivalents need"
+        f" {recommended.cores} cores and {recommended.memory_gib} GiB"
+    )
     agrees = have >= recommended.cores and memory >= recommended.memory_gib
     yield CrossCheck("Kafka cluster (Google)", agrees, f"{words}; the plan has {have} cores and {format_number(memory)} GB")
 
@@ -101,10 +107,13 @@ def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
     best = plan.chosen
     recommended = sizing_rules.redpanda_memory_gb(plan.partitions.total, plan.partitions.replication)
     have = best.nodes * best.kind.memory_gb
-    words = f"{plan.partitions.total:,} partitions of {plan.partitions.replication} replicas at 2 MB ask for {format_number(recommended)} GB"
+    words = (
+        f"{plan.partitions.total:,} partitions of {plan.partitions.replication} replicas at 2 MB"
+        f" need {format_number(recommended)} GB"
+    )
     yield CrossCheck("partition memory (Redpanda)", have >= recommended, f"{words}; the plan has {format_number(have)} GB")
     least = sizing_rules.redpanda_core_memory_gb(best.kind.cores)
-    words = f"2 GB a core ask for {least:g} GB a node; {best.kind.name} has {best.kind.memory_gb:g}"
+    words = f"2 GB per core need {least:g} GB per node; {best.kind.name} has {best.kind.memory_gb:g}"
     yield CrossCheck("memory per core (Redpanda)", best.kind.memory_gb >= least, words)
 
 
@@ -116,10 +125,10 @@ def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
     size_gb = middle_scenario(plan).data_gb
     raw_tb = size_gb * replication / 1000
     least = sizing_rules.datanodes(raw_tb)
-    words = f"{format_number(raw_tb)} TB with all replicas ask for at least {least} at 100 TB each; the plan has {best.nodes}"
+    words = f"{format_number(raw_tb)} TB with all replicas need at least {least} at 100 TB each; the plan has {best.nodes}"
     yield CrossCheck("node density (HDFS)", best.nodes >= least, words)
     heap = sizing_rules.namenode_heap_gb(sizing_rules.hdfs_blocks(size_gb * 1000, 128, 1))
-    words = f"as files of 128 MB blocks, the names would take {format_number(heap)} GB of a NameNode's heap"
+    words = f"as files of 128 MB blocks, the namespace would take {format_number(heap)} GB of a NameNode's heap"
     yield CrossCheck("names in memory (HDFS)", best.kind.memory_gb * plan.intent.utilisation_max >= heap, words)
 
 

@@ -247,7 +247,7 @@ def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
     path = tuple(key.split("."))
     value = estimate(quantity)
     if not value.low <= value.value <= value.high:
-        return [(path, f"{key}: its interval [{value.low:g}, {value.high:g}] does not hold its value {value.value:g}")]
+        return [(path, f"{key}: its interval [{value.low:g}, {value.high:g}] does not contain its value {value.value:g}")]
     if key.endswith("growth_per_year"):
         bad = value.low <= -1
         return [(path, f"{key} is {value.low:g}: it must be above -1 (0.4 means 40 % more each year)")] if bad else []
@@ -291,14 +291,14 @@ def site_problems(intent: Intent) -> list[Problem]:
     found: list[Problem] = []
     if intent.survive.zones >= intent.zones:
         words = f"survive.zones is {intent.survive.zones}, and the site has {intent.zones} in all: nothing would be left"
-        found.append((("survive", "zones"), f"{words}: name more zones or tolerate fewer losses"))
+        found.append((("survive", "zones"), f"{words}: add zones or tolerate fewer losses"))
     if intent.survive.regions >= intent.site.regions:
         words = f"survive.regions is {intent.survive.regions}, and site.regions is {intent.site.regions}: nothing would be left"
-        found.append((("survive", "regions"), f"{words}: name more regions or tolerate fewer losses"))
+        found.append((("survive", "regions"), f"{words}: add regions or tolerate fewer losses"))
     lost = intent.survive.zones + intent.survive.regions * intent.site.zones
     if intent.survive.together and lost >= intent.zones and not found:
         words = f"{lost} of {intent.zones} zones would be lost together: nothing would be left"
-        found.append((("survive", "together"), f"{words}: name more zones, or let each loss stand alone"))
+        found.append((("survive", "together"), f"{words}: add zones, or set together = false"))
     return found
 
 
@@ -310,6 +310,6 @@ def node_problems(intent: Intent) -> list[Problem]:
         if kind.name in names[:number]:
             found.append((("node", number, "name"), f"two node types are called {kind.name!r}: give each its own name"))
         if intent.demand.memory_base_gb >= kind.memory_gb * intent.utilisation_max:
-            words = f"{kind.name} has {kind.memory_gb:g} GB of memory, and a node that does nothing needs"
+            words = f"{kind.name} has {kind.memory_gb:g} GB of memory, and an idle node needs"
             found.append((("node", number, "memory_gb"), f"{words} {intent.demand.memory_base_gb:g} GB of it"))
     return found

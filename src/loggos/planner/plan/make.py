@@ -96,7 +96,10 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The result when no plan satisfies the intent. `why` gives the reasons, and `nearly` lists changes that would allow a plan."""
+    """The result when no plan satisfies the intent.
+
+    `why` gives the reasons, and `nearly` lists changes that would allow a plan.
+    """
 
     intent: Intent
     why: tuple[str, ...]
@@ -292,7 +295,7 @@ def plan_partitions(
         by_flow = round_up(high.produce_mb_per_s / streams.partition_produce_mb_per_s)
         by_use = round_up(high.consume_mb_per_s / streams.partition_consume_mb_per_s)
         count = max(by_flow, by_use)
-        why = f"{by_flow} to take in {format_number(high.produce_mb_per_s, 'MB/s')}, {by_use} to give out"
+        why = f"{by_flow} to produce {format_number(high.produce_mb_per_s, 'MB/s')}, {by_use} to consume"
         why += f" {format_number(high.consume_mb_per_s, 'MB/s')}"
     replication = groups["streams"].total
     today = max(replication, min(today, nodes))
@@ -300,7 +303,7 @@ def plan_partitions(
         floor, ceiling = count * replication // nodes, -(-count * replication // nodes)
         led = (count // nodes, -(-count // nodes))
         moved = count * replication * (nodes - today) // nodes
-        why += "; too many to place one by one: counted"
+        why += "; too many to place individually, so the counts are calculated"
         return PartitionPlan(count, replication, (floor, ceiling), led, moved, today, why)
     zone_of = zones_in_order(intent, nodes)
     placed = place_replicas(count, replication, zone_of)

@@ -79,8 +79,8 @@ def resource_requirements(
     carried = model.max_load(alive) / alive
     objective = f"{intent.objective.words} within {intent.objective.latency_ms:g} ms and {100 * intent.utilisation_max:g} % busy"
     if isnan(model.latency_ms(scenario.per_s, alive)):
-        objective = f"{100 * intent.utilisation_max:g} % busy at the most; the law over nodes says nothing of latency"
-    why = f"{format_number(scenario.per_s)} requests/s at {format_number(carried)} a node ({objective})"
+        objective = f"{100 * intent.utilisation_max:g} % busy at most; a scalability law over nodes does not model latency"
+    why = f"{format_number(scenario.per_s)} requests/s at {format_number(carried)} per node ({objective})"
     found = [Requirement("load", alive, why)]
     found += memory_requirements(intent, kind, scenario, groups)
     found += disk_requirements(intent, kind, scenario, groups)
@@ -91,9 +91,13 @@ def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> 
     """Explain that a scenario's load exceeds the peak of the cluster's scalability law."""
     assert isinstance(model, capacity.ClusterUslModel), "other models carry twice as much with twice the nodes"
     best = model.best_node_count()
-    far = f", as far as it is known (to {model.valid_up_to:g} nodes, twice what was measured)" if model.valid_up_to < inf else ""
+    far = (
+        f", within its valid range (up to {model.valid_up_to:g} nodes, twice what was measured)"
+        if model.valid_up_to < inf
+        else ""
+    )
     return (
-        f"{format_number(scenario.per_s)} requests/s are more than the scalability law gives at its best{far}:"
+        f"{format_number(scenario.per_s)} requests/s exceed the peak of the scalability law{far}:"
         f" {format_number(model.max_load(best))} on {best} nodes; split the load over independent"
         " clusters, lower alpha and beta, or measure with more nodes"
     )
@@ -111,7 +115,10 @@ def memory_requirements(
     assert free > 0, "the intent was checked"
     if in_flight_gb + held_gb == 0:
         return []
-    why = f"{format_number(in_flight_gb)} GB of requests in flight, {format_number(held_gb)} GB of data in memory, {format_number(free)} GB free a node"
+    why = (
+        f"{format_number(in_flight_gb)} GB of requests in flight, {format_number(held_gb)} GB of data in memory,"
+        f" {format_number(free)} GB free per node"
+    )
     return [Requirement("memory", round_up((in_flight_gb + held_gb) / free), why)]
 
 
@@ -130,7 +137,10 @@ def disk_requirements(
         written += flow
     found = []
     if kept_gb and kind.disk_gb:
-        why = f"{format_number(kept_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB, filled to {100 * fill:g} %"
+        why = (
+            f"{format_number(kept_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB,"
+            f" filled to {100 * fill:g} %"
+        )
         found.append(Requirement("disk", round_up(kept_gb / (kind.disk_gb * fill)), why))
     if written and kind.disk_mb_per_s:
         why = f"{format_number(written)} MB/s written by all replicas on disks of {format_number(kind.disk_mb_per_s)} MB/s"
@@ -152,8 +162,8 @@ def network_requirements(
         replication_mb_per_s += scenario.produce_mb_per_s * (groups["streams"].total - 1)
         inward, outward = inward + scenario.produce_mb_per_s, outward + scenario.consume_mb_per_s
     busier = max(inward, outward) + replication_mb_per_s
-    why = f"{format_number(busier)} MB/s one way, {format_number(replication_mb_per_s)} of it copies to replicas, over"
-    why += f" {format_number(kind.network_mb_per_s)} MB/s a node"
+    why = f"{format_number(busier)} MB/s one way, {format_number(replication_mb_per_s)} of it for replication, over"
+    why += f" {format_number(kind.network_mb_per_s)} MB/s per node"
     return [Requirement("network", round_up(busier / (kind.network_mb_per_s * intent.utilisation_max)), why)]
 
 
@@ -167,26 +177,26 @@ def count_nodes(
     alive = max(requirement.alive for requirement in found)
     total = min_total(alive, intent.site, intent.survive)
     if total is None:
-        return InfeasibleType(kind, scenario.name, "nothing would be left after the losses to be survived")
-    steps = [Requirement("losses", total, f"{alive} of them are left after every loss that is to be survived")]
+        return InfeasibleType(kind, scenario.name, "no node would remain after the tolerated failures")
+    steps = [Requirement("losses", total, f"{alive} of them remain after every tolerated failure")]
     for key, group in groups.items():
         if group.total > total:
             total = group.total
-            steps.append(Requirement(key, total, f"each of {group.total} {member_noun(key)} stands on a node of its own"))
+            steps.append(Requirement(key, total, f"each of {group.total} {member_noun(key)} needs its own node"))
     reached = nodes_for_availability(intent, total, alive, groups)
     if reached is None:
         ceiling = availability(intent, PLANNER_MEMBERS_MAX, alive, groups)
-        why = f"enough nodes are up for {ceiling:.7g} of the time at the most, and {intent.objective.availability:g} is asked for"
-        return InfeasibleType(kind, scenario.name, f"{why}: name more zones or better ones, or relax the availability")
+        why = f"enough nodes are up for {ceiling:.7g} of the time at most, but the objective is {intent.objective.availability:g}"
+        return InfeasibleType(kind, scenario.name, f"{why}: add zones or more reliable ones, or relax the availability")
     if reached > total:
         words = f"so that {alive} of them are up for {intent.objective.availability:g} of the time"
         steps.append(Requirement("availability", reached, words))
     model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
     if isinstance(model, capacity.ClusterUslModel) and reached > model.best_node_count():
-        words = f"{reached} nodes would be needed with those that may be lost, and beyond {model.best_node_count()} more of them carry less"
+        words = f"{reached} nodes would be needed including spares, but more than {model.best_node_count()} serve less"
         return InfeasibleType(kind, scenario.name, f"{words}, or were not measured: split the load over independent clusters")
     if kind.most is not None and reached > kind.most:
-        return InfeasibleType(kind, scenario.name, f"{reached} nodes are needed, and {kind.most} can be had")
+        return InfeasibleType(kind, scenario.name, f"{reached} nodes are needed, but only {kind.most} are available")
     up_share = availability(intent, reached, alive, groups)
     return NodeCount(kind, scenario.name, reached, alive, up_share, tuple(found), tuple(steps))
 

@@ -24,7 +24,10 @@ LEADER_PASSES: Final = 3  # passes after which leaders are balanced in practice;
 
 
 class Placement(NamedTuple):
-    """A replica placement. `replicas[p]` lists the nodes of partition p, preferred leader first. `zone_of[n]` is node n's zone."""
+    """A replica placement.
+
+    `replicas[p]` lists the nodes of partition p, preferred leader first. `zone_of[n]` is node n's zone.
+    """
 
     replicas: Replicas
     zone_of: tuple[int, ...]

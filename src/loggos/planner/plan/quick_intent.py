@@ -16,8 +16,8 @@ def describe_assumptions(per_node: float) -> str:
     """Describe the assumptions that the generated intent makes."""
     alone = 1000 / per_node
     return (
-        f"Of a machine only its {per_node:g} requests/s were given: a request is taken to keep it busy for {alone:.4g} ms, and"
-        f" an answer within {LATENCY_FACTOR * alone:.4g} ms, {LATENCY_FACTOR:g} times that, to be quick enough."
+        f"Only a machine's {per_node:g} requests/s were given, so the plan assumes a service time of {alone:.4g} ms, and"
+        f" a latency objective of {LATENCY_FACTOR * alone:.4g} ms, which is {LATENCY_FACTOR:g} times that."
     )
 
 

@@ -95,7 +95,7 @@ def find_shortcoming(group: QuorumGroup, site: Topology, survive: Survive, avail
         if left < group.needed:
             return f"{left} would be left after losing {case}, and {group.needed} are needed"
     if group.availability < availability:
-        return f"enough are up for {group.availability:.7g} of the time, and {availability:g} is asked for"
+        return f"enough are up for {group.availability:.7g} of the time, but the objective is {availability:g}"
     return ""
 
 
@@ -104,10 +104,10 @@ def explain_infeasible(last: str, what: str, site: Topology, survive: Survive) -
     lost = next((case for case in loss_cases(survive) if case.zones or case.regions), Losses(0))
     zones = site.regions * site.zones
     if what == "voters" and 2 * (lost.zones + lost.regions * site.zones) >= zones:
-        hint = "half of the zones can hold no majority: use one more zone or region, if only for a single voter"
+        hint = "half of the zones cannot hold a majority: use one more zone or region, if only for a single voter"
         return f"no number of voters survives losing {lost} of {zones} zones: {hint}"
     more = "; raise voters.most" if what == "voters" else ""
-    return f"{last}, and more are not tried: name more zones, relax the availability, or tolerate fewer losses{more}"
+    return f"{last}, and more are not tried: add zones, relax the availability, or tolerate fewer losses{more}"
 
 
 def choose_groups(intent: Intent, availability: float) -> tuple[dict[str, QuorumGroup], list[str]]:

@@ -61,7 +61,7 @@ def project_load(
     peak, `measured_per_s`, and the higher result is used.
     """
     if forecast is None and intent.load.per_s is None:
-        raise InputError("the load is not known: write load.per_s, or hand in a measured series with --data")
+        raise InputError("the load is not known: write load.per_s, or pass a measured series with --data")
     scenarios, is_grown = [], False
     for name, level in LEVELS.items():
         if forecast is not None:

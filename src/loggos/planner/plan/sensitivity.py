@@ -32,7 +32,7 @@ def sensitivity(plan: Plan) -> list[SensitivityResult]:
         if any(one.scenario == demand_forecast.middle.name for one in needs):
             best = rank_options(intent, demand_forecast, needs, groups)[0]
             missed = unreached_scenarios(needs, [one for one in found if not isinstance(one, NodeCount)])
-            words = f"; nothing carries the {', '.join(missed)} scenario" if missed else ""
+            words = f"; no option serves the {', '.join(missed)} scenario" if missed else ""
             changes.append(SensitivityResult(what, best.nodes, best.kind.name, best.cost, best.binding.binding.what + words))
         else:
             reasons = [*why, *(one.why for one in found if not isinstance(one, NodeCount))]

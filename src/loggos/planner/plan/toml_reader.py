@@ -33,7 +33,7 @@ def read(text: str, kind: type[T], where: str) -> T:
         raise InputError(f"{where} is not TOML: {error}") from None
     reject_unknown_keys(data, kind, text, where, ())
     for path in non_finite_paths(data, ()):
-        raise InputError(f"{locate(text, where, path)}: {dotted(path)} is not a finite number: write a figure")
+        raise InputError(f"{locate(text, where, path)}: {dotted(path)} is not a finite number")
     try:
         return msgspec.convert(data, kind)
     except msgspec.ValidationError as error:
@@ -120,7 +120,7 @@ def reject_unknown_keys(data: dict[str, Any], kind: type[msgspec.Struct], text: 
         here = (*path, name)
         if name not in known:
             near = difflib.get_close_matches(name, known, 1)
-            hint = f"did you mean {near[0]}?" if near else f"it can be {', '.join(known)}"
+            hint = f"did you mean {near[0]}?" if near else f"the keys are {', '.join(known)}"
             raise InputError(f"{locate(text, where, here)}: there is no key {dotted(here)}: {hint}")
         inner = struct_in(known[name])
         if inner is None:

@@ -46,7 +46,10 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Checklist:
-    """A list of (claim, evidence, result). The result is True if the claim holds, False if not, and None if it is informational."""
+    """A list of (claim, evidence, result).
+
+    The result is True if the claim holds, False if not, and None if it is informational.
+    """
 
     shown: Sequence[tuple[str, str, bool | None]]
 

@@ -67,7 +67,7 @@ def load_plot(
 ) -> Plot:
     """Plot the load over time. `path` is the running peak, `levels` marks capacities, and `moments` marks when they run out."""
     middle = plan.expected.load
-    words = f"At the horizon's peak {format_interval(middle, 'requests/s')} are expected."
+    words = f"The expected peak at the horizon is {format_interval(middle, 'requests/s')}."
     if outlook is None:
         low, high = [one.low for one in path], [one.high for one in path]
         band = [Line("expected", [(at, value) for at, value, _, _ in path], low, high, dashed=True)]
@@ -87,7 +87,10 @@ def load_plot(
 
 
 def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
-    """Return ticks for a time axis at the starts of months, days or hours in UTC. The list is empty if the times are not dates."""
+    """Return ticks for a time axis at the starts of months, days or hours in UTC.
+
+    The list is empty if the times are not dates.
+    """
     if not 1e8 <= begin <= end <= 1e11:
         return []
     first, last = (int(np.datetime64(int(at), "s").astype("M8[M]").astype(np.int64)) for at in (begin, end))
@@ -149,8 +152,11 @@ def latency_plot(plan: Plan) -> Plot | None:
             lines += [Line(name, shown, dashed=nodes != best.nodes)] if shown else []
     if not lines:
         return None
-    words = f"At {format_number(plan.expected.middle.per_s)} requests/s the {objective.words} is {format_number(best.latency_ms.value)} ms, and"
-    words += f" {format_number(best.after_loss_ms.value)} ms after the losses; {objective.latency_ms:g} ms are allowed."
+    words = (
+        f"At {format_number(plan.expected.middle.per_s)} requests/s the {objective.words} is"
+        f" {format_number(best.latency_ms.value)} ms, and"
+    )
+    words += f" {format_number(best.after_loss_ms.value)} ms after failures; the objective is {objective.latency_ms:g} ms."
     levels = [ReferenceLine("objective", objective.latency_ms)]
     return Plot(plots.line_chart("latency against load", lines, "requests/s", f"{objective.words}, ms", levels), words)
 
@@ -158,8 +164,8 @@ def latency_plot(plan: Plan) -> Plot | None:
 def cost_plot(plan: Plan) -> Plot:
     """Plot each option's monthly cost, split into required nodes and redundancy."""
     rows = [cost_bar(plan, option) for option in plan.options[:OPTIONS_SHOWN_MAX]]
-    parts = ("carries the load", "for losses and availability")
-    words = "Each option's price a month: nodes that must be alive, and those that are there to be lost."
+    parts = ("serves the load", "redundancy")
+    words = "The monthly cost of each option, split into the nodes that serve the load and those added for redundancy."
     return Plot(plots.stacked_bar_chart("cost of the options", parts, rows, f" {plan.intent.currency}"), words)
 
 
@@ -180,7 +186,7 @@ def scaling_plot(plan: Plan) -> Plot | None:
     top = 2 * max(points.n)
     at = [1 + (top - 1) * step / CURVE_POINTS for step in range(CURVE_POINTS + 1)]
     curve = Line("scalability law", [(load, usl.usl(load, alpha, beta, gamma)) for load in at])
-    over = "requests at once" if law.over == "requests" else "nodes"
+    over = "concurrent requests" if law.over == "requests" else "nodes"
     best = usl.peak(alpha, beta, gamma)
     words = f"gamma {format_number(gamma)}, alpha {alpha:.4g}, beta {beta:.4g}"
     if isfinite(best.load):

@@ -69,8 +69,8 @@ def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
         if load.per_s is None:
             return []
         months = [12 * years * step / STEPS for step in range(STEPS + 1)]
-        rows = [[at, *(apply_growth(load.per_s, load.growth_per_year, at / 12, LEVELS[name]) for name in ("middle", "low", "high"))]
-                for at in months]  # fmt: skip
+        levels = [LEVELS[name] for name in ("middle", "low", "high")]
+        rows = [[at, *(apply_growth(load.per_s, load.growth_per_year, at / 12, level) for level in levels)] for at in months]
     else:
         rows = [list(row) for row in outlook.peaks or running_peaks(outlook.forecast)]
         for row in rows if plan.expected.is_grown else ():
@@ -124,17 +124,17 @@ def describe_schedule(plan: Plan, found: GrowthSchedule) -> str:
     kind, format_time = plan.chosen.kind.name, found.format_time
     begin = f"Today's peak needs {found.today} × {kind}"
     if not found.steps:
-        return f"{begin}: that does until the horizon."
+        return f"{begin}, which is enough until the horizon."
     first, last = found.steps[0], found.steps[-1]
     likely = [(step.expected, step.nodes) for step in found.steps if step.expected is not None]
     if not likely:
-        return f"{begin}, and so does what is expected; if more comes, {last.nodes} from {format_time(first.earliest or 0.0)} on."
+        return f"{begin}, as does the expected load; at the high end, {last.nodes} from {format_time(first.earliest or 0.0)} on."
     (at, _), (end, most) = likely[0], likely[-1]
     then = max(nodes for when, nodes in likely if when == at)
     early = "" if first.earliest is None or first.earliest == at else f" ({format_time(first.earliest)} at the earliest)"
     words = f"{begin}. From {format_time(at)} on{early} {then} are needed"
     words += f", from {format_time(end)} on {most}" if most > then else ""
-    words += f"; {last.nodes} if more comes than expected" if last.nodes > most else ""
+    words += f"; {last.nodes} at the high end of the forecast" if last.nodes > most else ""
     days = plan.intent.lead_time_days
     return f"{words}." + (f" An order takes {days:g} day{'s' if days != 1 else ''}: place it that much earlier." if days else "")
 
@@ -151,5 +151,5 @@ def schedule_table(plan: Plan, found: GrowthSchedule) -> Table:
         most = max_load_after_losses(plan, nodes)
         price = format_number(nodes * plan.chosen.kind.price_per_month)
         rows.append((str(nodes), price, *dates, format_number(most) if isfinite(most) else "–"))
-    columns = (plan.chosen.kind.name, f"{plan.intent.currency} a month", "needed from", "at the earliest", "carry, /s")
+    columns = (plan.chosen.kind.name, f"{plan.intent.currency} a month", "needed from", "at the earliest", "capacity, requests/s")
     return Table(columns, rows)

@@ -23,7 +23,7 @@ def report(advice: Advice) -> Report:
         f" within {needs.latency_ms:g} ms, {where}, up for {needs.availability:g} of the time; it must survive the loss of"
         f" {needs.survive if needs.survive == 'nothing' else 'a ' + needs.survive}."
     )
-    sections = [Section("Where the voters go", voters_note(advice), layout_blocks(advice))] if advice.layouts else []
+    sections = [Section("Voter placement", voters_note(advice), layout_blocks(advice))] if advice.layouts else []
     sections += [Section(heading(verdict), verdict.service.what, verdict_blocks(verdict)) for verdict in advice.verdicts]
     sections.append(Section("What Loggos has today", "", [state_table()]))
     return Report(f"Advice for {needs.name}", question, advice.summary, tiles(advice), sections)
@@ -40,8 +40,8 @@ def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
     named = (
         ("Why", verdict.why),
         ("Configure", verdict.configure),
-        ("Given up", verdict.give_up),
-        ("Beyond it", verdict.limits),
+        ("Trade-offs", verdict.give_up),
+        ("Limits", verdict.limits),
         ("Measure", verdict.measure),
     )
     return [DefinitionList([(name, lines) for name, lines in named if lines])]
@@ -55,8 +55,8 @@ def tiles(advice: Advice) -> Tiles:
         shown += [
             (str(best.total), f"voters, leader in {best.leader}"),
             (format_number(best.write_home_ms + WRITE_MS, "ms"), f"a write from {advice.needs.home_region}"),
-            (best.survives, "the largest loss survived"),
-            (f"{best.availability:.6g}", "a majority is up"),
+            (best.survives, "the largest failure survived"),
+            (f"{best.availability:.6g}", "availability of the quorum"),
         ]
     return Tiles(shown)
 
@@ -64,14 +64,14 @@ def tiles(advice: Advice) -> Tiles:
 def voters_note(advice: Advice) -> str:
     """Return the introduction of the section on voter placement."""
     if advice.meets:
-        return "The first one is recommended: it survives and is available as asked, and writes from home are quickest."
-    return "None survives and is available as asked. The first one comes nearest."
+        return "The first one is recommended: it meets the requirements, and has the fastest writes from the home region."
+    return "No layout has the requested fault tolerance and availability. The first one comes closest."
 
 
 def layout_blocks(advice: Advice) -> list[Block]:
     """Return the table of voter layouts, with a plot if there are several regions."""
     needs = advice.needs
-    columns = ("layout", "write, home", "write, worst region", "survives", "available", "minutes a year without")
+    columns = ("layout", "write, home", "write, worst region", "survives", "available", "downtime, min/year")
     rows = []
     for layout in advice.layouts:
         down = downtime_s_per_year(min(1.0, layout.availability)) / 60
@@ -111,4 +111,4 @@ def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
 def state_table() -> Table:
     """Return the table of all services and their status."""
     rows = [(service.name, service.what, service.state, service.instead) for service in SERVICES]
-    return Table(("service", "what it does", "state", "the well-known system for it"), rows, words=(1, 2, 3))
+    return Table(("service", "what it does", "state", "established alternative"), rows, words=(1, 2, 3))

@@ -37,7 +37,7 @@ from loggos.planner.report.figures import Outlook
 from loggos.planner.types import Estimate
 
 NOTHING_FAILS: Final = "none"
-TITLE: Final = "The load, and what is carried"
+TITLE: Final = "Load and capacity"
 
 
 def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Report:
@@ -60,7 +60,7 @@ def answer_text(plan: Plan) -> str:
     best, currency = plan.chosen, plan.intent.currency
     zones = [size for region in plan.per_zone for size in region]
     where = f" over {len(zones)} zones ({' + '.join(str(size) for size in zones)})" if 1 < len(zones) <= 12 else ""
-    fails = "".join(f" It does not carry the {name} scenario: {reason}." for name, reason in plan.unreached.items())
+    fails = "".join(f" It cannot serve the {name} scenario: {reason}." for name, reason in plan.unreached.items())
     return f"{best.nodes} × {best.kind.name}{where}, {format_number(best.cost)} {currency} a month.{fails}"
 
 
@@ -77,9 +77,10 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
         ),
         (
             format_percent(best.utilisation.value),
-            f"busy at that peak, before losses [{format_percent(best.utilisation.low)}, {format_percent(best.utilisation.high)}]",
+            f"utilisation at that peak, before failures [{format_percent(best.utilisation.low)},"
+            f" {format_percent(best.utilisation.high)}]",
         ),
-        (f"{best.availability:.6g}", f"available, or {format_number(down)} minutes a year without"),
+        (f"{best.availability:.6g}", f"availability, or {format_number(down)} minutes of downtime a year"),
     ]
     if "voters" in plan.groups:
         tiles.append((str(plan.groups["voters"].total), "voters"))
@@ -88,15 +89,15 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
     curves = [plot for plot in (figures.latency_plot(plan), figures.scaling_plot(plan)) if plot is not None]
     sections = [
         growth_section(plan, outlook),
-        Section("What it costs", describe_regret(plan), [figures.cost_plot(plan), alternatives_table(plan)]),
-        Section("What would change it", "The best option when one input changes and the others stay.", [sensitivity_table(plan)]),
+        Section("Cost", describe_regret(plan), [figures.cost_plot(plan), alternatives_table(plan)]),
+        Section("Sensitivity", "The best option when only one input changes.", [sensitivity_table(plan)]),
         Section("Why", "", [*reason_blocks(plan), scenario_table(plan.expected, plan), *curves]),
         Section(
             "Cross-checks",
-            "Rules that others use. They do not make the plan; where one disagrees, look.",
+            "Common sizing rules, for comparison only. Investigate any that disagrees.",
             [crosscheck_list(plan)],
         ),
-        Section("Measured, and assumed", "", [BulletList(list(assumptions(plan, outlook)))]),
+        Section("Measurements and assumptions", "", [BulletList(list(assumptions(plan, outlook)))]),
         Section("What to measure next", "", [BulletList(list(measure_next(plan, outlook)))]),
     ]
     return Report(f"A plan for {plan.intent.name}", question(plan.intent), answer_text(plan), Tiles(tiles), sections)
@@ -118,7 +119,7 @@ def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
         return Section(TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
     counts = dict.fromkeys((plan.chosen.nodes, ahead.today))
     levels = [
-        ReferenceLine(f"{nodes} × {plan.chosen.kind.name} carry", float(f"{growth.max_load_after_losses(plan, nodes):.4g}"))
+        ReferenceLine(f"{nodes} × {plan.chosen.kind.name} capacity", float(f"{growth.max_load_after_losses(plan, nodes):.4g}"))
         for nodes in counts
     ]
     first = next((step for step in ahead.steps if step.expected is not None), None)
@@ -140,7 +141,7 @@ def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
         "requests/s": [format_number(one.per_s) for one in expected_load.scenarios],
         "data GB": [format_number(one.data_gb) for one in expected_load.scenarios if one.data_gb],
         "produced MB/s": [format_number(one.produce_mb_per_s) for one in expected_load.scenarios if one.produce_mb_per_s],
-        f"{plan.chosen.kind.name} nodes needed": [needed.get(one.name, "none will do") for one in expected_load.scenarios],
+        f"{plan.chosen.kind.name} nodes needed": [needed.get(one.name, "infeasible") for one in expected_load.scenarios],
     }
     there = {name: cells for name, cells in columns.items() if len(cells) == len(expected_load.scenarios)}
     return Table(list(there), list(zip(*there.values(), strict=True)))
@@ -150,7 +151,7 @@ def reason_blocks(plan: Plan) -> Iterator[Block]:
     """Yield the blocks that explain how the requirements lead to the node count."""
     need = plan.chosen.binding
     binding = need.binding
-    yield Paragraph(f"{binding.what.capitalize()} binds: {binding.why} ask for {binding.alive} nodes that are alive.")
+    yield Paragraph(f"{binding.what.capitalize()} is the binding constraint: {binding.why} need {binding.alive} working nodes.")
     rows = [(one.what, str(one.alive), one.why) for one in sorted(need.requirements, key=lambda one: -one.alive)]
     rows += [(one.what, str(one.alive), one.why) for one in need.steps]
     yield Table(("requirement", "nodes", "because"), rows, words=(2,))
@@ -168,8 +169,11 @@ def describe_partitions(placed: PartitionPlan) -> list[str]:
     lines = [f"{placed.total:,} partitions: {placed.why}. A node holds {low} to {high} replicas and {led}."]
     if placed.moved:
         share_moved = placed.moved / (placed.total * placed.replication)
-        grown = f"Growing from today's {placed.nodes_today} nodes moves {placed.moved:,} replicas, {format_percent(share_moved)} of all"
-        lines.append(f"{grown}: no more than the new shares ask for.")
+        grown = (
+            f"Growing from today's {placed.nodes_today} nodes moves {placed.moved:,} replicas,"
+            f" {format_percent(share_moved)} of all"
+        )
+        lines.append(f"{grown}, which is the minimum for an even spread.")
     return lines
 
 
@@ -183,7 +187,7 @@ def describe_regret(plan: Plan) -> str:
 
 def alternatives_table(plan: Plan) -> Table:
     """Return a table of the best options and the infeasible node types."""
-    columns = ("option", "fails in", "cost", "regret", "latency ms", "after losses", "busy", "slack", "available")
+    columns = ("option", "fails in", "cost", "regret", "latency ms", "after failures", "utilisation", "headroom", "availability")
     rows = []
     for option in plan.options[: figures.OPTIONS_SHOWN_MAX]:
         rows.append(
@@ -215,7 +219,9 @@ def sensitivity_table(plan: Plan) -> Table:
         difference = f"{100 * more:+.0f} %" if abs(more) >= 0.005 else "the same"
         return (change.what, f"{change.nodes} × {change.kind}", format_number(change.cost), difference, change.words)
 
-    return Table(("change", "best option", "cost", "to the plan", "binds"), [cells(c) for c in sensitivity(plan)], words=(4,))
+    return Table(
+        ("change", "best option", "cost", "cost change", "constraint"), [cells(c) for c in sensitivity(plan)], words=(4,)
+    )
 
 
 def crosscheck_list(plan: Plan) -> Checklist:
@@ -230,28 +236,28 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
     yield from outlook.findings if outlook is not None else ()
     if intent.demand.service is not None:
         given = intent.demand.service.mean_ms
-        kind = "with its interval" if isinstance(given, Interval) else "as one number, so taken as exact"
+        kind = "with its interval" if isinstance(given, Interval) else "as one number, so treated as exact"
         yield (
-            f"Service time: given {kind}; squared variation {intent.demand.service.cv2:g}, of arrivals"
-            f" {intent.demand.service.arrival_cv2:g}. Waiting by Allen and Cunneen: against simulation it errs by 0 to +10 % at"
-            " 80 to 90 % busy, by -10 % for very bursty loads at 60 %."
+            f"Service time: given {kind}; squared coefficient of variation {intent.demand.service.cv2:g}, of arrivals"
+            f" {intent.demand.service.arrival_cv2:g}. Waiting times use Allen-Cunneen, which is off by 0 to +10 % at"
+            " 80 to 90 % utilisation, and by -10 % for very bursty loads at 60 %, compared with simulation."
         )
     yield from plan.notes
     if plan.points is None and intent.demand.scaling is not None:
         yield "Scalability law: its parameters were given, not fitted here."
     if intent.objective.quantile is not None and intent.demand.scaling is not None and not isnan(plan.chosen.latency_ms.value):
-        yield "The quantile assumes exponential response times: the scalability law knows means only."
+        yield "The quantile assumes exponential response times: the scalability law models only the mean."
     site = intent.site
     yield (
         f"Assumed: a node is up for {site.node_availability:g} of the time, a zone for {site.zone_availability:g}, a region for"
-        f" {site.region_availability:g}, each on its own. Availability is exact for one part, a lower bound for several together."
+        f" {site.region_availability:g}, all independently. Availability is exact for one quorum, and a lower bound for several."
     )
     if intent.data is not None or intent.streams is not None:
-        yield "The availability of data is that of any one partition: of many, some other one may be out meanwhile."
-    yield "Assumed: the load is spread evenly over the nodes, and lost replicas are made again on the disks of those left."
+        yield "The availability of data is per partition. With many partitions, some partition is unavailable more often."
+    yield "Assumed: the load is spread evenly over the nodes, and lost replicas are rebuilt on the remaining nodes."
     yield (
         "Intervals run from the low to the high scenario; prices and node types are as given;"
-        f" {100 * intent.utilisation_max:g} % is the most that any resource is used after the losses."
+        f" {100 * intent.utilisation_max:g} % is the maximum utilisation of any resource after failures."
     )
 
 
@@ -261,25 +267,31 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
     load, service = plan.expected.load, intent.demand.service
     has_exact_growth = plan.expected.is_grown and not isinstance(intent.load.growth_per_year, Interval)
     if outlook is not None and (load.low == load.high or has_exact_growth):
-        yield "The growth: it was given as one number. With low and high beside its value the plan knows how sure it is."
+        yield "The growth: it was given as one number. Add low and high to show its uncertainty in the plan."
     elif load.low == load.high:
         yield "The load: it was given as one number. A year of hourly requests (--data) gives a forecast with its interval."
     elif load.high > 1.5 * load.low:
-        yield f"The load: from {format_number(load.low)} to {format_number(load.high)} is wide; more history or known events would narrow it."
+        yield (
+            f"The load: from {format_number(load.low)} to {format_number(load.high)} is wide;"
+            " more history or known events would narrow it."
+        )
     if service is not None and not isinstance(service.mean_ms, Interval):
         yield "The service time and its variation, over several hours (busy core-seconds / requests): it was given as one number."
     if service is not None:
         yield "The 99th percentile in a load test at the planned utilisation, timed from when a request should have been sent."
     if best.utilisation.value > 0.6:
         yield "Queue lengths and pressure (PSI) rather than CPU share: they show saturation earlier."
-    yield "How often nodes and zones really fail, and for how long: availability here rests on assumed shares of time."
-    yield "The plan again when the forecast leaves its interval, or a month before an order must be placed."
+    yield "How often nodes and zones really fail, and for how long: availability here is based on assumed values."
+    yield "Plan again when the load leaves the forecast's interval, or a month before an order must be placed."
 
 
 def refusal_report(answer: Refusal) -> Report:
     """Return the report of a refusal."""
-    nearly = list(answer.nearly) or ["Nothing that was tried does: the cause above must go first."]
-    sections = [Section("Why", "", [BulletList(list(answer.why))]), Section("What nearly does", "", [BulletList(nearly)])]
+    nearly = list(answer.nearly) or ["None of the changes that were tried allows a plan. Resolve the cause above first."]
+    sections = [
+        Section("Why", "", [BulletList(list(answer.why))]),
+        Section("Changes that would allow a plan", "", [BulletList(nearly)]),
+    ]
     tiles = Tiles([("no plan", "satisfies the intent as it stands")])
     first = answer.why[0] if answer.why else "nothing satisfies it"
     return Report(f"No plan for {answer.intent.name}", question(answer.intent), f"None: {first}.", tiles, sections)
