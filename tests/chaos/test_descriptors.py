@@ -119,7 +119,7 @@ def test_a_node_with_too_few_descriptors_says_so_and_writes_nothing(tmp_path: Pa
     node = cluster[1]
     node.start()
     assert node.wait_end() == 2
-    assert "may have 100 files and connections open; a node with 0 peers needs " in node.output.read_text()
+    assert "the open file limit is 100, but a node with 0 peers needs " in node.output.read_text()
     assert not list(node.data.iterdir())
 
 

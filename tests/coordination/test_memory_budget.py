@@ -264,7 +264,7 @@ async def test_a_request_must_be_whole_some_time_after_its_first_byte_whatever_e
         if sent < len(frame):
             assert not dripping.closed and not slow.closed
     cell.advance(DEADLINE_S - 39, step_s=0.5)
-    assert dripping.closed and dripping.connection.close_reason.startswith("a request that was begun did not end")
+    assert dripping.closed and dripping.connection.close_reason.startswith("timed out waiting for the rest")
     await settle()
     assert [reply.error for reply in slow.received() if isinstance(reply, Reply)] == [0]
     cell.advance(2 * DEADLINE_S, step_s=0.5)

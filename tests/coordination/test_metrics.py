@@ -105,7 +105,7 @@ def test_why_a_client_was_refused_or_cut_off_is_said_and_an_ordinary_end_is_not(
         run()
     assert events(caplog) == [
         ("client refused", "too many connections"),
-        ("client of another history", "it has seen 0x3e7, the whole cell only 0x5: it was wiped, restored or replaced"),
+        ("client of another history", "the client has seen zxid 0x3e7, but the cluster is at 0x5: it was wiped, restored or replaced"),
         ("client refused", "an unknown session, or a wrong password"),
         ("bad frame", "a request's length is impossible"),
         ("authentication failed", "an authentication scheme that is not known, or a request that cannot be read"),

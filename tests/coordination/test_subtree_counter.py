@@ -106,7 +106,7 @@ async def test_too_many_counts_are_refused_and_small_ones_are_not() -> None:
     found: list[SubtreeSize] = []
     for _ in range(CENSUS_WAITING_MAX):
         assert census.count(b"/a", found.append, lambda: len(found) < 3) is None
-    with pytest.raises(OverloadedError, match="ask again later"):
+    with pytest.raises(OverloadedError, match="retry later"):
         census.count(b"/a", found.append, lambda: True)
     assert census.count(b"/d", found.append, lambda: True) == SubtreeSize(1, 2, 2)
     assert census.estimate_tree() == SubtreeSize(0, 0, 0), "not known yet"

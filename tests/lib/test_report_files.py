@@ -44,12 +44,12 @@ def test_directories_that_are_not_there_and_paths_that_are_one(tmp_path: Path) -
     (tmp_path / "link.html").symlink_to(tmp_path / "gone" / "report.html")
     for report in (tmp_path / "none" / "x.html", tmp_path / "file" / "x.html", tmp_path / "link.html"):
         assert f"--report {report}: there is no directory" in refused(report)
-    assert f"--report {tmp_path} is a directory: name a file in it" in refused(tmp_path)
+    assert f"--report {tmp_path} is a directory: specify a file in it" in refused(tmp_path)
 
 
 def test_names_that_the_file_system_does_not_take(tmp_path: Path) -> None:
     said = refused(tmp_path / ("x" * 300 + ".html"))
-    assert "cannot be written: File name too long: mend that, or name another file" in said
+    assert "cannot be written: File name too long: fix that, or choose another file" in said
 
 
 def test_without_permission_the_file_or_else_its_directory_is_named(tmp_path: Path) -> None:
@@ -64,5 +64,5 @@ def test_without_permission_the_file_or_else_its_directory_is_named(tmp_path: Pa
 
 def test_what_fails_only_when_written_is_one_line_too(tmp_path: Path) -> None:
     report = tmp_path / "gone" / "report.html"
-    with pytest.raises(ConfigError, match="cannot be written: No such file or directory: mend that, or name another file"):
+    with pytest.raises(ConfigError, match="cannot be written: No such file or directory: fix that, or choose another file"):
         write_report(report, "text")

@@ -190,7 +190,7 @@ def test_seeds_are_one_a_range_or_a_list() -> None:
         ([], "--seeds"),
         (["--seeds", "x"], "neither a seed"),
         (["--seeds", "1", "--scenario", "nonsense"], "invalid choice"),
-        (["--seeds", "1", "--plant", "no.such:thing"], "no parts called"),
+        (["--seeds", "1", "--plant", "no.such:thing"], "cannot load the components"),
         (["--seeds", "1", "--schedule", "no/such/file"], "cannot read"),
         (["--seeds", "1..2", "--trace"], "one seed"),
         (["--seeds", "1", "--jobs", "0"], "--jobs"),

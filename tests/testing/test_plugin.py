@@ -57,9 +57,9 @@ def test_fault(three, fault):
 def test_healed(three):
     assert hurt and three.leader() in (1, 2, 3)
     three.faults.kill(1, 2)
-    with pytest.raises(ClusterFailure, match="1 of 3 nodes run and reach each other: no quorum"):
+    with pytest.raises(ClusterFailure, match="1 of 3 nodes are reachable: there is no quorum"):
         three.leader()
-    with pytest.raises(ClusterFailure, match="node 1 does not run: heal"):
+    with pytest.raises(ClusterFailure, match="node 1 is not running: call heal"):
         three.faults.pause(1)
     with pytest.raises(ClusterFailure, match="there is no node 4"):
         three.faults.kill(4)

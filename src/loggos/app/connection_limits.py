@@ -42,8 +42,8 @@ def connection_limits(descriptors: int, peers: int) -> ConnectionLimits:
     least = math.ceil((_reserved_descriptors(peers) + CONNECTIONS_MIN) / (1 - 2 / MINOR_LISTENER_SHARE))
     if descriptors < least:
         raise ConfigError(
-            f"this process may have {descriptors} files and connections open; a node with {peers} peers needs {least}, and "
-            f"{descriptors_for_all(peers)} for all the clients that it can take: raise the hard limit "
+            f"the open file limit is {descriptors}, but a node with {peers} peers needs {least}, and "
+            f"{descriptors_for_all(peers)} for its full number of clients: raise the hard limit "
             "(ulimit -Hn, LimitNOFILE of a systemd unit, --ulimit nofile of a container)"
         )
     small = descriptors // MINOR_LISTENER_SHARE

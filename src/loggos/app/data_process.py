@@ -90,7 +90,7 @@ class DataProcess:
             context = DataServiceContext(config, section, self._env, log, machine, members, registration, locks, *own)
             addresses += await service.serve(context)
         registration.serve(tuple(addresses))
-        self._env.spawner.spawn(self._report_metrics(log, registration, tuple(metrics.values())), "figures")
+        self._env.spawner.spawn(self._report_metrics(log, registration, tuple(metrics.values())), "metrics")
         try:
             await self._failed
         except asyncio.CancelledError:

@@ -87,14 +87,14 @@ def rejoin(data: Path, confirm: Callable[[], bool]) -> Path | None:
 
 def _check_directory(data: Path) -> None:
     if not data.is_dir():
-        raise ConfigError(f"there is no directory {data}: name the data directory of a node")
+        raise ConfigError(f"there is no directory {data}: specify the data directory of a node")
 
 
 async def _rejoin(data: Path, confirm: Callable[[], bool]) -> Path | None:
     env = HostEnvironment(data)
     try:
         if not {identities.PATH, KIND} & set(await env.disk.list("")):
-            raise ConfigError(f"{data} holds no data of a node: name another directory, or start the node on it as it is")
+            raise ConfigError(f"{data} contains no node data: specify another directory, or start the node on it as it is")
         if await _is_freshly_recovered(env):
             raise ConfigError(
                 f"{data} holds the recovered state, which --rejoin would set aside: run --rejoin on the other nodes only. "
@@ -123,7 +123,7 @@ def _keep_replicas(data: Path, aside: Path) -> Path:
             if source.is_dir():
                 shutil.copytree(source, aside / KIND / name, copy_function=os.link)
         except OSError as error:
-            logger.warning("Cannot link %s into %s: %.200s. Back it up before you start the node.", source, aside, error)
+            logger.warning("cannot link %s into %s: %.200s; back it up before you start the node", source, aside, error)
     return aside
 
 
@@ -155,7 +155,7 @@ async def _build_recovered(
         if not registry.slot:  # a node that finds damaged files moves them there and starts empty
             damages = await _read_aside(data / name, registry)
     if not registry.slot:
-        raise ConfigError(f"nothing can be read in {data}: {damages[0] if damages else 'it holds no data'}")
+        raise ConfigError(f"cannot read any state from {data}: {damages[0] if damages else 'it holds no data'}")
     summary = RecoverySummary(identity, len(machine.tree.nodes), registry.index, registry.stamps.wall_ms, damages)
     end_sessions(registry, machine)
     _fence_data_processes(registry, members)
@@ -205,7 +205,9 @@ async def _identity(env: Environment, overrides: dict[str, Any]) -> Identity:
             raise ConfigError(f"{damage}: give the values of the node's configuration with {', '.join(missing)}") from None
         return Identity(incarnation=RECOVERED_INCARNATION, **overrides)
     if found is None:
-        raise ConfigError("the directory holds no data of a node: name another; below that of `loggos up` each node has one")
+        raise ConfigError(
+            "the directory contains no node data: specify one node's directory (`loggos up` has a subdirectory per node)"
+        )
     return msgspec.structs.replace(found, **overrides)
 
 

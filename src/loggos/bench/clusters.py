@@ -114,7 +114,7 @@ class Cluster(ABC):
                 return
             self.check_alive()
             if time.monotonic() > deadline:
-                raise self.too_late(f"nodes {waiting} do not serve")
+                raise self.too_late(f"nodes {waiting} are not serving")
             time.sleep(BENCH_POLL_S)
 
     @abstractmethod
@@ -165,7 +165,7 @@ class Cluster(ABC):
             if self.state(node).get("Mode") in ("follower", "leader") and self.is_serving(node):
                 return
             time.sleep(5 * BENCH_POLL_S)
-        raise self.too_late(f"node {node} is not back")
+        raise self.too_late(f"node {node} has not rejoined")
 
     def version(self) -> str:
         """Return the version of the system under test. The default is that of Loggos."""

@@ -74,10 +74,10 @@ class _Connection(asyncio.Protocol):
         if reason := self._rejection_reason(request):
             self._send(403, "text/plain; charset=utf-8", f"{reason}\n".encode(), with_body=request.method != b"HEAD")
         elif request.method not in (b"GET", b"HEAD"):
-            self._send(405, "text/plain; charset=utf-8", b"only GET is answered here\n", with_body=True)
+            self._send(405, "text/plain; charset=utf-8", b"only GET and HEAD are supported\n", with_body=True)
         elif page is None:
             known = " ".join(sorted(self._console.pages)).encode()
-            self._send(404, "text/plain; charset=utf-8", b"no such page; there are " + known + b"\n", with_body=True)
+            self._send(404, "text/plain; charset=utf-8", b"no such page; the pages are " + known + b"\n", with_body=True)
         else:
             accept = b",".join([value for name, value in request.headers if name == b"accept"]).decode("latin-1")
             content_type, body, status = page(ConsoleRequest(path, accept))

@@ -10,18 +10,18 @@ from loggos.lib.charts.page import page
 
 REFRESH_S: Final = 5
 PAGES: Final = (
-    ("/status", "all that this node says of itself, as JSON"),
-    ("/metrics", "figures for Prometheus"),
-    ("/health", "200 while it takes clients, 503 while it does not: a readiness probe"),
-    ("/live", "200 as long as the process answers: a liveness probe"),
-    ("/commands", "what ZooKeeper's admin server answers"),
+    ("/status", "the node's status, as JSON"),
+    ("/metrics", "metrics for Prometheus"),
+    ("/health", "readiness probe: 200 while the node accepts clients, otherwise 503"),
+    ("/live", "liveness probe: 200 while the process responds"),
+    ("/commands", "the commands of ZooKeeper's AdminServer"),
 )
 
 
 def render_overview(status: Mapping[str, Any], serves: bool) -> str:
     """Return the front page as HTML, for a node with this `/status`."""
     number, cell = str(status["node"]), str(status["cell"])
-    state = "serves" if serves else "takes no clients: it waits for a leader, or to be heard by one"
+    state = "serving" if serves else "not serving: waiting for a connection to a leader"
     release = f"Loggos {status['version']}; " if "version" in status else ""
     body = [
         f"<h1>Node {escape(number)} of {escape(cell)}</h1><p class='soft'>{escape(release)}{state}</p>",
@@ -56,7 +56,7 @@ def _crash_loop(status: Mapping[str, Any]) -> str:
 
 
 def _refused_writes(status: Mapping[str, Any]) -> str:
-    for key, what in (("writes_stopped", "stopped"), ("writes_refused", "refused, reads go on")):
+    for key, what in (("writes_stopped", "stopped"), ("writes_refused", "refused, but reads continue")):
         if reason := status.get(key):
             return f"<p class='fails'><b>Writes are {what}: {escape(str(reason))}</b></p>"
     return ""
@@ -66,13 +66,13 @@ def _nodes(status: Mapping[str, Any]) -> str:
     """Render the table of the cluster's nodes and their ZooKeeper addresses."""
     leads, this, rows = [str(status.get("leader"))], [str(status["node"])], []
     for number, address in status.get("nodes", {}).items():
-        marked = {"leads": leads, "this one": this, "no connection": map(str, status.get("away", ()))}
+        marked = {"leader": leads, "this node": this, "no connection": map(str, status.get("away", ()))}
         marks = [mark for mark, numbers in marked.items() if number in numbers]
         rows.append(
-            f"<tr><td>{escape(number)}</td><td class='words'><code>{escape(address or 'not heard yet')}</code></td>"
+            f"<tr><td>{escape(number)}</td><td class='words'><code>{escape(address or 'not known yet')}</code></td>"
             f"<td class='words'>{', '.join(marks)}</td></tr>"
         )
     if not rows:
         return ""
-    head = "<tr><th>node</th><th class='words'>for ZooKeeper's clients</th><th class='words'></th></tr>"
-    return f"<h2>The cell</h2><div class='card'><table>{head}{''.join(rows)}</table></div>"
+    head = "<tr><th>node</th><th class='words'>ZooKeeper address</th><th class='words'></th></tr>"
+    return f"<h2>Cluster</h2><div class='card'><table>{head}{''.join(rows)}</table></div>"

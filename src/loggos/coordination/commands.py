@@ -184,9 +184,9 @@ def decode_reap(command: bytes) -> list[ReapItem]:
             at += REAP_ITEM.size + length
             items.append(ReapItem(command[at - length : at], pzxid))
     except struct.error as error:
-        raise FrameError(f"a REAP that is cut short: {error}") from error
+        raise FrameError(f"truncated REAP command: {error}") from error
     if at > len(command):
-        raise FrameError(f"a REAP that is cut short in its last path, {at - len(command)} bytes are missing")
+        raise FrameError(f"truncated REAP command: its last path lacks {at - len(command)} bytes")
     return items
 
 
@@ -202,6 +202,6 @@ def decode_bind(command: bytes) -> LockBound:
     """Return the event that a BIND command produces if it succeeds. Raises FrameError if the command is truncated."""
     at = BIND_HEADER.size
     if len(command) < at or len(command) < at + BIND_HEADER.unpack_from(command)[2]:
-        raise FrameError(f"a BIND of {len(command)} bytes is cut short")
+        raise FrameError(f"truncated BIND command of {len(command)} bytes")
     _, czxid, length = BIND_HEADER.unpack_from(command)
     return LockBound(command[at : at + length], czxid, command[at + length :])

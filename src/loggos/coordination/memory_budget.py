@@ -18,7 +18,7 @@ from loggos.base.limits import CLIENTS_HELD_BYTES_MAX, CLIENTS_HELD_CHECK_MS, CL
 
 logger = logging.getLogger(__name__)
 
-EVICTION_REASON: Final = "all clients together held too much, and this one most"
+EVICTION_REASON: Final = "the memory budget for clients is exceeded, and this client is among its largest users"
 _AGE_S_MIN: Final = 1.0  # added to every age, so that bytes that have just arrived have a weight too
 
 
@@ -125,7 +125,8 @@ class ClientMemoryBudget:
             self.remove(connection)
         self._is_evicting = False
         logger.warning(
-            "clients held too much", {"held_bytes": before_bytes, "now": self.total_bytes, "evicted": self.evictions - before}
+            "client memory budget exceeded",
+            {"held_bytes": before_bytes, "now": self.total_bytes, "evicted": self.evictions - before},
         )
 
     def _heaviest_first(self) -> list[BudgetedConnection]:

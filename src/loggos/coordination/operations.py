@@ -190,7 +190,7 @@ class TreeOperations:
         if proved in session.identities:
             return
         if len(session.identities) > AUTH_IDS_PER_CONNECTION_MAX:
-            what = f"a session proves at most {AUTH_IDS_PER_CONNECTION_MAX} identities besides its first"
+            what = f"a session has at most {AUTH_IDS_PER_CONNECTION_MAX} identities besides its IP address"
             raise OperationRejection(codec.AUTH_FAILED, f"{what}: use several sessions")
         session.identities = (*session.identities, proved)
 

@@ -233,7 +233,7 @@ class CoordinationService:
         if self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
-        self.close_all("the node stops")
+        self.close_all("the node is stopping")
 
     async def _tick_forever(self) -> None:
         while True:
@@ -261,10 +261,10 @@ class CoordinationService:
         for hook in self.tick_hooks:
             hook(now_s)
         if not self.is_serving() and (self.clients or self._attaching):
-            self.close_all("no leader is known: this node can serve no session")
+            self.close_all("this node has no leader and cannot serve sessions")
         elif self._attaching and not self.accepts_sessions():
             for client in list(self._attaching.values()):
-                client.close("no leader is known: another node may know one")
+                client.close("this node has no leader; the client should try another node")
 
     def is_serving(self) -> bool:
         """Return whether this node may serve its sessions.
@@ -304,7 +304,7 @@ class CoordinationService:
             self._held_attaches[nonce] = command
         elif not self.propose(command):
             del self._attaching[nonce]
-            raise OverloadedError("the log takes no connect request now")
+            raise OverloadedError("cannot propose the connect request: the log is full")
         return nonce
 
     def _propose_held(self) -> None:
@@ -408,7 +408,7 @@ class CoordinationService:
     def _send_replies(self, client: ClientConnection, outcome: Outcome) -> None:
         """Reply to a command of a local client, or disconnect the client if the command was rejected."""
         if outcome.refused or outcome.replies is None:
-            client.close("its session moved to another connection, or is gone")
+            client.close("the session has moved to another connection or has ended")
             return
         if outcome.limit:
             logger.warning("limit reached", {"session": f"{client.session:#x}", "why": outcome.limit})
@@ -449,7 +449,7 @@ class CoordinationService:
             self.session_tracker.renew(answer.session)
             old = self.clients.get(answer.session)
             if old is not None and old.generation < answer.generation:
-                old.close("its session was attached by a newer connection")
+                old.close("the session was resumed on a newer connection")
         if answer.node != self.node:
             return
         client = self._attaching.pop(answer.nonce, None)
@@ -492,9 +492,9 @@ class CoordinationService:
         held = dict.fromkeys(self._attaching[nonce] for nonce in self._held_attaches)
         unknown = [client for client in self._all_clients() if self.has_unknown_outcome(client) and client not in held]
         if unknown:
-            logger.info("clients disconnected", {"count": len(unknown), "why": "the outcome of their last requests is unknown"})
+            logger.info("clients disconnected", {"count": len(unknown), "why": "the outcome of their pending writes is unknown"})
         for client in unknown:
-            client.close("the outcome of its last requests is unknown")
+            client.close("the outcome of its pending writes is unknown")
 
     def has_unknown_outcome(self, client: ClientConnection) -> bool:
         """Return whether a proposal of this client may be applied or lost without this node learning which (safety rule 12)."""
@@ -513,12 +513,12 @@ class CoordinationService:
 
     def on_discarded(self) -> None:
         """Disconnect all clients, because the state was dropped to make space for a snapshot."""
-        self.close_all("this node is brought up to date by a snapshot")
+        self.close_all("this node is restoring a snapshot")
 
     def restored(self) -> None:
         """Disconnect all clients, because restoring a snapshot skipped their watch events."""
         self.index = self.log.index
-        self.close_all("this node was brought up to date by a snapshot: events were skipped")
+        self.close_all("this node has restored a snapshot, which skipped watch events")
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         """Receive session heartbeats from another node."""

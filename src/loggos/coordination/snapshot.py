@@ -145,7 +145,7 @@ class StateWalk(ABC):
                     visited = self._bytes = 0
                     yield
             if (self._nodes_done, self._sessions_done) != (self._nodes, len(self._session_ids)):
-                raise InternalError(f"a walk over the state saw {self._nodes_done} of {self._nodes} nodes: report this defect")
+                raise InternalError(f"a state walk visited {self._nodes_done} of {self._nodes} znodes: report this bug")
         finally:
             self.detach()
 
@@ -198,7 +198,7 @@ class SnapshotWalk(StateWalk):
         for _ in self.steps():
             yield self._take()
             if not self.is_newest():
-                raise InternalError("a snapshot was asked for another slice after a newer one had begun")
+                raise InternalError("cannot continue a snapshot after a newer one has started")
         self.add(_END.pack(_END_KIND, self._nodes, len(self._session_ids)))
         yield self._take()
 
@@ -256,7 +256,7 @@ def restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, 
     try:
         return (yield from _restoring(chunks, acls))
     except (struct.error, FrameError, KeyError) as error:
-        raise InternalError(f"a snapshot holds an unreadable record, or a node without parent or owner: {error!r}") from error
+        raise InternalError(f"the snapshot has an unreadable record or an orphaned znode: {error!r}") from error
 
 
 def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
@@ -273,9 +273,9 @@ def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None,
         rest = data[at:]  # a chunk may end inside a record
         yield
     if rest:
-        raise InternalError(f"a snapshot ends in the middle of a record ({len(rest)} bytes)")
+        raise InternalError(f"the snapshot ends in the middle of a record ({len(rest)} bytes)")
     if not state.is_ended:
-        raise InternalError("a snapshot ends before its last record")
+        raise InternalError("the snapshot ends before its last record")
     yield from _link_nodes(state.tree, state.sessions)
     return state.tree, state.sessions
 
@@ -297,11 +297,11 @@ class _RestoreState:
         kind = record[0] if record else 0
         if not self.is_begun:
             if record != _MAGIC:
-                what = "this is not a snapshot of the coordination machine"
-                raise InternalError(f"{what}, or of a version this one cannot read")
+                what = "this is not a snapshot of the coordination state machine"
+                raise InternalError(f"{what}, or this release cannot read its version")
             self.is_begun = True
         elif self.is_ended:
-            raise InternalError("a snapshot goes on after its end")
+            raise InternalError("the snapshot has data after its last record")
         elif kind == _NODE_KIND:
             _restore_node(record, self.tree, self._acls)
         elif kind == _SESSION_KIND:
@@ -309,7 +309,7 @@ class _RestoreState:
         elif kind == _END_KIND and _END.unpack(record)[1:] == (len(self.tree.nodes), len(self.sessions)):
             self.is_ended = True
         else:
-            raise InternalError(f"a snapshot holds a record of kind {kind} that does not belong")
+            raise InternalError(f"the snapshot has an unexpected record of kind {kind}")
 
 
 def clear_incrementally(*tables: dict[Any, Any]) -> Iterator[None]:
@@ -353,7 +353,7 @@ def _restore_session(record: bytes, sessions: SessionTable) -> None:
 def _link_nodes(tree: Tree, sessions: SessionTable) -> Generator[None, None, None]:
     """Rebuild the children of znodes from the paths, and the ephemerals of sessions from the owners."""
     if ROOT not in tree.nodes:
-        raise InternalError("a snapshot holds no root")
+        raise InternalError("the snapshot has no root znode")
     for number, (path, node) in enumerate(tree.nodes.items(), 1):
         if number % RESTORE_STEP_ITEMS == 0:
             yield

@@ -377,7 +377,7 @@ class CoordinationStateMachine:
         try:
             parts = read_multi_operations(Reader(command, at, end), run.stamps.level)
             if len(parts) > (limit := multi_operations_max(run.stamps.level)):
-                run.limit = f"a multi has at most {limit:,} operations: send more in several"
+                run.limit = f"a multi has at most {limit:,} operations: split it into several"
                 return self._fail(run, xid, BAD_ARGUMENTS)
             code, bodies = self._run_multi(run, parts)
         except FrameError:
@@ -418,7 +418,7 @@ class CoordinationStateMachine:
         if execute is None:
             raise OperationRejection(UNIMPLEMENTED)
         if opcode == codec.OP_CREATE and arguments[-1] in TTL_FLAGS:  # ZooKeeper fails only once it reaches this operation
-            raise FrameError("a create with a TTL flag but no TTL, as part of a multi")
+            raise FrameError("a create in a multi has a TTL flag but no TTL")
         body = execute(run, *arguments)
         if opcode == codec.OP_CHECK:
             body = b""

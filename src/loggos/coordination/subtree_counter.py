@@ -91,7 +91,7 @@ class SubtreeCounter:
         if total is not None:
             return total
         if len(self._walks) >= CENSUS_WAITING_MAX:
-            raise OverloadedError(f"{len(self._walks)} ask already how many nodes there are: ask again later")
+            raise OverloadedError(f"{len(self._walks)} subtree counts are already queued: retry later")
         self._walks.append(_SubtreeWalk(path, on_done, is_wanted))  # start over: the first slice may be stale by then
         self._schedule_slice()
         return None

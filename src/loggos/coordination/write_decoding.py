@@ -111,5 +111,5 @@ def _create_opcode(opcode: int, flags: int, level: int) -> int:
     if level < ZOOKEEPER_39_LEVEL:
         return codec.OP_CREATE
     if flags not in _CREATE_FLAGS:
-        raise FrameError(f"a create with flags {flags}, as part of a multi")
+        raise FrameError(f"a create in a multi has the unsupported flags {flags}")
     return opcode

@@ -19,18 +19,18 @@ def check_report_path(report: Path, can_access: Callable[[str, int], bool] = os.
     `can_access` works like `os.access`, and `option` is the flag to name.
     """
     if os.path.isdir(report):
-        raise ConfigError(f"{option} {report} is a directory: name a file in it")
+        raise ConfigError(f"{option} {report} is a directory: specify a file in it")
     target = str(report)
     try:
         os.stat(target)
     except (FileNotFoundError, NotADirectoryError):  # a new file: its directory, after resolving links, must be writable
         target = os.path.dirname(os.path.realpath(report))
         if not os.path.isdir(target):
-            raise ConfigError(f"{option} {report}: there is no directory {target}: make it, or name another") from None
+            raise ConfigError(f"{option} {report}: there is no directory {target}: create it, or choose another path") from None
     except OSError as error:
         raise write_error(report, error, option) from None
     if not can_access(target, os.W_OK):
-        raise ConfigError(f"{option} {report}: you may not write to {target}: change its permissions, or name another file")
+        raise ConfigError(f"{option} {report}: you may not write to {target}: change its permissions, or choose another file")
 
 
 def write_report(report: Path, text: str, option: str = "--report") -> None:
@@ -43,4 +43,4 @@ def write_report(report: Path, text: str, option: str = "--report") -> None:
 
 def write_error(report: Path, error: OSError, option: str) -> ConfigError:
     """Return the error for a report that cannot be written."""
-    return ConfigError(f"{option} {report} cannot be written: {error.strerror or error}: mend that, or name another file")
+    return ConfigError(f"{option} {report} cannot be written: {error.strerror or error}: fix that, or choose another file")

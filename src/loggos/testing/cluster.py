@@ -62,7 +62,7 @@ class Server:
         """Return the error for a server that has exited, with its standard error."""
         self._errors.seek(0)
         output = self._errors.read().decode("utf-8", "replace").strip()
-        return ClusterFailure(f"the process that starts clusters has ended: {output or 'it said nothing'}")
+        return ClusterFailure(f"the process that starts clusters has exited: {output or 'it printed no error'}")
 
     def close(self) -> None:
         """Stop the server. Clusters that are still running stop when their own connections close."""

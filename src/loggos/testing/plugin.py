@@ -25,8 +25,8 @@ NAMES: Final = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the ini options `loggos_nodes` and `loggos_scope`."""
-    parser.addini("loggos_nodes", "Nodes of the fixture loggos_cluster: 1, or 3 to survive the loss of one", default="1")
-    parser.addini("loggos_scope", "How long one cluster is used: session, package, module, class or function", default="session")
+    parser.addini("loggos_nodes", "Number of nodes of the fixture loggos_cluster; 3 survive the loss of one", default="1")
+    parser.addini("loggos_scope", "Scope of loggos_cluster: session, package, module, class or function", default="session")
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:

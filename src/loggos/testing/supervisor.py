@@ -175,9 +175,9 @@ class ClusterSupervisor:
         children = {child.number: child for child in self._cluster.children}
         for number in nodes:
             if number not in children:
-                raise ClusterCommandError(f"there is no node {number}: this cluster has {len(children)}, counted from 1")
+                raise ClusterCommandError(f"there is no node {number}: this cluster has {len(children)}, numbered from 1")
             if not children[number].pid:
-                raise ClusterCommandError(f"node {number} does not run: heal() starts it again")
+                raise ClusterCommandError(f"node {number} is not running: call heal() to restart it")
         return [children[number] for number in nodes]
 
     def heal(self) -> dict[str, Any]:
@@ -199,7 +199,7 @@ class ClusterSupervisor:
         count = len(self._cluster.children)
         if len(reachable) <= count // 2:
             raise ClusterCommandError(
-                f"{len(reachable)} of {count} nodes run and reach each other: no quorum, so none leads; heal() helps"
+                f"{len(reachable)} of {count} nodes are reachable: there is no quorum and no leader; call heal() first"
             )
         deadline = time.monotonic() + TESTING_HEAL_TIMEOUT_MS / 1000
         while time.monotonic() < deadline:
@@ -209,7 +209,7 @@ class ClusterSupervisor:
                 return {"leader": leader}
             time.sleep(TESTING_POLL_MS / 1000)
         raise ClusterCommandError(
-            f"the nodes name no common leader after {TESTING_HEAL_TIMEOUT_MS / 1000:g} s{self._log_tails()}"
+            f"the nodes did not agree on a leader within {TESTING_HEAL_TIMEOUT_MS / 1000:g} s{self._log_tails()}"
         )
 
     def _is_reachable(self, child: ChildNode) -> bool:

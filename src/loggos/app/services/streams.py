@@ -152,7 +152,7 @@ class StreamsNodeService(DataService):
         except DamageError:
             from loggos.app.data_process import reset_directory_id
 
-            logger.error("records on this disk are damaged: what is whole is compared with other nodes, and the rest copied")
+            logger.error("partition data is damaged: intact records will be checked against other replicas, and the rest fetched")
             await reset_directory_id(context.env)
             await broker.store.truncate_damaged()
             raise

@@ -173,7 +173,7 @@ def frame_length(buffer: Buffer, at: int = 0, length_max: int = JUTE_FRAME_BYTES
         return None
     length: int = INT32.unpack_from(buffer, at)[0]
     if not 0 <= length <= length_max:
-        raise FrameError(f"a frame of {length} bytes; at most {length_max} are allowed (jute.maxbuffer)")
+        raise FrameError(f"invalid frame length: {length} bytes; at most {length_max} are allowed (jute.maxbuffer)")
     return 4 + length
 
 
@@ -190,7 +190,7 @@ class Reader:
     def _take(self, size_bytes: int) -> int:
         at = self.at
         if not 0 <= size_bytes <= self._end - at:
-            raise FrameError(f"a field of {size_bytes} bytes at {at}, but only {self._end - at} are left")
+            raise FrameError(f"cannot read {size_bytes} bytes at offset {at}: only {self._end - at} are left")
         self.at = at + size_bytes
         return at
 
@@ -225,11 +225,11 @@ class Reader:
         at = self.at + 4
         left = self._end - at
         if left < 0:
-            raise FrameError(f"a length at {self.at}, but only {left + 4} bytes are left")
+            raise FrameError(f"cannot read a length at offset {self.at}: only {left + 4} bytes are left")
         size: int = INT32.unpack_from(self._data, at - 4)[0]
         if not 0 <= size <= left:
             if size != -1:
-                raise FrameError(f"a field of {size} bytes at {at}, but only {left} are left")
+                raise FrameError(f"cannot read {size} bytes at offset {at}: only {left} are left")
             size = 0
         self.at = at + size
         return bytes(self._data[at : at + size])
@@ -250,7 +250,7 @@ class Reader:
         if count == -1:
             return 0
         if count < 0 or count * item_bytes_min > self._end - self.at:
-            raise FrameError(f"a vector of {count} items at {self.at}, but only {self._end - self.at} bytes are left")
+            raise FrameError(f"cannot read {count} vector items at offset {self.at}: only {self._end - self.at} bytes are left")
         return count
 
     def strings(self) -> list[bytes]:
@@ -269,7 +269,7 @@ def read_connect(payload: Buffer) -> ConnectRequest:
     last_zxid_seen, timeout_ms, session, password = reader.int64(), reader.int32(), reader.int64(), reader.buffer()
     read_only = reader.boolean() if reader.remaining else None
     if len(password) > PASSWORD_BYTES:
-        raise FrameError(f"a session password of {len(password)} bytes; {PASSWORD_BYTES} are expected")
+        raise FrameError(f"the session password has {len(password)} bytes, expected {PASSWORD_BYTES}")
     return ConnectRequest(last_zxid_seen, timeout_ms, session, password.ljust(PASSWORD_BYTES, b"\0"), read_only)
 
 

@@ -115,7 +115,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self.state in (LIVE, ENDING):
             self.flush_writes()  # its last writes, perhaps a closeSession, are still proposed if there is a leader
-        self.release("the client is gone", NO_EVENT)
+        self.release("the client disconnected", NO_EVENT)
         self.server.remove(self)
 
     def pause_writing(self) -> None:
@@ -241,7 +241,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             length, xid, opcode = head(data, at)
             after = at + 4 + length
             if not 8 <= length <= JUTE_FRAME_BYTES_MAX:
-                self.reject_input(f"a request of {length} bytes")
+                self.reject_input(f"invalid request length: {length} bytes")
                 return
             if after > size:
                 break
@@ -279,7 +279,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             return True
         if opcode not in self.service.accepted_writes:
             return False
-        assert not self.batcher.count and not self.batcher.sealed, "what is gathered waits for nothing"
+        assert not self.batcher.count and not self.batcher.sealed, "no write is outstanding"
         stats.last_opcode, stats.last_xid = opcode, xid
         stats.record_writes(1)
         self.sequence += 1
@@ -299,7 +299,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             left = len(data) - at
             if left:
                 if 4 <= left < 12 and not 8 <= INT32.unpack_from(data, at)[0] <= JUTE_FRAME_BYTES_MAX:
-                    self.reject_input("a request's length is impossible")
+                    self.reject_input("invalid request length")
                     return
                 self._buffer_partial(data, at)
             if self._waiting:

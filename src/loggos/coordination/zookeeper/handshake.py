@@ -85,7 +85,7 @@ class Handshake:
         if request.read_only and not self._service.is_serving() and not self.is_ahead(request.last_zxid_seen):
             self._reader = ReadOnlySession(connection, request)
         elif not self._service.accepts_sessions():
-            connection.close("no leader is known: this node can take up no session", event=REFUSED)
+            connection.close("this node has no leader and cannot accept sessions", event=REFUSED)
         elif self.is_ahead(request.last_zxid_seen):
             connection.state = ATTACHING
             self._catch_up(request)
@@ -116,10 +116,10 @@ class Handshake:
         if self.is_ahead(request.last_zxid_seen):
             seen, known = f"{request.last_zxid_seen:#x}", f"{self._service.index:#x}"
             if not is_current:
-                connection.close(f"it has seen {seen}, this node only {known}", event=REFUSED)
+                connection.close(f"the client has seen zxid {seen}, but this node is at {known}", event=REFUSED)
                 return
             self._has_foreign_history = True
-            reason = f"it has seen {seen}, the whole cell only {known}: it was wiped, restored or replaced"
+            reason = f"the client has seen zxid {seen}, but the cluster is at {known}: it was wiped, restored or replaced"
             client = f"{connection.address}:{connection.port}"
             logger.info("client of another history", {"client": client, "session": f"{request.session:#x}", "why": reason})
         self._attach(request)
@@ -147,7 +147,7 @@ class Handshake:
         if not answer.session:
             connection.server.handshake_done(connection)
             connection.queue(refusal)
-            connection.close_after_flush("an unknown session, or a wrong password", REFUSED)
+            connection.close_after_flush("unknown session or wrong password", REFUSED)
             return
         connection.session, connection.generation, connection.timeout_ms = answer.session, answer.generation, answer.timeout_ms
         if self._has_foreign_history and not answer.is_new:

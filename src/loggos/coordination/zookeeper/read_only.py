@@ -66,7 +66,7 @@ class ReadOnlySession:
         while len(data) - at >= 12 and connection.state == READ_ONLY and not connection.output.is_congested:
             length, xid, opcode = REQUEST_HEAD.unpack_from(data, at)
             if not 8 <= length <= JUTE_FRAME_BYTES_MAX:
-                connection.reject_input(f"a request of {length} bytes")
+                connection.reject_input(f"invalid request length: {length} bytes")
                 break
             end = at + 4 + length
             if end > len(data):
@@ -86,7 +86,7 @@ class ReadOnlySession:
         if opcode in _REFUSED:
             return encode_reply(xid, index, NOT_READ_ONLY)
         if opcode == OP_CLOSE_SESSION:
-            connection.close_after_flush("the client is through", NO_EVENT)
+            connection.close_after_flush("the client closed its session", NO_EVENT)
         if opcode in (OP_CLOSE_SESSION, OP_AUTH):
             return encode_reply(xid, index, 0)
         if opcode == OP_GET_ALL_CHILDREN_NUMBER:  # a subtree that needs an incremental count gets a timeout

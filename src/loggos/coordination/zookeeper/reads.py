@@ -115,7 +115,7 @@ def _path_and_watch(frame: bytes) -> tuple[bytes, bool]:
     size: int = INT32.unpack_from(frame, BODY_AT)[0]
     end = BODY_AT + 4 + size
     if size < 0 or end >= len(frame):
-        raise FrameError(f"a path of {size} bytes in a request of {len(frame)}")
+        raise FrameError(f"a path of {size} bytes does not fit a request of {len(frame)} bytes")
     return frame[BODY_AT + 4 : end], frame[end] != 0
 
 
@@ -253,7 +253,7 @@ def multi_read(client: ReadingClient, xid: int, frame: bytes) -> bytes:
         if done:
             break
         if len(results) >= MULTI_READS_MAX or opcode not in (OP_GET_DATA, OP_GET_CHILDREN):
-            raise FrameError(f"operation {opcode} in a multi read of {len(results)} so far")
+            raise FrameError(f"a multiRead cannot take opcode {opcode} after {len(results)} operations")
         path = reader.buffer()
         reader.boolean()  # the watch flag, which a multiRead ignores
         try:
@@ -262,7 +262,7 @@ def multi_read(client: ReadingClient, xid: int, frame: bytes) -> bytes:
             results.append(MULTI_HEADER.pack(OP_ERROR, False, error.code) + INT32.pack(error.code))
         size += len(results[-1])
         if size > MULTI_READ_BYTES_MAX:
-            raise FrameError(f"a multi read of more than {MULTI_READ_BYTES_MAX} bytes")
+            raise FrameError(f"the results of a multiRead exceed {MULTI_READ_BYTES_MAX} bytes")
     return encode_reply(xid, client.service.index, 0, b"".join(results) + MULTI_END)
 
 
@@ -327,7 +327,7 @@ def _path_and_modes(frame: bytes) -> tuple[bytes, tuple[int, ...]]:
     path, kind = reader.buffer(), reader.int32()
     modes = _MODES_OF_TYPE.get(kind)
     if modes is None:
-        raise FrameError(f"watcher type {kind}")
+        raise FrameError(f"unknown watcher type {kind}")
     return path, modes
 
 
@@ -353,7 +353,7 @@ def add_watch(client: ReadingClient, xid: int, frame: bytes) -> bytes:
     path, kind = reader.buffer(), reader.int32()
     mode = _MODE_OF_ADD.get(kind)
     if mode is None:
-        raise FrameError(f"a watch of unknown mode {kind}")
+        raise FrameError(f"unknown watch mode {kind}")
     if not path.startswith(b"/"):
         raise ReadError(BAD_ARGUMENTS)
     _watch(client, path, mode)

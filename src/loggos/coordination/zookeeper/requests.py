@@ -98,13 +98,13 @@ def refuse_write(client: RequestingClient, xid: int, frame: bytes) -> bytes:
 
 def refuse_sasl(client: RequestingClient, xid: int, frame: bytes) -> bytes:
     """Reject SASL authentication and close the connection."""
-    _refuse_authentication(client, "SASL is not offered")
+    _refuse_authentication(client, "SASL is not supported")
     return encode_reply(xid, 0, AUTH_FAILED)
 
 
 def auth_failed(client: RequestingClient, xid: int, frame: bytes) -> bytes:
     """Reject an auth request and close the connection."""
-    _refuse_authentication(client, "an authentication scheme that is not known, or a request that cannot be read")
+    _refuse_authentication(client, "unknown authentication scheme, or malformed auth request")
     return encode_reply(xid, 0, AUTH_FAILED)
 
 

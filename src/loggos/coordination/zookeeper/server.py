@@ -53,7 +53,7 @@ class ZooKeeperServer:
             server.close()
         self._servers.clear()
         for connection in list(self.connections):
-            connection.close("the node stops", event=NO_EVENT)
+            connection.close("the node is stopping", event=NO_EVENT)
 
     def loop_soon(self, callback: Callable[[], None]) -> None:
         """Run a callback in the next loop turn."""
@@ -92,7 +92,7 @@ class ZooKeeperServer:
         """
         for oldest in islice(self._handshaking, IDLE_CONNECTION_SCAN_MAX):
             if oldest.state == CONNECTING and address in (None, oldest.address):
-                oldest.close("it said nothing, and others need its place", abort=True)
+                oldest.close("connection limit reached, and this was the oldest connection without a handshake", abort=True)
                 self.remove(oldest)
                 return True
         return False
@@ -150,17 +150,17 @@ class ZooKeeperServer:
     def sweep(self, now_s: float) -> None:
         """Close the connections whose deadline has passed, and the read-only connections if a leader is known."""
         for connection in self._due(self._handshaking, now_s):
-            connection.close("no session within the deadline", abort=True, event=REFUSED)
+            connection.close("the handshake timed out", abort=True, event=REFUSED)
         if self._read_only and self.service.accepts_sessions():
             for connection in list(self._read_only):
-                connection.close("a leader is known: it can have a session that writes", event=NO_EVENT)
+                connection.close("read-only mode has ended because the node has a leader", event=NO_EVENT)
         for connection in self._due(self._lingering, now_s):
             connection.output.transport.abort()
         for connection in self._due(self._partial_frames, now_s):
             if connection.input.is_delayed_by_server():
                 self.frame_started(connection)
             else:
-                connection.close("a request that was begun did not end within the deadline", abort=True)
+                connection.close("timed out waiting for the rest of a request", abort=True)
 
     def _due(self, waiting: dict[ZooKeeperConnection, float], now_s: float) -> list[ZooKeeperConnection]:
         due = []

@@ -57,7 +57,8 @@ def check_grants(grants: Sequence[Grant], exclusive: bool = True) -> list[Violat
             if exclusive and highest_ended is not None and grant.acquired_at < (highest_ended.ended_at or 0):
                 violations.append(
                     Violation(
-                        "exclusion", f"{lock}: {grant.holder} acquired at {grant.acquired_at}, {highest_ended.holder} held on"
+                        "exclusion",
+                        f"{lock}: {grant.holder} acquired at {grant.acquired_at}, {highest_ended.holder} still held it",
                     )
                 )
             if grant.ended_at is not None and (highest_ended is None or grant.ended_at > (highest_ended.ended_at or 0)):
@@ -87,7 +88,7 @@ def check_counter(initial: int, acknowledged: Sequence[int], unknown: Sequence[i
     possible = {base: None}
     for delta in unknown:
         possible.update({value + delta: None for value in list(possible)})
-        assert len(possible) <= 1 << 20, "too many different unknown additions to tell"
+        assert len(possible) <= 1 << 20, "too many distinct indeterminate additions to check"
     if final in possible:
         return []
     doing = "lost" if final < min(possible) else "doubled" if final > max(possible) else "altered"

@@ -148,7 +148,7 @@ class ConnectionWatches:
         for change in expected:
             if change is None or not self.matches(event, change):
                 wanted = "nothing" if change is None else _describe(change)
-                self.report("watch-wrong", f"told {event.kind} {event.path} at zxid {event.zxid}, due was {wanted}")
+                self.report("watch-wrong", f"received {event.kind} {event.path} at zxid {event.zxid}, expected {wanted}")
 
     def matches(self, event: WatchEvent, change: WatchChange) -> bool:
         """Return whether an event reports this change."""
@@ -179,7 +179,7 @@ class ConnectionWatches:
     def check_not_missed(self) -> None:
         """Report each change whose event never arrived."""
         for change in self.due_changes():
-            self.report("watch-missed", f"was never told of {_describe(change)}")
+            self.report("watch-missed", f"never received {_describe(change)}")
 
 
 def check_watches(

@@ -226,7 +226,7 @@ class WitnessChecker:
             if not entry.sequence and entry.session in sessions and entry.request.kind in (*WRITES, "close"):
                 self.report(
                     "log-order",
-                    f"the entry at {entry.index} ({entry.request.kind} {entry.request.path}) is no client's operation",
+                    f"the entry at {entry.index} ({entry.request.kind} {entry.request.path}) matches no client operation",
                 )
 
     def check_log_results(self) -> None:
@@ -234,7 +234,7 @@ class WitnessChecker:
         for entry, result in zip(self.history.log, self.timeline.results, strict=True):
             if result.code != entry.code:
                 asked = f"{entry.request.kind} {entry.request.path}"
-                self.report("log-result", f"{asked} at {entry.index} gave {entry.code}, the model says {result.code}")
+                self.report("log-result", f"{asked} at {entry.index} gave {entry.code}, but the model gives {result.code}")
 
     def check_real_time(self) -> None:
         """Check the rule real-time."""
@@ -343,7 +343,7 @@ class WitnessChecker:
         if reply.zxid < last:
             self.report("reply-zxid", f"{_describe(operation)} was answered at {reply.zxid} after {last} on the same connection")
         if found is not None and self.rules.zxids_are_positions and reply.zxid < found[0].index and must_be_in_log(operation):
-            self.report("reply-zxid", f"{_describe(operation)} has index {found[0].index}, its reply says {reply.zxid}")
+            self.report("reply-zxid", f"{_describe(operation)} has index {found[0].index}, but its reply has {reply.zxid}")
         zxids[operation.connection] = max(last, reply.zxid)
 
     def check_write(self, operation: Operation, found: tuple[Applied, Result] | None) -> None:
@@ -366,10 +366,10 @@ class WitnessChecker:
             self._check_multi_reply(operation, reply, entry, result)
         elif reply.code != entry.code:
             self.report(
-                "acknowledged", f"{_describe(operation)} was answered {reply.code}, the log says {entry.code} at {entry.index}"
+                "acknowledged", f"{_describe(operation)} was answered {reply.code}, but the log has {entry.code} at {entry.index}"
             )
         if reply.path is not None and result.path is not None and reply.path != result.path:
-            self.report("acknowledged", f"{_describe(operation)} was answered {reply.path}, the log says {result.path}")
+            self.report("acknowledged", f"{_describe(operation)} was answered {reply.path}, but the log has {result.path}")
         if reply.stat is not None and reply.code == OK:
             path = result.path or operation.request.path
             self._check_stat(operation, reply.stat, path, entry.index)
@@ -386,7 +386,8 @@ class WitnessChecker:
             return
         if reply.codes and reply.codes != result.codes:
             self.report(
-                "acknowledged", f"{_describe(operation)} was answered {reply.codes}, the log says {result.codes} at {entry.index}"
+                "acknowledged",
+                f"{_describe(operation)} was answered {reply.codes}, but the log has {result.codes} at {entry.index}",
             )
 
     def check_read(self, operation: Operation, reply: Reply, seen: int) -> int:

@@ -347,7 +347,7 @@ class SimFile:
 
     def _refuse_if_failed(self) -> None:
         if self._node in self._disk.failed:
-            raise StorageError(f"{self.path}: an earlier write or sync failed, so none is believed; restart the node")
+            raise StorageError(f"{self.path}: an earlier write or sync failed, so the file cannot be trusted; restart the node")
 
 
 class SimDisk:

@@ -197,7 +197,7 @@ class SimChildren:
         whole = f"{self._root}/{directory}" if self._root else directory
         former = self._host.children.get(whole)
         if former is not None:
-            former.end("killed by its next life")
+            former.end("killed by its next incarnation")
         child = self._host.children[whole] = SimChild(self._host, self._parent, whole)
         child.begin(program, arguments)
         return child
@@ -245,7 +245,7 @@ class SimHost:
         self._incarnation = ProcessIncarnation(self.name, self.name, self.env.next_incarnation(), self.clock, self.task_failed)
         self._process_env = SimProcessEnvironment(self, self._incarnation)
         self.env.network.set_up(self.name, True)
-        self._trace_event("started", f"life {self._incarnation.number}")
+        self._trace_event("started", f"incarnation {self._incarnation.number}")
 
     def crash(self, lose_unsynced: bool = False, silent: bool = False) -> None:
         """Kill the main process, without running even its `finally` blocks.
@@ -282,7 +282,7 @@ class SimHost:
         assert incarnation is not None
         self._incarnation = self._process_env = None
         self.end_incarnation(incarnation, silent)
-        self._trace_event("ended", f"life {incarnation.number}")
+        self._trace_event("ended", f"incarnation {incarnation.number}")
         for child in self.children.values():
             if child.parent is incarnation:
                 child.orphan()

@@ -74,7 +74,7 @@ class ProcessIncarnation:
         return context
 
 
-current_incarnation: ContextVar[ProcessIncarnation | None] = ContextVar("current_life", default=None)
+current_incarnation: ContextVar[ProcessIncarnation | None] = ContextVar("current_incarnation", default=None)
 
 
 def environment_context() -> Context:

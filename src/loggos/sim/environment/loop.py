@@ -211,10 +211,10 @@ class SimLoop(asyncio.BaseEventLoop):
             heapq.heappop(timers)[2]._scheduled = False
             self._cancelled -= 1
         if not timers:
-            raise SimDeadlockError("nothing is ready and no timer is set: the awaited thing can never happen")
+            raise SimDeadlockError("deadlock: no callback is ready and no timer is set")
         self._now = max(self._now, timers[0][0])
         if self._now > self.limit:
-            raise SimTimeoutError(f"the run went beyond its limit of virtual time ({self.limit - START_S:.0f} s)")
+            raise SimTimeoutError(f"the run exceeded its limit of virtual time ({self.limit - START_S:.0f} s)")
         self.trace.second(self._now)
         if self._now >= self._collect_at:
             self._collect_at = self._now + _COLLECT_EVERY_S
@@ -301,7 +301,7 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def run_in_executor(self, executor: Any, func: Callback, *args: Any) -> NoReturn:  # type: ignore[override]
         name = getattr(func, "__qualname__", "?")
-        raise SimError(f"run_in_executor({name}): the simulated world has no threads; use the ports")
+        raise SimError(f"run_in_executor({name}): the simulator has no threads; use the environment's interfaces")
 
     async def create_datagram_endpoint(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise SimError("datagrams are not simulated")
@@ -316,7 +316,7 @@ class SimLoop(asyncio.BaseEventLoop):
     # --- connections ---
 
     def _network(self) -> SimNetwork:
-        assert self.network is not None, "the world connects the loop to its network"
+        assert self.network is not None, "the environment connects the loop to its network"
         return self.network
 
     async def create_connection(  # type: ignore[override]

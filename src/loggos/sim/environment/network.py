@@ -247,7 +247,7 @@ class SimNetwork:
         """Undo one `cut`."""
         link = self.link_between(source, target)
         link.cuts = max(0, link.cuts - 1)
-        self.trace.event(self.loop.time(), source, "mended", "to " + target)
+        self.trace.event(self.loop.time(), source, "restored", "to " + target)
 
     def reject(self, name: str, other: str) -> None:
         """Reset all connections between two hosts and refuse new ones, so that both sides notice. Each call needs its own
@@ -334,7 +334,7 @@ class SimNetwork:
         """Connect to a Unix socket of this host. Raises OSError if no process listens there."""
         server = self._local.get((incarnation.host, path))
         if server is None:
-            raise FileNotFoundError(errno.ENOENT, "nobody has served there", path)
+            raise FileNotFoundError(errno.ENOENT, "no such socket", path)
         return await self.connect(incarnation, "127.0.0.1", server.port, factory)
 
     def _free_port(self, name: str) -> int:

@@ -66,7 +66,7 @@ class AcceptorChecker:
         held = {entry.slot: entry.ballot for entry in restored.entries}
         promised = max([restored.hard_state.promised, *held.values()])
         if promised < state.promised:
-            self._report(f"node {node} promised {state.promised}, and came back with {promised}")
+            self._report(f"node {node} promised {state.promised}, but restarted with {promised}")
         lost = [
             slot
             for slot, ballot in state.accepted.items()
@@ -74,10 +74,10 @@ class AcceptorChecker:
         ]
         for slot in sorted(lost)[:REPORTS_MAX]:
             sent = state.accepted[slot]
-            self._report(f"node {node} accepted slot {slot} at {sent}, and came back with {held.get(slot, 'nothing')} there")
+            self._report(f"node {node} accepted slot {slot} at {sent}, but restarted with {held.get(slot, 'nothing')} there")
         for entry in restored.entries:
             if entry.slot > restored.snapshot_slot and state.submitted.get((entry.slot, entry.ballot)) != crc32c(entry.payload):
-                self._report(f"node {node} came back with an entry in slot {entry.slot} at {entry.ballot} that it never had")
+                self._report(f"node {node} restarted with an entry in slot {entry.slot} at {entry.ballot} that it never had")
                 break
         state.stored, state.saved = held, promised
         state.accepted = {slot: ballot for slot, ballot in state.accepted.items() if slot > restored.snapshot_slot}
@@ -136,7 +136,7 @@ class AcceptorChecker:
         holders = [voter[0] for voter in voters if self._has_voted(voter, by, slot, ballot)]
         if len(holders) < quorum and not self._has_reported_choice:
             self._has_reported_choice = True
-            self._report(f"node {by} took slot {slot} for chosen at {ballot}, for which only {holders} have voted")
+            self._report(f"node {by} considered slot {slot} chosen at {ballot}, but only {holders} have voted")
 
     def _has_voted(self, voter: VoterIncarnation, by: NodeId, slot: Slot, ballot: Ballot) -> bool:
         """Return whether a voter has voted. For the counting node that means a durable entry, and for others a sent Accepted."""

@@ -65,7 +65,7 @@ class SimCluster:
         components = with_probes(components, env.probe)
         self.violations: list[Violation] = []
         engine = components.member.engine
-        assert isinstance(engine, type), "the simulation watches what an engine type tells"
+        assert isinstance(engine, type), "the checkers subclass the engine, so it must be a class"
         knobs = env.rng("knobs")
         bounds = EngineLimits(in_flight_slots=knobs.choice(IN_FLIGHT_SLOTS))
         engine = checked_engine(engine, AcceptorChecker(self.violations), bounds, self._settled)
@@ -126,7 +126,7 @@ class SimCluster:
         try:
             await node.start()
         except OutOfSpaceError as error:  # a running node waits for space, but a starting node reports it and exits
-            raise StorageError(f"no start on a full disk: {error}") from error
+            raise StorageError(f"cannot start on a full disk: {error}") from error
 
     def _logger(self, host: SimHost) -> Callable[..., None]:
         def log(event: str, **fields: Any) -> None:
@@ -134,7 +134,7 @@ class SimCluster:
             self.env.probe(event)
             self.on_event(host, event)
             if event == "damaged data set aside" and host.name not in self._tampered:
-                what = f"{host.name} found damage that nobody did: {fields.get('why')}"
+                what = f"{host.name} found damage that no fault caused: {fields.get('why')}"
                 self.violations.append(Violation("durability", what))
             if event == "writes stop":
                 self.violations.append(Violation("digest", f"{host.name} stops writes: {fields.get('why')}"))

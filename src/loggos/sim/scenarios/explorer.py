@@ -144,7 +144,7 @@ class Explorer:
         """
         first, again = finding.first, finding.again
         if source_fingerprint() != self._source:
-            return ["its two runs differ, but so did the program: its source was changed meanwhile; run it again"]
+            return ["its two runs differ, but the source was changed meanwhile; run it again"]
         if not (isinstance(first, RunReport) and isinstance(again, RunReport)):
             return [f"one run ended with {_end_of(first)}, the other with {_end_of(again)}"]
         lines = [f"its two runs have the hashes {first.digest} and {again.digest}", first_second_of_difference(first, again)]
@@ -172,7 +172,7 @@ def first_line_of_difference(one: Sequence[str], two: Sequence[str]) -> str:
             return (
                 f"line {number + 1} is the first to differ: {(mine or 'its end').strip()!r} and {(theirs or 'its end').strip()!r}"
             )
-    return "recorded once more, both have the same lines: the difference comes and goes, or is hashed but not shown"
+    return "the recorded reruns have the same lines: the difference is intermittent, or is hashed but not recorded"
 
 
 def _end_of(run: RunOutcome | None) -> str:

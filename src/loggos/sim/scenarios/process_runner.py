@@ -79,10 +79,10 @@ def load_components(plant: str) -> Components:
     try:
         found = getattr(import_module(module_name), name)
     except (ImportError, AttributeError) as error:
-        raise ConfigError(f"no parts called {plant!r} (package.module:name): {error}") from None
+        raise ConfigError(f"cannot load the components {plant!r} (package.module:name): {error}") from None
     components = found if isinstance(found, Components) else found()
     if not isinstance(components, Components):
-        raise ConfigError(f"{plant!r} is neither Parts nor a function that gives them")
+        raise ConfigError(f"{plant!r} is neither a Components object nor a function that returns one")
     return components
 
 

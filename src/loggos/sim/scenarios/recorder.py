@@ -75,11 +75,11 @@ class LogRecorder:
         codes = tuple(outcome.codes)
         if seen is not None:
             if seen != (command, codes) and len(self.differences) < DIFFERENCES_MAX:
-                self.differences.append(Violation("agreement", f"node {node} applied something else at {first} than another"))
+                self.differences.append(Violation("agreement", f"node {node} differs from another node at index {first}"))
             return
         self._first[first] = (command, codes)
         if first != self.last + 1:
-            self.differences.append(Violation("gap", f"node {node} applied {first} before anybody applied {self.last + 1}"))
+            self.differences.append(Violation("gap", f"node {node} applied {first} before any node applied {self.last + 1}"))
         self.last = first + len(codes) - 1
         self._newest = (node, first)
         if machine != commands.MACHINE_ID:  # another service's command, which that service's checkers interpret

@@ -75,7 +75,10 @@ SCENARIOS: Final = {
     for scenario in (
         Scenario("default"),
         Scenario("five", nodes=5, clients=5),
-        Scenario("regions", regions=True, mix=WorkloadMix(session_timeouts_ms=(3_000, 6_000), answer_s=3.0, depth=8), operations_min=200),
+        Scenario(
+            "regions", regions=True, mix=WorkloadMix(session_timeouts_ms=(3_000, 6_000), answer_s=3.0, depth=8),
+            operations_min=200,
+        ),
         Scenario("disks", is_watched_at_rest=False, weights=_with_echoes(
             crash=2, power_cut=6, power_cut_all=3, sync_error=3, write_error=1, ambush=2, depose=2, slow_disk=2, hang_disk=2,
             full_disk=5, isolate=1, tear=10, lag=2, rot=5, lose_write=2,
@@ -173,7 +176,7 @@ class ScenarioRun:
         if self.scenario.regions:
             self.env.network.set_regions({f"r{i}": [host.name] for i, host in enumerate(self.cluster.hosts)})
         await self._first_start()
-        await self._until(self.cluster.converged, HEAL_S, "the cell did not form")
+        await self._until(self.cluster.converged, HEAL_S, "the cluster did not form")
         self._start_clients()
         await asyncio.sleep(0.5)
         await self.nemesis.chaos()
@@ -186,7 +189,7 @@ class ScenarioRun:
             await self._quiet()
         self._stopping = True
         await asyncio.sleep(SETTLE_S)
-        await self._until(self.cluster.converged, HEAL_S, f"the cell is not whole again (healed at {healed_at:.3f} s)")
+        await self._until(self.cluster.converged, HEAL_S, f"the cluster did not recover (healed at {healed_at:.3f} s)")
         self.cluster.compare_states()
 
     async def _first_start(self) -> None:

@@ -29,7 +29,7 @@ class SlowDiskCheck:
         if cluster.recorder.last == self.index:
             found.append("nothing was written while disks were slow")
         if self.alone and now is self.leader:
-            found.append(f"{self.leader.name} leads on, though its disk alone is slow")
+            found.append(f"{self.leader.name} is still the leader, though only its disk is slow")
         if not self.alone and cluster.ballot_of(self.leader) != self.ballot:
-            found.append(f"{self.leader.name} lost the lead while all disks were equally slow")
+            found.append(f"{self.leader.name} lost leadership while all disks were equally slow")
         return [Violation("pace", what) for what in found]
