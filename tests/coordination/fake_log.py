@@ -116,18 +116,18 @@ class FakeLog:
         return NEWEST_LEVEL
 
     @property
-    def cell_ms(self) -> int:
-        return self.cell.cell_ms()
+    def cluster_ms(self) -> int:
+        return self.cell.cluster_ms()
 
     def propose(self, machine: int, command: bytes) -> None:
         if self.full:
             raise OverloadedError("full")
         self.cell.append(self.node, command)
 
-    def follow(self, machine: int, follower: LogListener) -> None:
+    def subscribe(self, machine: int, follower: LogListener) -> None:
         self.follower = follower
 
-    def tell(self, node: NodeId, machine: int, note: bytes) -> None:
+    def send_to_peer(self, node: NodeId, machine: int, note: bytes) -> None:
         follower = self.cell.logs[node].follower
         assert follower is not None
         follower.on_peer_message(self.node, note)
@@ -221,11 +221,11 @@ class FakeCell:
         for service in self.services.values():
             service.stop()
 
-    def cell_ms(self) -> int:
+    def cluster_ms(self) -> int:
         return int(self.clock.monotonic() * 1000)
 
     def append(self, origin: NodeId, command: bytes) -> None:
-        self.entries.append((origin, command, Stamps(self.clock.wall_ms(), self.cell_ms(), NEWEST_LEVEL)))
+        self.entries.append((origin, command, Stamps(self.clock.wall_ms(), self.cluster_ms(), NEWEST_LEVEL)))
         if self.auto and not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._apply_all)
