@@ -37,9 +37,7 @@ def test_the_usual_limit_has_room_for_hundreds_of_clients() -> None:
 
 @pytest.mark.parametrize("descriptors", [0, 64, 170])
 def test_a_process_without_room_for_clients_is_told_what_it_needs(descriptors: int) -> None:
-    with pytest.raises(
-        ConfigError, match=rf"limit is {descriptors}, but .* 2 peers needs (\d+), and"
-    ) as found:
+    with pytest.raises(ConfigError, match=rf"limit is {descriptors}, but .* 2 peers needs (\d+), and") as found:
         connection_limits(descriptors, 2)
     needed = int(str(found.value).partition(" needs ")[2].partition(",")[0])
     assert all(connection_limits(number, 2).clients >= CONNECTIONS_MIN for number in range(needed, 300))

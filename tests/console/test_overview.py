@@ -20,16 +20,18 @@ RUNNING = {
 
 def test_it_tells_how_the_node_and_its_cell_are() -> None:
     text = render_overview(RUNNING, serves=True)
-    expected = ["<title>node 2 of shop</title>", "Loggos 0.1.0; serves", "12,345", "10.0.0.1:2181", "not known yet", "/status"]
+    expected = ["<title>node 2 of shop</title>", "Loggos 0.1.0; serving", "12,345", "10.0.0.1:2181", "not known yet", "/status"]
     assert [words for words in expected if words not in text] == []
-    assert "leads</td>" in text.partition("10.0.0.1:2181")[2].partition("</tr>")[0]
-    assert "this one" in text.partition("10.0.0.2:2181")[2].partition("</tr>")[0]
+    assert "leader</td>" in text.partition("10.0.0.1:2181")[2].partition("</tr>")[0]
+    assert "this node" in text.partition("10.0.0.2:2181")[2].partition("</tr>")[0]
     assert text.count("no connection</td>") == 1 and "no connection" in text.partition("not known yet")[2]
     assert "Writes are stopped" not in text
 
 
 def test_a_full_disk_is_told() -> None:
-    assert "Writes are refused, but reads continue: no room" in render_overview({**RUNNING, "writes_refused": "no room"}, serves=True)
+    assert "Writes are refused, but reads continue: no room" in render_overview(
+        {**RUNNING, "writes_refused": "no room"}, serves=True
+    )
 
 
 def test_a_node_that_starts_has_a_page_too() -> None:

@@ -105,10 +105,13 @@ def test_why_a_client_was_refused_or_cut_off_is_said_and_an_ordinary_end_is_not(
         run()
     assert events(caplog) == [
         ("client refused", "too many connections"),
-        ("client of another history", "the client has seen zxid 0x3e7, but the cluster is at 0x5: it was wiped, restored or replaced"),
-        ("client refused", "an unknown session, or a wrong password"),
-        ("bad frame", "a request's length is impossible"),
-        ("authentication failed", "an authentication scheme that is not known, or a request that cannot be read"),
+        (
+            "client of another history",
+            "the client has seen zxid 0x3e7, but the cluster is at 0x5: it was wiped, restored or replaced",
+        ),
+        ("client refused", "unknown session or wrong password"),
+        ("bad frame", "invalid request length"),
+        ("authentication failed", "unknown authentication scheme, or malformed auth request"),
         ("clients disconnected", "a reason"),
         *[("client disconnected", "a reason")] * 4,
     ]
