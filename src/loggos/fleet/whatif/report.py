@@ -8,9 +8,8 @@ from typing import Any, Final, NamedTuple
 
 from loggos.fleet.whatif.replay import ReplayOutcome, UsageSample
 from loggos.fleet.whatif.trace import Trace
-from loggos.lib.charts.charts import Bar, bar_chart
+from loggos.lib.charts.charts import Bar, Line, bar_chart, line_chart
 from loggos.lib.charts.page import page
-from loggos.lib.charts.plots import Line, line_chart
 
 PLOTTED_MAX: Final = 6  # lines per plot: the number of colors in the style
 

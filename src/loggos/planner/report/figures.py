@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from loggos.lib.charts import plots
-from loggos.lib.charts.plots import Line, ReferenceLine, StackedBar
+from loggos.lib.charts import charts
+from loggos.lib.charts.charts import Line, ReferenceLine, StackedBar
 from loggos.planner.maths import usl
 from loggos.planner.plan import capacity
 from loggos.planner.plan.formatting import format_number
@@ -72,7 +72,7 @@ def load_plot(
         low, high = [one.low for one in path], [one.high for one in path]
         band = [Line("expected", [(at, value) for at, value, _, _ in path], low, high, dashed=True)]
         label = "load over the months ahead"
-        return Plot(plots.line_chart(label, band, "months from now", "requests/s", levels, moments=moments), words)
+        return Plot(charts.line_chart(label, band, "months from now", "requests/s", levels, moments=moments), words)
     span = outlook.forecast[-1][0] - (outlook.history or outlook.forecast)[0][0]
     each, each_ahead = (rows_per_span(span / POINTS_MAX, rows) for rows in (outlook.history, outlook.forecast))
     lines = [Line("measured", downsample_max(outlook.history, each))] if outlook.history else []
@@ -82,7 +82,7 @@ def load_plot(
         lines.append(Line("with the stated growth", [(at, value) for at, value, _, _ in path], dashed=True))
     words += f" Each measured point is the highest of {each} values." if each > 1 else ""
     named = date_ticks(lines[0].points[0][0], ahead[-1][0])
-    drawn = plots.line_chart("load over time", lines, "", "requests/s", levels, outlook.say, x_ticks=named, moments=moments)
+    drawn = charts.line_chart("load over time", lines, "", "requests/s", levels, outlook.say, x_ticks=named, moments=moments)
     return Plot(drawn, words)
 
 
@@ -158,7 +158,7 @@ def latency_plot(plan: Plan) -> Plot | None:
     )
     words += f" {format_number(best.after_loss_ms.value)} ms after failures; the objective is {objective.latency_ms:g} ms."
     levels = [ReferenceLine("objective", objective.latency_ms)]
-    return Plot(plots.line_chart("latency against load", lines, "requests/s", f"{objective.words}, ms", levels), words)
+    return Plot(charts.line_chart("latency against load", lines, "requests/s", f"{objective.words}, ms", levels), words)
 
 
 def cost_plot(plan: Plan) -> Plot:
@@ -166,7 +166,7 @@ def cost_plot(plan: Plan) -> Plot:
     rows = [cost_bar(plan, option) for option in plan.options[:OPTIONS_SHOWN_MAX]]
     parts = ("serves the load", "redundancy")
     words = "The monthly cost of each option, split into the nodes that serve the load and those added for redundancy."
-    return Plot(plots.stacked_bar_chart("cost of the options", parts, rows, f" {plan.intent.currency}"), words)
+    return Plot(charts.stacked_bar_chart("cost of the options", parts, rows, f" {plan.intent.currency}"), words)
 
 
 def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
@@ -192,4 +192,4 @@ def scaling_plot(plan: Plan) -> Plot | None:
     if isfinite(best.load):
         words += f": the peak is {format_number(best.throughput_per_s)}/s at {format_number(best.load)} {over}"
     measured = list(zip(points.n, points.per_s, strict=True))
-    return Plot(plots.scatter_chart("scalability law", measured, [curve], over, "requests/s"), words + ".")
+    return Plot(charts.scatter_chart("scalability law", measured, [curve], over, "requests/s"), words + ".")

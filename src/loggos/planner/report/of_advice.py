@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from loggos.lib.charts import plots
-from loggos.lib.charts.plots import StackedBar
+from loggos.lib.charts import charts
+from loggos.lib.charts.charts import StackedBar
 from loggos.planner.advise.advice import Advice, ServiceVerdict
 from loggos.planner.advise.requirements import Needs
 from loggos.planner.advise.service_catalog import SERVICES, WRITE_MS
@@ -105,7 +105,7 @@ def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
         )
     parts = (f"from {needs.home_region}", "more from the worst region")
     words = f"Voters in {' + '.join(needs.regions)}, and the network time of a write: consistency is paid in round trips."
-    return Plot(plots.stacked_bar_chart("network time of a write", parts, rows, " ms"), words)
+    return Plot(charts.stacked_bar_chart("network time of a write", parts, rows, " ms"), words)
 
 
 def state_table() -> Table:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from math import isfinite, isnan
 from typing import Final
 
-from loggos.lib.charts.plots import ReferenceLine
+from loggos.lib.charts.charts import ReferenceLine
 from loggos.planner.maths.availability import downtime_s_per_year
 from loggos.planner.plan.crosschecks import crosschecks
 from loggos.planner.plan.fault_tolerance import loss_cases
