@@ -11,7 +11,8 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 from loggos.base.ids import SessionId
 from loggos.coordination import metrics as figures
 from loggos.coordination.commands import ExpireItem, encode_expire
-from loggos.coordination.metrics import COUNTED, Counters
+from loggos.coordination.counters import Counters
+from loggos.coordination.metrics import COUNTED
 from loggos.coordination.service import ServiceOptions
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, encode_buffer

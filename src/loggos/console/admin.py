@@ -13,8 +13,7 @@ from typing import Any, Final
 from loggos.app.build import Node
 from loggos.console.http import ConsoleRequest, ConsoleResponse
 from loggos.coordination.zookeeper import four_letter as words
-from loggos.coordination.zookeeper.connection import ZooKeeperConnection
-from loggos.coordination.zookeeper.server import ZooKeeperServer
+from loggos.coordination.zookeeper.interfaces import ConnectionView, ServerView
 
 COMMANDS_PATH: Final = "/commands/"
 NOT_SERVING: Final = words.NOT_SERVING.strip()
@@ -22,12 +21,12 @@ NOT_SERVING: Final = words.NOT_SERVING.strip()
 CommandResult = dict[str, Any]
 
 
-def monitor(node: Node, server: ZooKeeperServer) -> CommandResult:
+def monitor(node: Node, server: ServerView) -> CommandResult:
     """Return the same values as mntr."""
     return words.monitor_values(server)
 
 
-def configuration(node: Node, server: ZooKeeperServer) -> CommandResult:
+def configuration(node: Node, server: ServerView) -> CommandResult:
     """Return the server's configuration."""
     options = server.service.options
     return {
@@ -42,12 +41,12 @@ def configuration(node: Node, server: ZooKeeperServer) -> CommandResult:
     }
 
 
-def connections(node: Node, server: ZooKeeperServer) -> CommandResult:
+def connections(node: Node, server: ServerView) -> CommandResult:
     """Return each connection with its session and statistics."""
     return {"connections": [{**_brief(one), **_of_session(one)} for one in server.connections], "secure_connections": []}
 
 
-def _brief(connection: ZooKeeperConnection) -> CommandResult:
+def _brief(connection: ConnectionView) -> CommandResult:
     return {
         "remote_socket_address": f"{connection.address}:{connection.port}",
         "outstanding_requests": connection.outstanding,
@@ -56,7 +55,7 @@ def _brief(connection: ZooKeeperConnection) -> CommandResult:
     }
 
 
-def _of_session(connection: ZooKeeperConnection) -> CommandResult:
+def _of_session(connection: ConnectionView) -> CommandResult:
     if not connection.session:
         return {}
     tally = connection.stats
@@ -81,7 +80,7 @@ _SERVER_STATS: Final = (
 )  # fmt: skip
 
 
-def server_stats(node: Node, server: ZooKeeperServer) -> CommandResult:
+def server_stats(node: Node, server: ServerView) -> CommandResult:
     """Return the server's version and statistics."""
     values = words.monitor_values(server)
     found = {name: values[name] for name in _SERVER_STATS}
@@ -89,19 +88,19 @@ def server_stats(node: Node, server: ZooKeeperServer) -> CommandResult:
     return {"version": values["version"], "read_only": False, "server_stats": found, "node_count": values["znode_count"]}
 
 
-def stats(node: Node, server: ZooKeeperServer) -> CommandResult:
+def stats(node: Node, server: ServerView) -> CommandResult:
     """Return the server's statistics and a list of its connections."""
     return {**server_stats(node, server), "connections": [_brief(one) for one in server.connections], "secure_connections": []}
 
 
-def leader(node: Node, server: ZooKeeperServer) -> CommandResult:
+def leader(node: Node, server: ServerView) -> CommandResult:
     """Return the leader's id and address."""
     number = server.service.log.leader
     address, _ = node.config.peer_addresses().get(number, ("", 0))
     return {"is_leader": node.is_leader, "leader_id": int(number), "leader_ip": address}
 
 
-def voting_view(node: Node, server: ZooKeeperServer) -> CommandResult:
+def voting_view(node: Node, server: ServerView) -> CommandResult:
     """Return the voters and their addresses."""
     clients = node.member.client_addresses()
     return {
@@ -117,54 +116,54 @@ def voting_view(node: Node, server: ZooKeeperServer) -> CommandResult:
     }
 
 
-def zabstate(node: Node, server: ZooKeeperServer) -> CommandResult:
+def zabstate(node: Node, server: ServerView) -> CommandResult:
     """Return whether this node votes. Loggos does not use Zab, so the phase is always "broadcast"."""
     is_voter = str(node.config.id) in node.config.voters
     return {"voting": is_voter and not server.service.options.standalone, "zabstate": "broadcast"}
 
 
-def dump(node: Node, server: ZooKeeperServer) -> CommandResult:
+def dump(node: Node, server: ServerView) -> CommandResult:
     """Return the ephemerals by session."""
     owners = [session for session in server.service.machine.sessions.values() if session.ephemerals]
     paths = {str(session.id): [_text(path) for path in session.ephemerals] for session in owners}
     return {"session_id_to_ephemeral_paths": paths}
 
 
-def environment(node: Node, server: ZooKeeperServer) -> CommandResult:
+def environment(node: Node, server: ServerView) -> CommandResult:
     """Return the server's environment."""
     return {"zookeeper.version": words.version(server), **dict(server.service.options.environment)}
 
 
-def is_read_only(node: Node, server: ZooKeeperServer) -> CommandResult:
+def is_read_only(node: Node, server: ServerView) -> CommandResult:
     """Report that the server is not in read-only mode. Without a leader, `command` returns an error instead."""
     return {"read_only": False}
 
 
-def watches(node: Node, server: ZooKeeperServer) -> CommandResult:
+def watches(node: Node, server: ServerView) -> CommandResult:
     """Return the watched paths by session."""
     found = server.service.watches.by_watcher()
     return {"session_id_to_watched_paths": {str(client.session): [_text(path) for path in paths] for client, paths in found}}
 
 
-def watches_by_path(node: Node, server: ZooKeeperServer) -> CommandResult:
+def watches_by_path(node: Node, server: ServerView) -> CommandResult:
     """Return the watching sessions by path."""
     found = server.service.watches.by_path()
     return {"path_to_session_ids": {_text(path): [client.session for client in clients] for path, clients in found}}
 
 
-def watch_summary(node: Node, server: ZooKeeperServer) -> CommandResult:
+def watch_summary(node: Node, server: ServerView) -> CommandResult:
     """Return the number of watches."""
     summary = server.service.watches.summary()
     return {"num_connections": summary.connections, "num_paths": summary.paths, "num_total_watches": summary.watches}
 
 
-def stat_reset(node: Node, server: ZooKeeperServer) -> CommandResult:
+def stat_reset(node: Node, server: ServerView) -> CommandResult:
     """Reset the server's statistics."""
     words.srst(server)
     return {}
 
 
-def connection_stat_reset(node: Node, server: ZooKeeperServer) -> CommandResult:
+def connection_stat_reset(node: Node, server: ServerView) -> CommandResult:
     """Reset the statistics of all connections."""
     words.crst(server)
     return {}
@@ -174,7 +173,7 @@ def _text(path: bytes) -> str:
     return path.decode("utf-8", "replace")
 
 
-COMMANDS: Final[Mapping[str, Callable[[Node, ZooKeeperServer], CommandResult]]] = {
+COMMANDS: Final[Mapping[str, Callable[[Node, ServerView], CommandResult]]] = {
     "configuration": configuration,
     "connection_stat_reset": connection_stat_reset,
     "connections": connections,

@@ -55,8 +55,8 @@ from loggos.coordination.commands import (
     encode_attach,
 )
 from loggos.coordination.container_reaper import ContainerReaper
+from loggos.coordination.counters import Counters
 from loggos.coordination.memory_budget import ClientMemoryBudget
-from loggos.coordination.metrics import Counters
 from loggos.coordination.session_tracker import SessionTracker
 from loggos.coordination.state_machine import CoordinationStateMachine, FastPathResult, encode_stat_reply
 from loggos.coordination.subtree_counter import SubtreeCounter

@@ -15,8 +15,7 @@ The behaviour follows NIOServerCnxn.java and CommitProcessor.java of Apache ZooK
 from __future__ import annotations
 
 import asyncio
-import logging
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from loggos.base.ids import Index, SessionId
 from loggos.base.limits import (
@@ -31,6 +30,7 @@ from loggos.base.limits import (
 )
 from loggos.coordination.commands import Attached, Outcome, encode_single_request
 from loggos.coordination.zookeeper import reads, requests
+from loggos.coordination.zookeeper.close_events import BAD_FRAME, DISCONNECTED, NO_EVENT, REFUSED, log_close
 from loggos.coordination.zookeeper.codec import (
     BATCHED_WRITES,
     INT32,
@@ -45,25 +45,11 @@ from loggos.coordination.zookeeper.codec import (
 from loggos.coordination.zookeeper.connection_stats import ConnectionStats
 from loggos.coordination.zookeeper.handshake import NO_NONCE, Handshake
 from loggos.coordination.zookeeper.input import BLOCKED, BUDGET, LOG_FULL, OUTPUT, PIPELINE, InputBuffer
+from loggos.coordination.zookeeper.interfaces import ConnectionManager
 from loggos.coordination.zookeeper.output import OutputQueue
 from loggos.coordination.zookeeper.queued_read import QueuedRead
-from loggos.coordination.zookeeper.states import (
-    ATTACHING,
-    BAD_FRAME,
-    CLOSED,
-    CONNECTING,
-    DISCONNECTED,
-    ENDING,
-    LIVE,
-    NO_EVENT,
-    REFUSED,
-)
+from loggos.coordination.zookeeper.states import ATTACHING, CLOSED, CONNECTING, ENDING, LIVE
 from loggos.coordination.zookeeper.write_batching import RUN_BYTES_MAX, WriteBatcher
-
-if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.server import ZooKeeperServer
-
-logger = logging.getLogger(__name__)
 
 
 class ZooKeeperConnection(asyncio.Protocol):
@@ -73,12 +59,12 @@ class ZooKeeperConnection(asyncio.Protocol):
     """
 
     __slots__ = (
-        "_dirty", "_gathering", "_reply_overrides", "_pending_bytes", "_waiting", "address", "answered_to", "close_reason", "counters",
-        "server", "established_ms", "generation", "handshake", "input", "output", "port", "batcher", "sequence", "service", "session",
-        "state", "syncs", "stats", "timeout_ms", "heartbeat_pending",
+        "_dirty", "_gathering", "_pending_bytes", "_reply_overrides", "_waiting", "address", "answered_to", "batcher",
+        "close_reason", "counters", "established_ms", "generation", "handshake", "heartbeat_pending", "input", "output", "port",
+        "sequence", "server", "service", "session", "state", "stats", "syncs", "timeout_ms",
     )  # fmt: skip
 
-    def __init__(self, server: ZooKeeperServer) -> None:
+    def __init__(self, server: ConnectionManager) -> None:
         self.server, self.service, self.counters = server, server.service, server.service.counters
         self.state = CONNECTING
         self.address, self.port, self.established_ms = "", 0, 0
@@ -98,7 +84,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.answered_to = 0  # the sequence number of the last write whose reply is queued
         self._reply_overrides: dict[int, bytes] = {}  # by sequence: what to send instead of the reply to a generated write
         self._waiting: list[QueuedRead] = []  # reads that wait for earlier writes
-        self.syncs = 0
+        self.syncs = 0  # unfinished syncs and subtree counts, which later writes wait for
 
     # --- the transport -----------------------------------------------------------------------------------------------------
 
@@ -594,9 +580,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.state = CLOSED
         self.close_reason = reason
         self.counters.connections_closed += 1
-        if event and logger.isEnabledFor(logging.INFO):
-            session = f"{self.session:#x}" if self.session else "none"
-            logger.info(event, {"client": f"{self.address}:{self.port}", "session": session, "why": reason})
+        log_close(event, self.address, self.port, self.session, reason)
         self.output.frames.clear()
         self.input.held.clear()
         self.server.frame_finished(self)

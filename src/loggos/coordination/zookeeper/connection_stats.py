@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.base.interfaces import Clock
-from loggos.coordination.metrics import Counters
+from loggos.coordination.counters import Counters
 from loggos.coordination.zookeeper.codec import OP_CREATE_SESSION
 from loggos.coordination.zookeeper.requests import CLASS_OF, OTHER
 

@@ -8,14 +8,11 @@ ZooKeeper 3.8.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.connection_stats import ConnectionStats
-
-if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.connection import ZooKeeperConnection
-    from loggos.coordination.zookeeper.server import ZooKeeperServer
+from loggos.coordination.zookeeper.interfaces import ConnectionView, ServerView
 
 # Every word that ZooKeeper knows. Any other four bytes are read as a frame length.
 _KNOWN_WORDS: Final = b"conf cons crst dirs dump envi gtmk hash isro lead mntr orst ruok srst srvr stat stmk wchc wchp wchs"
@@ -55,7 +52,7 @@ _PEER_STATES: Final = {
     "observer": "observing - broadcast",
 }
 
-Word = Callable[["ZooKeeperServer"], str]
+Word = Callable[[ServerView], str]
 
 
 def is_known(word: bytes) -> bool:
@@ -63,7 +60,7 @@ def is_known(word: bytes) -> bool:
     return word in KNOWN
 
 
-def answer(server: ZooKeeperServer, word: bytes) -> bytes:
+def answer(server: ServerView, word: bytes) -> bytes:
     """Return the whole response to a known word."""
     name = word.decode("ascii")
     handler = WORDS.get(name)
@@ -82,29 +79,29 @@ def hexadecimal(number: int) -> str:
 # --- the server ----------------------------------------------------------------------------------------------------------
 
 
-def ruok(server: ZooKeeperServer) -> str:
+def ruok(server: ServerView) -> str:
     """Report that the process is running."""
     return "imok"
 
 
-def isro(server: ZooKeeperServer) -> str:
+def isro(server: ServerView) -> str:
     """Report "rw" if the node accepts writes, and otherwise "ro"."""
     return "rw" if server.service.is_serving() and not server.service.write_refusal else "ro"
 
 
-def _latencies_ms(server: ZooKeeperServer) -> tuple[int, float, int]:
+def _latencies_ms(server: ServerView) -> tuple[int, float, int]:
     counters = server.service.counters
     average = counters.latency_total_s * 1000 / counters.latency_count if counters.latency_count else 0.0
     return int(counters.latency_min_s * 1000), round(average, 4), int(counters.latency_max_s * 1000)
 
 
-def version(server: ZooKeeperServer) -> str:
+def version(server: ServerView) -> str:
     """Return the version line: the release and its date."""
     options = server.service.options
     return f"{options.version}, built on {options.built_on}"
 
 
-def _statistics(server: ZooKeeperServer) -> str:
+def _statistics(server: ServerView) -> str:
     service = server.service
     low, average, high = _latencies_ms(server)
     lines = [
@@ -126,18 +123,18 @@ def _statistics(server: ZooKeeperServer) -> str:
     return "".join([line + "\n" for line in lines])
 
 
-def srvr(server: ZooKeeperServer) -> str:
+def srvr(server: ServerView) -> str:
     """Report the server's version, statistics and role."""
     return f"Zookeeper version: {version(server)}\n" + _statistics(server)
 
 
-def stat(server: ZooKeeperServer) -> str:
+def stat(server: ServerView) -> str:
     """Report the same as srvr, with a list of the client connections."""
     clients = "".join([_brief(connection) + "\n" for connection in server.connections])
     return f"Zookeeper version: {version(server)}\nClients:\n{clients}\n" + _statistics(server)
 
 
-def monitor_values(server: ZooKeeperServer) -> dict[str, object]:
+def monitor_values(server: ServerView) -> dict[str, object]:
     """Return the values of mntr, under ZooKeeper's names.
 
     All are numbers except the version and the two states, because some exporters forward every line as a metric. Features that
@@ -187,18 +184,18 @@ def monitor_values(server: ZooKeeperServer) -> dict[str, object]:
     return {name: value for name, value in values.items() if value is not None}
 
 
-def mntr(server: ZooKeeperServer) -> str:
+def mntr(server: ServerView) -> str:
     """Report the monitoring values, one per line."""
     return "".join([f"zk_{key}\t{value}\n" for key, value in monitor_values(server).items()])
 
 
-def srst(server: ZooKeeperServer) -> str:
+def srst(server: ServerView) -> str:
     """Reset the server's statistics."""
     server.service.counters.reset()
     return "Server stats reset.\n"
 
 
-def conf(server: ZooKeeperServer) -> str:
+def conf(server: ServerView) -> str:
     """Report the configuration."""
     options = server.service.options
     values: dict[str, object] = {
@@ -214,7 +211,7 @@ def conf(server: ZooKeeperServer) -> str:
     return "".join([f"{key}={value}\n" for key, value in values.items()])
 
 
-def envi(server: ZooKeeperServer) -> str:
+def envi(server: ServerView) -> str:
     """Report the environment."""
     values = {"zookeeper.version": version(server), **dict(server.service.options.environment)}
     return "Environment:\n" + "".join([f"{key}={value}\n" for key, value in values.items()])
@@ -228,16 +225,16 @@ def operation_name(opcode: int) -> str:
     return _OPERATION_NAMES.get(opcode, "NA")
 
 
-def _peer(connection: ZooKeeperConnection) -> str:
+def _peer(connection: ConnectionView) -> str:
     counts = f"queued={connection.outstanding},recved={connection.stats.received},sent={connection.output.sent}"
     return f" /{connection.address}:{connection.port}[1]({counts}"
 
 
-def _brief(connection: ZooKeeperConnection) -> str:
+def _brief(connection: ConnectionView) -> str:
     return _peer(connection) + ")"
 
 
-def _detail(connection: ZooKeeperConnection) -> str:
+def _detail(connection: ConnectionView) -> str:
     if not connection.session:
         return _brief(connection)
     service, stats = connection.service, connection.stats
@@ -251,12 +248,12 @@ def _detail(connection: ZooKeeperConnection) -> str:
     )
 
 
-def cons(server: ZooKeeperServer) -> str:
+def cons(server: ServerView) -> str:
     """Report each connection with its session and statistics."""
     return "".join([_detail(connection) + "\n" for connection in server.connections]) + "\n"
 
 
-def crst(server: ZooKeeperServer) -> str:
+def crst(server: ServerView) -> str:
     """Reset the statistics of all connections."""
     for connection in server.connections:
         last = connection.stats
@@ -266,7 +263,7 @@ def crst(server: ZooKeeperServer) -> str:
     return "Connection stats reset.\n"
 
 
-def dump(server: ZooKeeperServer) -> str:
+def dump(server: ServerView) -> str:
     """Report the sessions and their ephemerals. Expiry times are left out, because only the leader knows them."""
     sessions = server.service.machine.sessions
     owners = [session for session in sessions.values() if session.ephemerals]
@@ -284,13 +281,13 @@ def dump(server: ZooKeeperServer) -> str:
 # --- watches -------------------------------------------------------------------------------------------------------------
 
 
-def wchs(server: ZooKeeperServer) -> str:
+def wchs(server: ServerView) -> str:
     """Report the number of watches."""
     summary = server.service.watches.summary()
     return f"{summary.connections} connections watching {summary.paths} paths\nTotal watches:{summary.watches}\n"
 
 
-def wchc(server: ZooKeeperServer) -> str:
+def wchc(server: ServerView) -> str:
     """Report the watched paths by session."""
     lines = []
     for client, paths in server.service.watches.by_watcher():
@@ -299,7 +296,7 @@ def wchc(server: ZooKeeperServer) -> str:
     return "".join([line + "\n" for line in lines]) + "\n"
 
 
-def wchp(server: ZooKeeperServer) -> str:
+def wchp(server: ServerView) -> str:
     """Report the watching sessions by path."""
     lines = []
     for path, clients in server.service.watches.by_path():

@@ -15,13 +15,14 @@ The behaviour follows ZooKeeperServer.processConnectRequest of Apache ZooKeeper 
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from loggos.base.errors import FrameError, OverloadedError
 from loggos.base.ids import Index, SessionId
 from loggos.base.limits import CONNECT_FRAME_BYTES_MAX
 from loggos.coordination.commands import Attached
 from loggos.coordination.zookeeper import four_letter
+from loggos.coordination.zookeeper.close_events import NO_EVENT, REFUSED
 from loggos.coordination.zookeeper.codec import (
     PASSWORD_BYTES,
     ConnectRequest,
@@ -29,11 +30,9 @@ from loggos.coordination.zookeeper.codec import (
     frame_length,
     read_connect,
 )
+from loggos.coordination.zookeeper.interfaces import ManagedConnection
 from loggos.coordination.zookeeper.read_only import ReadOnlySession
-from loggos.coordination.zookeeper.states import ATTACHING, CONNECTING, NO_EVENT, REFUSED
-
-if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+from loggos.coordination.zookeeper.states import ATTACHING, CONNECTING
 
 logger = logging.getLogger(__name__)
 
@@ -48,7 +47,7 @@ class Handshake:
 
     __slots__ = ("_connection", "_has_foreign_history", "_read_only", "_reader", "_service", "nonce")
 
-    def __init__(self, connection: ZooKeeperConnection) -> None:
+    def __init__(self, connection: ManagedConnection) -> None:
         self._connection, self._service = connection, connection.service
         self._read_only: bool | None = None
         self._reader: ReadOnlySession | None = None

@@ -10,7 +10,7 @@ import asyncio
 from typing import cast
 
 from loggos.base.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_PAUSE_BYTES
-from loggos.coordination.metrics import Counters
+from loggos.coordination.counters import Counters
 
 
 class OutputQueue:

@@ -9,11 +9,12 @@ The behaviour follows ReadOnlyZooKeeperServer.java and ReadOnlyRequestProcessor.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from loggos.base.ids import SessionId
 from loggos.base.limits import CLIENT_OUTPUT_PAUSE_BYTES, JUTE_FRAME_BYTES_MAX
 from loggos.coordination.zookeeper import requests
+from loggos.coordination.zookeeper.close_events import NO_EVENT
 from loggos.coordination.zookeeper.codec import (
     NOT_READ_ONLY,
     OP_AUTH,
@@ -29,10 +30,8 @@ from loggos.coordination.zookeeper.codec import (
     encode_connect_reply,
     encode_reply,
 )
-from loggos.coordination.zookeeper.states import NO_EVENT, READ_ONLY
-
-if TYPE_CHECKING:
-    from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+from loggos.coordination.zookeeper.interfaces import ManagedConnection
+from loggos.coordination.zookeeper.states import READ_ONLY
 
 _REFUSED: Final = (WRITE_OPS - {OP_AUTH, OP_CLOSE_SESSION}) | {OP_SYNC, OP_RECONFIG}
 _IDS: Final = 1 << 62
@@ -43,7 +42,7 @@ class ReadOnlySession:
 
     __slots__ = ("_connection",)
 
-    def __init__(self, connection: ZooKeeperConnection, request: ConnectRequest) -> None:
+    def __init__(self, connection: ManagedConnection, request: ConnectRequest) -> None:
         """Send the connect reply. A client keeps a session that the node knows; any other gets a negative id, which no session
         has.
         """

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 from loggos.base.errors import FrameError
 from loggos.coordination.acl import DIGEST, IP, SUPER
 from loggos.coordination.zookeeper import reads
+from loggos.coordination.zookeeper.close_events import AUTHENTICATION_FAILED
 from loggos.coordination.zookeeper.codec import (
     AUTH_FAILED,
     BATCHED_WRITES,
@@ -34,7 +35,6 @@ from loggos.coordination.zookeeper.codec import (
     encode_buffer,
     encode_reply,
 )
-from loggos.coordination.zookeeper.states import AUTHENTICATION_FAILED
 
 
 class RequestingClient(reads.ReadingClient, Protocol):

@@ -14,8 +14,10 @@ from itertools import islice
 from loggos.base.interfaces import Network, Server
 from loggos.base.limits import CATCH_UP_WAIT_MS, CATCH_UP_WAIT_MS_MAX, CONNECT_DEADLINE_MS, IDLE_CONNECTION_SCAN_MAX
 from loggos.coordination.service import CoordinationService
+from loggos.coordination.zookeeper.close_events import NO_EVENT, REFUSED
 from loggos.coordination.zookeeper.connection import ZooKeeperConnection
-from loggos.coordination.zookeeper.states import CONNECTING, NO_EVENT, REFUSED
+from loggos.coordination.zookeeper.interfaces import ManagedConnection
+from loggos.coordination.zookeeper.states import CONNECTING
 
 
 class ZooKeeperServer:
@@ -23,17 +25,17 @@ class ZooKeeperServer:
 
     def __init__(self, service: CoordinationService) -> None:
         self.service = service
-        self.connections: dict[ZooKeeperConnection, None] = {}
+        self.connections: dict[ManagedConnection, None] = {}
         self.port = 0
         self.started_s = service.clock.monotonic()
         self.catch_up_wait_s = CATCH_UP_WAIT_MS / 1000  # how long a client that is ahead of this node may wait
         self._by_address: dict[str, int] = {}
         self._servers: list[Server] = []
         # Deadlines by connection. All entries of a dict have the same timeout, so the first entry is due first.
-        self._handshaking: dict[ZooKeeperConnection, float] = {}
-        self._lingering: dict[ZooKeeperConnection, float] = {}
-        self._read_only: dict[ZooKeeperConnection, None] = {}
-        self._partial_frames: dict[ZooKeeperConnection, float] = {}  # connections with an incomplete request
+        self._handshaking: dict[ManagedConnection, float] = {}
+        self._lingering: dict[ManagedConnection, float] = {}
+        self._read_only: dict[ManagedConnection, None] = {}
+        self._partial_frames: dict[ManagedConnection, float] = {}  # connections with an incomplete request
         service.tick_hooks.append(self.sweep)
 
     async def listen(self, network: Network, host: str, port: int) -> Server:
@@ -69,7 +71,7 @@ class ZooKeeperServer:
 
     # --- connection tracking ----------------------------------------------------------------------------------------------------
 
-    def admit(self, connection: ZooKeeperConnection) -> bool:
+    def admit(self, connection: ManagedConnection) -> bool:
         """Track a new connection. Return False if it exceeds a limit and must be closed."""
         options = self.service.options
         here = self._by_address.get(connection.address, 0)
@@ -97,7 +99,7 @@ class ZooKeeperServer:
                 return True
         return False
 
-    def remove(self, connection: ZooKeeperConnection) -> None:
+    def remove(self, connection: ManagedConnection) -> None:
         """Stop tracking a connection whose socket has closed."""
         if connection not in self.connections:
             return
@@ -113,11 +115,11 @@ class ZooKeeperServer:
         else:
             del self._by_address[connection.address]
 
-    def handshake_done(self, connection: ZooKeeperConnection) -> None:
+    def handshake_done(self, connection: ManagedConnection) -> None:
         """Cancel the handshake deadline of a connection whose connect request has been answered."""
         self._handshaking.pop(connection, None)
 
-    def track_read_only(self, connection: ZooKeeperConnection) -> None:
+    def track_read_only(self, connection: ManagedConnection) -> None:
         """Track a read-only connection, which is closed once a leader is known."""
         self.handshake_done(connection)
         self._read_only[connection] = None
@@ -126,20 +128,20 @@ class ZooKeeperServer:
         """Adapt `catch_up_wait_s` to the time that a read barrier took."""
         self.catch_up_wait_s = min(max(2 * seconds, CATCH_UP_WAIT_MS / 1000), CATCH_UP_WAIT_MS_MAX / 1000)
 
-    def linger(self, connection: ZooKeeperConnection) -> None:
+    def linger(self, connection: ManagedConnection) -> None:
         """Give the client of a closed connection some time to read its remaining output."""
         self._handshaking.pop(connection, None)
         self._lingering[connection] = self._deadline_s()
 
-    def frame_started(self, connection: ZooKeeperConnection) -> None:
+    def frame_started(self, connection: ManagedConnection) -> None:
         """Start the deadline for completing a partial request."""
         self._partial_frames[connection] = self.service.clock.monotonic() + self.service.options.frame_deadline_ms / 1000
 
-    def frame_finished(self, connection: ZooKeeperConnection) -> None:
+    def frame_finished(self, connection: ManagedConnection) -> None:
         """Cancel the deadline of a partial request."""
         self._partial_frames.pop(connection, None)
 
-    def reading_resumed(self, connection: ZooKeeperConnection) -> None:
+    def reading_resumed(self, connection: ManagedConnection) -> None:
         """Restart the deadline of a partial request, because the client could not send while reading was paused."""
         if self._partial_frames.pop(connection, None) is not None:
             self.frame_started(connection)
@@ -162,7 +164,7 @@ class ZooKeeperServer:
             else:
                 connection.close("timed out waiting for the rest of a request", abort=True)
 
-    def _due(self, waiting: dict[ZooKeeperConnection, float], now_s: float) -> list[ZooKeeperConnection]:
+    def _due(self, waiting: dict[ManagedConnection, float], now_s: float) -> list[ManagedConnection]:
         due = []
         for connection, deadline_s in waiting.items():
             if deadline_s > now_s:

@@ -1,4 +1,4 @@
-"""The states of a client connection, and the events that are logged when it closes."""
+"""The states of a client connection. They are ordered, and a connection only moves forward."""
 
 from __future__ import annotations
 
@@ -10,10 +10,3 @@ READ_ONLY: Final = 2  # served in read-only mode, without an attached session
 LIVE: Final = 3
 ENDING: Final = 4  # no more requests are read; the outstanding ones are answered, and then the connection closes
 CLOSED: Final = 5
-
-# The event that is logged when a connection closes. A regular close is not logged.
-DISCONNECTED: Final = "client disconnected"
-REFUSED: Final = "client refused"
-BAD_FRAME: Final = "bad frame"
-AUTHENTICATION_FAILED: Final = "authentication failed"
-NO_EVENT: Final = ""

@@ -1,0 +1,115 @@
+"""The interfaces between the ZooKeeper server, its connections, and the code that works on them.
+
+Monitoring (the four-letter words, the admin commands and the metrics) uses the two views. The handshake and read-only mode use
+`ManagedConnection`, and a connection uses `ConnectionManager`. So none of them imports the class that owns it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Protocol
+
+from loggos.base.ids import SessionId
+from loggos.coordination.counters import Counters
+from loggos.coordination.memory_budget import BudgetedConnection
+from loggos.coordination.service import CoordinationService
+from loggos.coordination.zookeeper.connection_stats import ConnectionStats
+from loggos.coordination.zookeeper.input import InputBuffer
+from loggos.coordination.zookeeper.output import OutputQueue
+from loggos.coordination.zookeeper.requests import RequestingClient
+
+
+class ConnectionView(Protocol):
+    """What monitoring reports about a connection. `syncs` counts its unfinished syncs and subtree counts."""
+
+    service: CoordinationService
+    counters: Counters
+    address: str
+    port: int
+    established_ms: int
+    session: SessionId
+    timeout_ms: int
+    syncs: int
+    stats: ConnectionStats
+    output: OutputQueue
+
+    @property
+    def outstanding(self) -> int:
+        """The number of requests that were accepted and not answered yet."""
+
+
+class ServerView(Protocol):
+    """What monitoring reports about the server."""
+
+    service: CoordinationService
+    port: int
+    started_s: float
+
+    @property
+    def connections(self) -> Collection[ConnectionView]:
+        """The open connections, oldest first."""
+
+    def outstanding(self) -> int:
+        """Return the number of unanswered requests of all connections."""
+
+
+class ManagedConnection(ConnectionView, RequestingClient, BudgetedConnection, Protocol):
+    """What the server and the handshake need from a connection. `state` is one of the constants in states.py."""
+
+    server: ConnectionManager
+    state: int
+    input: InputBuffer
+
+    def start_session(self, reply: bytes) -> None:
+        """Send the connect reply, and start processing requests."""
+
+    def end_session(self, reply: bytes) -> None:
+        """Close the session through the log, then send `reply` and close the connection."""
+
+    def queue(self, frame: bytes) -> None:
+        """Queue a frame for sending."""
+
+    def reject_input(self, reason: str) -> None:
+        """Close the connection because of a malformed frame."""
+
+    def close(self, reason: str, *, abort: bool = False, event: str = ...) -> None:
+        """Send the queued output, or with `abort` drop it, and close the connection. `event` is what gets logged."""
+
+
+class ConnectionManager(ServerView, Protocol):
+    """What a connection and its handshake need from the server, which enforces the limits and the deadlines."""
+
+    catch_up_wait_s: float
+
+    def admit(self, connection: ManagedConnection) -> bool:
+        """Track a new connection. Return False if it exceeds a limit and must be closed."""
+
+    def remove(self, connection: ManagedConnection) -> None:
+        """Stop tracking a connection whose socket has closed."""
+
+    def handshake_done(self, connection: ManagedConnection) -> None:
+        """Cancel the handshake deadline."""
+
+    def track_read_only(self, connection: ManagedConnection) -> None:
+        """Close the connection once a leader is known."""
+
+    def linger(self, connection: ManagedConnection) -> None:
+        """Start the deadline for reading the remaining output of a closed connection."""
+
+    def frame_started(self, connection: ManagedConnection) -> None:
+        """Start the deadline for completing a partial request."""
+
+    def frame_finished(self, connection: ManagedConnection) -> None:
+        """Cancel the deadline of a partial request."""
+
+    def reading_resumed(self, connection: ManagedConnection) -> None:
+        """Restart the deadline of a partial request."""
+
+    def record_catch_up(self, seconds: float) -> None:
+        """Adapt `catch_up_wait_s` to the time that a read barrier took."""
+
+    def loop_soon(self, callback: Callable[[], None]) -> None:
+        """Run a callback in the next loop turn."""
+
+    def loop_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Run a callback after a delay."""
