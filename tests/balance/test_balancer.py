@@ -258,7 +258,7 @@ def test_policy_hears_everything() -> None:
 
 def test_end_points_are_checked() -> None:
     balancer = Balancer(Recording(), Random(1))
-    with pytest.raises(ConfigError, match="'a' is there twice"):
+    with pytest.raises(ConfigError, match="'a' is listed twice"):
         balancer.update([Endpoint("a"), Endpoint("b"), Endpoint("a")], 0.0)
     for weight in (0.0, -1.0, float("nan"), float("inf")):
         with pytest.raises(ConfigError, match="'a' has weight"):

@@ -73,7 +73,7 @@ async def test_many_calls_at_once_share_the_threads_of_the_connection(hosts: str
 @in_loop
 async def test_no_server_is_an_error_and_leaves_nothing_running() -> None:
     before = threading.active_count()
-    with pytest.raises(ConnectError, match="no ZooKeeper-compatible server answered"):
+    with pytest.raises(ConnectError, match="no ZooKeeper-compatible server responded"):
         await connect_async(f"127.0.0.1:{free_port()}", connect_timeout_s=0.3)
     assert threading.active_count() <= before + 1  # the loop's own, which waited for the end
 

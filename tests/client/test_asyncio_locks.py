@@ -144,7 +144,7 @@ async def test_lost_reply_to_the_creation_and_cancelled(hosts: str, proxy: Proxy
 async def test_block_is_cancelled_when_the_lock_is_lost(hosts: str, path: str) -> None:
     async with connect_async(hosts) as one, connect_async(hosts) as two:
         reached = []
-        with pytest.raises(LockLost, match="another may hold it"):
+        with pytest.raises(LockLost, match="another client may hold it"):
             async with one.lock(path) as held:
                 await two._context.driver.call(two.kazoo.delete_async, held.path)
                 await asyncio.Event().wait()

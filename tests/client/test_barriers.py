@@ -70,7 +70,7 @@ def test_parties_enter_and_leave_together_round_after_round(connect: Connect, pa
 
 def test_party_that_waits_in_vain_withdraws(connect: Connect, path: str) -> None:
     one, two = connect(), connect()
-    with pytest.raises(BarrierTimeout, match=r"1 of 2 were; this one has withdrawn"):
+    with pytest.raises(BarrierTimeout, match=r"1 of 2 entered; this party has withdrawn"):
         one.double_barrier(path, parties=2).enter(0.1)
     assert one.kazoo.get_children(path) == []
     barriers = [cluster.double_barrier(path, parties=2) for cluster in (one, two)]
@@ -80,7 +80,7 @@ def test_party_that_waits_in_vain_withdraws(connect: Connect, path: str) -> None
     for thread in entering:
         thread.join(60)
     assert len(one.kazoo.get_children(path)) == 2
-    with pytest.raises(ClientError, match="give 1 to"):
+    with pytest.raises(ClientError, match="use 1 to"):
         one.double_barrier(path, parties=0)
 
 

@@ -70,16 +70,16 @@ def test_what_the_type_refuses_is_not_written(connect: Connect, path: str) -> No
         ({"rate_limit": "5"}, "rateLimit: expected int, got str"),
         ({"rate_limit": 0}, "rateLimit: expected int >= 1"),
         ({"hosts": ["a", 1]}, r"hosts\[1\]: expected str, got int"),
-        ({"rate_limits": 1}, "no 'rate_limits'; there is rate_limit"),
-        ({"hosts": object()}, "JSON cannot hold"),
-        ({"hosts": ["x" * 1_000_000]}, "a node holds 1000000"),
+        ({"rate_limits": 1}, "unknown setting 'rate_limits'; use rate_limit"),
+        ({"hosts": object()}, "cannot serialize the value as JSON"),
+        ({"hosts": ["x" * 1_000_000]}, "znode limit of 1,000,000"),
     ]
     for change, words in refusals:
         with pytest.raises(ConfigError, match=f"nothing was written to {path}.*{words}"):
             strict.update({"hosts": ["b"], **change})
     assert strict.value == Strict(5, ["a"]) and strict.version == 0
     assert shop.value == Shop()
-    with pytest.raises(ClientError, match="give a dataclass"):
+    with pytest.raises(ClientError, match="use a dataclass"):
         cluster.config(path, int)
 
 

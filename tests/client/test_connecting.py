@@ -23,7 +23,7 @@ def test_addresses_as_people_write_them(given: Any) -> None:
 
 @pytest.mark.parametrize("given", [None, "", " ", 2181, "http://127.0.0.1:2181", "zk://a:1", "a:1;b:2", "a:b", "::1"])
 def test_what_is_no_address_is_refused_at_once(given: Any) -> None:
-    with pytest.raises(ClientError, match=r"give host:port,host:port \(IPv6 as \[::1\]:2181\)"):
+    with pytest.raises(ClientError, match=r"use host:port,host:port \(IPv6 as \[::1\]:2181\)"):
         loggos.connect(given)
 
 
@@ -47,7 +47,7 @@ def test_who_never_greets_is_left_when_the_time_is_up() -> None:
 def test_lock_in_a_chroot_that_is_not_there_is_refused_with_the_reason(
     connect: Callable[..., Cluster], hosts: str, path: str
 ) -> None:
-    with pytest.raises(LockRefused, match="if the address ends in a path, make that one first"):
+    with pytest.raises(LockRefused, match="if the address has a chroot, create that first"):
         connect(f"{hosts}{path}/deeper").lock("/locks/report").acquire()
 
 
@@ -55,7 +55,7 @@ def test_who_waits_for_itself_is_told_so(connect: Callable[..., Cluster], path: 
     """A cell of a notebook that is run twice."""
     one, two = connect(), connect()
     held = one.lock(path).acquire()
-    with pytest.raises(LockTimeout, match="that is this very connection"):
+    with pytest.raises(LockTimeout, match="the holder is this connection"):
         one.lock(path).acquire(timeout=0)
     with pytest.raises(LockTimeout, match="wait longer"):
         two.lock(path).acquire(timeout=0)
@@ -65,6 +65,6 @@ def test_who_waits_for_itself_is_told_so(connect: Callable[..., Cluster], path: 
 
 def test_counter_takes_whole_numbers_alone(connect: Callable[..., Cluster], path: str) -> None:
     counter: Any = connect().counter(path)
-    with pytest.raises(ClientError, match="whole numbers"):
+    with pytest.raises(ClientError, match="must be an integer"):
         counter.add(1.5)
     assert counter.value == 0

@@ -101,7 +101,7 @@ def without_rights(connect: Connect, path: str) -> Cluster:
 
 def test_missing_right_is_named(connect: Connect, path: str) -> None:
     other = without_rights(connect, path)
-    with pytest.raises(LockRefused, match=r"has no right to do so.*auth=") as failed:
+    with pytest.raises(LockRefused, match=r"permission denied.*auth=") as failed:
         other.lock(f"{path}/a").acquire()
     assert isinstance(failed.value, NoAuthError) and isinstance(failed.value, LockError)
 
@@ -125,7 +125,7 @@ REFUSED: dict[str, Callable[[Cluster, str], object]] = {
 def test_whatever_is_refused_is_refused_in_words(connect: Connect, path: str, what: str) -> None:
     """The protocol's own errors have no text at all."""
     other = without_rights(connect, path)
-    with pytest.raises(Refused, match=rf"{path}.*has no right to do so.*auth=") as failed:
+    with pytest.raises(Refused, match=rf"{path}.*permission denied.*auth=") as failed:
         REFUSED[what](other, path)
     assert isinstance(failed.value, NoAuthError)
 
@@ -154,11 +154,11 @@ def test_limits_are_named(connect: Connect, path: str) -> None:
     cluster = connect()
     run_sync(ensure_container(cluster._context.driver, f"{path}/orders"))
     full = run_sync(explain_lock_error(cluster._context.driver, f"{path}/orders/17", QuotaExceededError()))
-    assert f"{path}/orders has 0 children, and may have no more" in str(full)
+    assert f"{path}/orders has 0 children, which is the limit" in str(full)
     assert isinstance(full, QuotaExceededError)
     session = run_sync(explain_lock_error(cluster._context.driver, f"{path}/orders", QuotaExceededError()))
-    assert "or this session has all the ephemeral nodes" in str(session)
-    assert "takes no such path (5001 bytes" in str(
+    assert "or this session has reached its limit of ephemeral znodes" in str(session)
+    assert "invalid path (5001 bytes" in str(
         run_sync(explain_lock_error(cluster._context.driver, "/" + "a" * 5000, BadArgumentsError()))
     )
     with pytest.raises(ClientError, match="identifier of 600,000 bytes"):

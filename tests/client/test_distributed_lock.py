@@ -47,7 +47,7 @@ def test_acquire_and_release(new_lock: Callable[[], DistributedLock]) -> None:
     two.release()
     with one:
         assert two.acquire(timeout=0) is False
-    with one, pytest.raises(LockError, match="re-entrant"):
+    with one, pytest.raises(LockError, match="not reentrant"):
         one.acquire()
     assert two.acquire(timeout=0) is True  # the refused one left nothing behind
 
@@ -294,5 +294,5 @@ def test_preloaded_object_makes_no_thread_lock_before_it_connects(new_lock: Call
 def test_no_server_is_one_clear_error_and_can_be_tried_again() -> None:
     lock = DistributedLock(f"127.0.0.1:{free_port()}", timeout_s=2.0, connect_timeout_s=0.5)
     for _ in range(2):
-        with pytest.raises(ConnectError, match="no ZooKeeper-compatible server answered"):
+        with pytest.raises(ConnectError, match="no ZooKeeper-compatible server responded"):
             lock.acquire()

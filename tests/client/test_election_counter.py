@@ -227,7 +227,7 @@ def test_counter_survives_the_end_of_its_session(connect: Connect, hosts: str, p
 def test_what_is_no_counter_is_refused(connect: Connect, path: str) -> None:
     cluster = connect()
     cluster.kazoo.create(path, b"hello", makepath=True)
-    with pytest.raises(ClientError, match="no number"):
+    with pytest.raises(ClientError, match="not an integer"):
         cluster.counter(path).add()
 
 
@@ -246,7 +246,7 @@ def test_closed_and_forked_connections_say_so(connect: Connect, path: str) -> No
         try:
             cluster.lock(path).acquire(timeout=1)
         except ConnectError as error:
-            os._exit(7 if "made by the parent process" in str(error) else 1)
+            os._exit(7 if "belongs to the parent process" in str(error) else 1)
         finally:
             os._exit(1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
@@ -262,7 +262,7 @@ def test_closed_and_forked_connections_say_so(connect: Connect, path: str) -> No
     "bad", ["locks/a", "/", "/a//b", "/a/", "/a/../b", "", "/a\0", "/a\n", "/a\ud800", "/\U0001f512", b"/a", None]
 )
 def test_bad_paths_are_refused_before_anything_is_sent(connect: Connect, bad: Any) -> None:
-    with pytest.raises(ClientError, match="no path"):
+    with pytest.raises(ClientError, match="invalid path"):
         connect().lock(bad)
 
 

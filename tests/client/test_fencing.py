@@ -125,7 +125,7 @@ def test_server_refuses_a_stale_holder_that_believes_in_itself(connect: Connect,
     two.kazoo.delete(held.path)
     careless = GuardedTransaction(one._context.driver, Careless(held))
     careless.set(f"{path}-data", b"stale")
-    with pytest.raises(LockLost, match="refused"):
+    with pytest.raises(LockLost, match="rejected"):
         careless.commit()
     assert two.kazoo.get(f"{path}-data")[0] == b"0"
 
@@ -159,7 +159,7 @@ def test_guarded_write_that_no_server_takes_is_refused_in_words(connect: Connect
         together = held.transaction()
         together.set(path, b"small")
         together.create(f"{path}/large", bytes(1_100_000))
-        with pytest.raises(WriteRefused, match=r"nothing was written: the request has 1,1.*servers take 1,048,575") as refused:
+        with pytest.raises(WriteRefused, match=r"nothing was written: the request has 1,1.*limit is 1,048,575") as refused:
             together.commit()
         assert refused.value.position == 1
         held.check()
@@ -170,7 +170,7 @@ def test_guarded_write_that_no_server_takes_is_refused_in_words(connect: Connect
 def test_guarded_write_at_what_is_no_path_costs_no_connection(connect: Connect, path: str, write: str) -> None:
     cluster = connect()
     with cluster.lock(path) as held:
-        with pytest.raises(ClientError, match="servers take no"):
+        with pytest.raises(ClientError, match="is not allowed"):
             getattr(held, write)(f"{path}/{os.fsdecode(bytes([0xFF]))}", b"")
         assert cluster.kazoo.exists(held.path)
         held.check()

@@ -28,7 +28,7 @@ def test_who_did_not_answer_is_tried_last() -> None:
             line.select([connection], [], [], 0)
             line.disconnect()
             assert connection.recv(1) == b"", "whoever waits for it hears that it is over"
-        with pytest.raises(ConnectionRefusedError, match="the others come first"):
+        with pytest.raises(ConnectionRefusedError, match="trying the others first"):
             line.create_connection(address=address, timeout=TIMEOUT_S)
         line.create_connection(address=address, timeout=TIMEOUT_S).close()
 

@@ -65,7 +65,7 @@ def test_only_server_that_hangs_for_a_while_is_taken_back(connect: Connect, prox
     cluster = connect(proxy.hosts, timeout_s=18.0, operation_timeout_s=3.0)
     session = cluster.session_id
     proxy.hang()
-    with pytest.raises(ConnectError, match="no server answered"):
+    with pytest.raises(ConnectError, match="no server responded"):
         cluster.lock(path).contenders()
     proxy.heal()
     wait_until(lambda: cluster.connected and cluster.session_id == session)

@@ -54,7 +54,7 @@ def test_lost_replies_and_bad_paths(connect: Connect, proxy: Proxy, path: str) -
     assert lease.take()
     proxy.lose_reply_to(SET)
     assert lease.take() and proxy.lost == 2
-    with pytest.raises(ClientError, match="no lease"):
+    with pytest.raises(ClientError, match="not a lease"):
         cluster.lease(path, 1).take()
     with pytest.raises(ClientError, match="above 0"):
         cluster.lease(path, 0)

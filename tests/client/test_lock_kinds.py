@@ -145,7 +145,7 @@ def test_readers_beside_curators(connect: Connect, path: str) -> None:
         ours.read_lock(path, names="curator-write").acquire(0)
     with pytest.raises(QueueMixed, match="curator-write"):
         ours.read_lock(path).acquire(60)
-    with pytest.raises(ClientError, match="is not known here: give one of 'kazoo', 'curator-write'"):
+    with pytest.raises(ClientError, match="is not supported here: use one of 'kazoo', 'curator-write'"):
         ours.read_lock(path, names="curator")
 
 
@@ -194,7 +194,7 @@ def test_semaphore_times_out_names_holders_and_leaves_nothing(connect: Connect, 
     waiting.join(60)
     assert not waiting.is_alive()
     wait_until(lambda: len(limit.holders()) == 1)
-    with pytest.raises(ClientError, match="lets nobody in"):
+    with pytest.raises(ClientError, match="invalid number of leases"):
         one.semaphore(path, leases=0)
 
 

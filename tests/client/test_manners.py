@@ -85,7 +85,7 @@ def test_script_holds_its_locks_until_the_processes_that_it_started_have_ended(c
 def test_a_chroot_that_is_not_there_is_told_of(connect: Connect, hosts: str, path: str, caplog: pytest.LogCaptureFixture) -> None:
     def told() -> list[str]:
         said = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
-        return [line for line in said if line.startswith(f"there is no node {path}, in which this connection was to work: ")]
+        return [line for line in said if line.startswith(f"the chroot {path} of this connection does not exist: ")]
 
     connect(hosts + path)
     wait_until(lambda: len(told()) == 1)
@@ -177,7 +177,7 @@ def test_outage_is_told_once_then_rarely_and_its_end(caplog: pytest.LogCaptureFi
         assert len(caplog.records) == 3
         assert "three servers" in caplog.text and "refused" in caplog.text
         logger.connected()
-        assert len(caplog.records) == 4 and "connected again" in caplog.records[-1].getMessage()
+        assert len(caplog.records) == 4 and "reconnected" in caplog.records[-1].getMessage()
         logger.log(logging.WARNING, "something else")
         assert caplog.records[-1].getMessage() == "something else"
 

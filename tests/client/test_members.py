@@ -146,7 +146,7 @@ def test_join_without_a_server_is_an_error_and_stays_without_effect(connect: Con
     one, two = connect(proxy.hosts, operation_timeout_s=1.0), connect()
     team, seen = one.members(path), two.members(path)
     proxy.cut(refuse=True)
-    with pytest.raises(ConnectError, match="no server answers"):
+    with pytest.raises(ConnectError, match="no server responded"):
         team.join(1)
     proxy.heal()
     wait_until(lambda: one.connected)

@@ -44,7 +44,7 @@ def test_in_order_within_a_priority(connect: Connect, path: str) -> None:
     assert one.qsize() == 0
     with pytest.raises(queue.Empty):
         one.get(timeout=0)
-    with pytest.raises(ClientError, match="give 0"):
+    with pytest.raises(ClientError, match="use 0"):
         one.put("", priority=1000)
 
 
@@ -74,7 +74,7 @@ def test_values_of_a_type_and_what_does_not_fit_it(connect: Connect, path: str) 
     assert mails.qsize() == 1
     raw = cluster.queue(path, bytes)
     assert raw.get(5).value == b'{"to":5}'
-    with pytest.raises(ClientError, match="JSON cannot hold"):
+    with pytest.raises(ClientError, match="cannot serialize the value as JSON"):
         cluster.queue(path).put(object())
 
 
@@ -82,11 +82,11 @@ def test_what_no_server_takes_is_refused_before_it_is_sent(connect: Connect, pro
     """Servers end the connection that sends it, and again whenever it is repeated."""
     cluster = connect(proxy.hosts)
     queue = cluster.queue(path, str)
-    with pytest.raises(ClientError, match="a node holds 1,000,000"):
+    with pytest.raises(ClientError, match="znode limit of 1,000,000"):
         queue.put("x" * 1_100_000)
-    with pytest.raises(ClientError, match=f"nothing was put into the queue at {path}.*put fewer at once"):
+    with pytest.raises(ClientError, match=f"nothing was added to the queue at {path}.*put fewer values at once"):
         queue.put_all(["x" * 100_000] * 11)
-    with pytest.raises(ClientError, match="a node holds 1,000,000"):
+    with pytest.raises(ClientError, match="znode limit of 1,000,000"):
         cluster.members(f"{path}/members").join("x" * 1_100_000)
     queue.put_all(["x" * 100_000] * 10)
     assert queue.qsize() == 10 and proxy.connections == 1

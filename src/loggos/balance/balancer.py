@@ -41,8 +41,8 @@ from loggos.base.errors import ConfigError
 class SendRejection(Enum):
     """Why a request must not be sent."""
 
-    OVER_LIMIT = "as many requests are on their way as the concurrency limit allows"
-    TOO_LATE = "the deadline is over, or nearer than most answers take"
+    OVER_LIMIT = "the concurrency limit is reached"
+    TOO_LATE = "the time until the deadline is less than the median latency"
 
 
 class Balancer:
@@ -207,10 +207,12 @@ def check_endpoints(endpoints: Sequence[Endpoint]) -> None:
     seen: dict[str, None] = {}
     for endpoint in endpoints:
         if endpoint.name in seen:
-            raise ConfigError(f"end point {endpoint.name!r} is there twice: give each its own name, or one the weight of both")
+            raise ConfigError(
+                f"endpoint {endpoint.name!r} is listed twice: list it once, with a higher weight for a larger share"
+            )
         if not (isfinite(endpoint.weight) and endpoint.weight > 0):
             raise ConfigError(
-                f"end point {endpoint.name!r} has weight {endpoint.weight!r}: give a number above 0; leave it out to drain it"
+                f"endpoint {endpoint.name!r} has weight {endpoint.weight!r}: use a number above 0, or omit it to drain it"
             )
         seen[endpoint.name] = None
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are opt
 
 T = TypeVar("T")
 _logger = logging.getLogger("loggos.client")
-_ADDRESS_HINT = "give host:port,host:port (IPv6 as [::1]:2181)"
+_ADDRESS_HINT = "use host:port,host:port (IPv6 as [::1]:2181)"
 # kazoo's default reconnect delay grows to a minute, which is longer than a session lasts without a connection.
 _RECONNECT = {"max_tries": -1, "delay": 0.05, "backoff": 2, "max_delay": 1.0, "max_jitter": 0.2}
 
@@ -95,7 +95,7 @@ def make_session(
     """Create a session that is not connected yet. The arguments are those of `connect`."""
     hosts = normalize_hosts(hosts)
     if not is_number(timeout) or timeout <= 0:
-        raise ClientError(f"timeout={timeout!r} is no session timeout: give a number of seconds above 0")
+        raise ClientError(f"invalid session timeout {timeout!r}: use a number of seconds above 0")
     logger = SessionLogger("loggos.client.kazoo")
     logger.servers = hosts
     kazoo_options.setdefault("handler", FailoverHandler(timeout))
@@ -110,7 +110,7 @@ def make_session(
         )
     except TypeError as error:
         options = ", ".join(name for name in kazoo_options if name != "handler")
-        raise ClientError(f"connect() or kazoo's client does not take one of these options: {options}: {error}") from error
+        raise ClientError(f"connect() and KazooClient do not accept one of these options: {options}: {error}") from error
     except ValueError as error:
         raise ClientError(f"cannot connect to {hosts!r}: {error}; {_ADDRESS_HINT}") from error
     return ClientSession(client, timeout, operation_timeout or timeout, logger)
@@ -123,7 +123,7 @@ def normalize_hosts(hosts: str | Iterable[str]) -> str:
     except TypeError:
         found = ""
     if not found or "://" in found:
-        raise ClientError(f"cannot connect to {hosts!r}: these are no addresses; {_ADDRESS_HINT}")
+        raise ClientError(f"cannot connect to {hosts!r}: not a list of addresses; {_ADDRESS_HINT}")
     return found
 
 
@@ -140,8 +140,8 @@ def warn_if_chroot_missing(client: KazooClient) -> None:
 
     def on_reply(found: Any) -> None:
         if found.successful() and found.value is None:
-            hint = f"correct the address, or connect without it and make it: cluster.kazoo.ensure_path({client.chroot!r})"
-            _logger.warning("there is no node %s, in which this connection was to work: %s", client.chroot, hint)
+            hint = f"correct the address, or connect without the chroot and run cluster.kazoo.ensure_path({client.chroot!r})"
+            _logger.warning("the chroot %s of this connection does not exist: %s", client.chroot, hint)
 
     if client.chroot:
         client.exists_async("/").rawlink(on_reply)
@@ -360,21 +360,21 @@ def contender_data(identifier: str) -> bytes:
     """Encode an identifier as the data of a lock node. Raises ClientError if it is too long."""
     data = identifier.encode()
     if len(data) > IDENTIFIER_BYTES_MAX:
-        raise ClientError(f"an identifier of {len(data):,} bytes is too long: {IDENTIFIER_BYTES_MAX:,} are the most")
+        raise ClientError(f"an identifier of {len(data):,} bytes is too long: the limit is {IDENTIFIER_BYTES_MAX:,}")
     return data
 
 
 def resolve_naming(names: str, known: Mapping[str, NodeNaming] = EXCLUSIVE_NAMINGS) -> NodeNaming:
     """Return the naming scheme for a `names=` argument. Raises ClientError if it is not in `known`."""
     if names not in known:
-        raise ClientError(f"names={names!r} is not known here: give one of {', '.join(map(repr, known))}")
+        raise ClientError(f"names={names!r} is not supported here: use one of {', '.join(map(repr, known))}")
     return known[names]
 
 
 def checked_path(path: str) -> str:
     """Return `path` unchanged. Raises ClientError unless it is a valid absolute znode path other than the root."""
-    first, *parts = path.split("/") if isinstance(path, str) else ["no text"]
+    first, *parts = path.split("/") if isinstance(path, str) else ["not a string"]
     if first or not parts or any(part in ("", ".", "..") for part in parts):
-        raise ClientError(f"{path!r} is no path for this: give an absolute one, such as /locks/report")
+        raise ClientError(f"invalid path {path!r}: use an absolute path without a trailing slash, such as /locks/report")
     check_path_characters(path)
     return path

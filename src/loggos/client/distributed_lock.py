@@ -133,7 +133,7 @@ class DistributedLock:
         if not isinstance(caller, threading.Thread):
             try:
                 for job in self._pool_jobs():
-                    self._check_not_held(job, "another job of this pool of threads")
+                    self._check_not_held(job, "another job of this thread pool")
             except LockError:
                 held.release()
                 raise
@@ -148,8 +148,8 @@ class DistributedLock:
         if held is None:
             return
         if held:
-            raise LockError(f"{holder} holds the lock at {self.path} already: release it first, it is not re-entrant")
-        raise LockError(f"{holder} held the lock at {self.path} and lost it: call release(), which says so, then acquire again")
+            raise LockError(f"{holder} already holds the lock at {self.path}, which is not reentrant: release it first")
+        raise LockError(f"{holder} held the lock at {self.path} and lost it: call release(), then acquire it again")
 
     def _pop_hold(self) -> Held:
         return self._holds.pop(self._owner())
@@ -163,8 +163,8 @@ class DistributedLock:
             if is_unowned(owner):
                 return owner
         raise NotHeld(
-            f"this thread does not hold the lock at {self.path}: acquire it first; only the thread that did may release it, "
-            "and a forked process holds nothing of its parent's"
+            f"this thread does not hold the lock at {self.path}: acquire it first; only the acquiring thread may release it, "
+            "and a forked process does not hold its parent's locks"
         )
 
     def _connect_lock(self) -> threading.Lock:

@@ -56,7 +56,7 @@ def accepts_timeout_s(function: Callable[..., R]) -> Any:
         for name in [name for name in kwargs if name.endswith("timeout_s")]:
             plain = name.removesuffix("_s")
             if plain in kwargs:
-                raise ClientError(f"{plain} and {name} are two names of one argument: give one of them")
+                raise ClientError(f"{plain} and {name} are two names of one argument: pass only one")
             kwargs[plain] = kwargs.pop(name)
         return function(*args, **kwargs)
 
@@ -73,7 +73,7 @@ def parse_timeout(timeout: float | None) -> float | None:
     if timeout is None:
         return None
     if not is_number(timeout):
-        raise ClientError(f"timeout={timeout!r} is no number of seconds: give one, or None to wait for ever")
+        raise ClientError(f"invalid timeout {timeout!r}: use a number of seconds, or None for no limit")
     return None if timeout == -1 or timeout > threading.TIMEOUT_MAX else max(float(timeout), 0.0)
 
 
@@ -85,10 +85,10 @@ def parse_acquire_timeout(blocking: bool | float | None, timeout: float | None, 
     """
     if blocking is False:
         if timeout not in (None, -1):
-            raise ClientError(f"blocking=False does not wait, so timeout={timeout!r} says nothing: give one of them")
+            raise ClientError(f"blocking=False cannot be combined with timeout={timeout!r}: pass only one")
         return 0.0
     if blocking is not None and blocking is not True:
         if timeout is not None:
-            raise ClientError(f"acquire({blocking!r}, timeout={timeout!r}) has two timeouts: give one of them")
+            raise ClientError(f"acquire({blocking!r}, timeout={timeout!r}) has two timeouts: pass only one")
         timeout = blocking
     return default if timeout is None else parse_timeout(timeout)

@@ -23,7 +23,7 @@ class ValueCodec(Generic[T]):
         data = self.encode_unbounded(value)
         if len(data) > VALUE_BYTES_MAX:
             raise ClientError(
-                f"a value of {len(data):,} bytes is too large, a node holds {VALUE_BYTES_MAX:,}: keep it elsewhere, here its name"
+                f"a value of {len(data):,} bytes exceeds the znode limit of {VALUE_BYTES_MAX:,}: store a reference to it instead"
             )
         return data
 
@@ -36,9 +36,7 @@ class ValueCodec(Generic[T]):
         try:
             return msgspec.json.encode(value)
         except (TypeError, ValueError) as error:
-            raise ClientError(
-                f"JSON cannot hold this value ({error}): give plain data, or open the path with kind=bytes"
-            ) from error
+            raise ClientError(f"cannot serialize the value as JSON ({error}): use plain data, or kind=bytes") from error
 
     def decode(self, data: bytes) -> T:
         """Decode stored data. Raises msgspec.DecodeError if it does not match the type."""

@@ -112,21 +112,21 @@ def test_errors_are_aiohttp_errors_that_say_what_to_do() -> None:
             hung.behaviour.hang = True
             pool = Pool([hung.address], plan=CallPlan(deadline_s=0.05))
             async with BalancedSession(pool, "http://users") as session:
-                with pytest.raises(aiohttp.ServerTimeoutError, match="did not answer within"):
+                with pytest.raises(aiohttp.ServerTimeoutError, match="did not respond within"):
                     await session.get("/")
                 pool.replace([])
-                with pytest.raises(aiohttp.ClientConnectionError, match="no end points"):
+                with pytest.raises(aiohttp.ClientConnectionError, match="no endpoints"):
                     await session.get("/")
 
     asyncio.run(scenario())
-    with pytest.raises(ConfigError, match="give a scheme and the name"):
+    with pytest.raises(ConfigError, match="use a scheme and the service's name"):
         BalancedSession(Pool(["a:1"]), "users")
 
 
 def test_options_for_a_session_that_is_made_already_are_not_dropped_in_silence() -> None:
     async def scenario() -> None:
         async with aiohttp.ClientSession() as mine:
-            with pytest.raises(ConfigError, match="takes no headers"):
+            with pytest.raises(ConfigError, match="cannot combine `session` with headers"):
                 BalancedSession(Pool(["a:1"]), "http://users", mine, headers={"X-A": "1"})
 
     asyncio.run(scenario())

@@ -155,14 +155,14 @@ def test_errors_are_httpx_errors_that_say_what_to_do() -> None:
             with pytest.raises(httpx.ConnectError):
                 await http.get("/")
             pool.replace([])
-            with pytest.raises(httpx.ConnectError, match="has no end points: start a server") as empty:
+            with pytest.raises(httpx.ConnectError, match="has no endpoints: start a server") as empty:
                 await http.get("/")
             assert isinstance(empty.value.__cause__, NoEndpointError)
         async with Backend() as hung:
             hung.behaviour.hang = True
             pool = Pool([hung.address], plan=CallPlan(deadline_s=0.05))
             async with client(pool) as http:
-                with pytest.raises(httpx.PoolTimeout, match="did not answer within"):
+                with pytest.raises(httpx.PoolTimeout, match="did not respond within"):
                     await http.get("/")
             assert pool.status()[0].failed == 1 and in_flight(pool) == 0
         await pool.aclose()
@@ -218,7 +218,7 @@ def test_one_pool_under_several_names() -> None:
             async with httpx.AsyncClient(transport=transport, base_url="http://users", follow_redirects=True) as http:
                 with pytest.raises(httpx.ConnectError):
                     await http.get("/redirect/302?to=http://orders/")
-        with pytest.raises(ConfigError, match="give a scheme and the name"):
+        with pytest.raises(ConfigError, match="use a scheme and the service's name"):
             AsyncBalancedTransport(pool, service="users")
 
     asyncio.run(scenario())
@@ -273,10 +273,10 @@ def test_threads_errors_and_streams() -> None:
         status = pool.status()[0]
         assert (status.failed, status.in_flight) == (2, 0)
         pool.replace([])
-        with sync_client(pool) as http, pytest.raises(httpx.ConnectError, match="no end points"):
+        with sync_client(pool) as http, pytest.raises(httpx.ConnectError, match="no endpoints"):
             http.get("/")
 
 
 def test_threads_cannot_do_what_only_asyncio_can() -> None:
-    with pytest.raises(ConfigError, match="give the client its own timeout"):
+    with pytest.raises(ConfigError, match="set a timeout on the client"):
         BalancedTransport(Pool(["a:1"], plan=CallPlan(try_timeout_s=1.0)))

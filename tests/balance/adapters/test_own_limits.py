@@ -82,10 +82,10 @@ def test_a_server_that_hangs_is_blamed() -> None:
             server.behaviour.hang = True
             pool = Pool([server.address], plan=CallPlan(try_timeout_s=0.5, tries=1))
             async with httpx.AsyncClient(transport=AsyncBalancedTransport(pool), base_url="http://users") as client:
-                with pytest.raises(httpx.PoolTimeout, match="did not answer"):
+                with pytest.raises(httpx.PoolTimeout, match="did not respond"):
                     await client.get("/")
             async with BalancedSession(pool, "http://users") as session:
-                with pytest.raises(aiohttp.ServerTimeoutError, match="did not answer"):
+                with pytest.raises(aiohttp.ServerTimeoutError, match="did not respond"):
                     await session.get("/")
             assert pool.status()[0].failed == 2
 

@@ -103,11 +103,11 @@ def test_the_only_one_is_chosen(name: str) -> None:
 
 
 def test_unknown_policies_and_options_are_refused_with_what_there_is() -> None:
-    with pytest.raises(ConfigError, match=r"no load balancing policy 'fastest': there is round_robin, .*rendezvous"):
+    with pytest.raises(ConfigError, match=r"unknown load balancing policy 'fastest': use one of round_robin, .*rendezvous"):
         make("fastest", Random(1))
-    with pytest.raises(ConfigError, match=r"p2c has no option 'tau_s': there is d \(2\), load \('local'\)"):
+    with pytest.raises(ConfigError, match=r"p2c has no option 'tau_s'; its options are: d \(2\), load \('local'\)"):
         make("p2c", Random(1), tau_s=3.0)
-    with pytest.raises(ConfigError, match="random has no option 'd': there is none"):
+    with pytest.raises(ConfigError, match="random has no option 'd'; its options are: none"):
         make("random", Random(1), d=2)
 
 

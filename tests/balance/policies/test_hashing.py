@@ -218,7 +218,7 @@ def test_a_hot_key_stays_until_its_server_is_full_and_comes_back() -> None:
 def test_what_cannot_be_built_is_refused() -> None:
     with pytest.raises(ConfigError, match="prime number of slots"):
         Maglev(Random(1), size=1_000)
-    with pytest.raises(ConfigError, match="11 end points do not fit a Maglev table of size = 7"):
+    with pytest.raises(ConfigError, match="11 endpoints do not fit a Maglev table of size = 7"):
         maglev(servers(11), 7)
     with pytest.raises(ConfigError, match="a ring of 1,000,100 points"):
         made("ring_hash", servers(2, (10_000, 1)))

@@ -115,7 +115,7 @@ def test_the_budget_ends_retries_and_says_so() -> None:
         books = Books()
         pool = pool_of("a", "b", policy=books, retry_budget=RetryBudget(share=0.0, per_s_min=0.1, window_s=10.0))
         send = answers(a=fails(RESET), b=fails(RESET))
-        with pytest.raises(BudgetExhaustedError, match="too many requests were retried lately") as raised:
+        with pytest.raises(BudgetExhaustedError, match="the retry budget is exhausted") as raised:
             await pool.call(send, idempotent=True)
         assert raised.value.__cause__ is RESET and books.started_count == 2, "one retry was in the budget"
         await asyncio.sleep(11)
@@ -159,7 +159,7 @@ def test_deadlines_are_kept_to_the_moment() -> None:
         books = Books()
         pool = pool_of("a", "b", policy=books)
         began_s = now_s()
-        with pytest.raises(DeadlineExceededError, match="did not answer within 2 s"):
+        with pytest.raises(DeadlineExceededError, match="did not respond within 2 s"):
             await pool.call(answers(a=hang, b=hang), deadline_s=2.0)
         assert elapsed(began_s) == 2.0 and books.balanced
         began_s = now_s()
@@ -187,7 +187,7 @@ def test_what_cannot_be_done_in_time_is_not_sent() -> None:
         pool = pool_of("a")
         for _ in range(3):
             await pool.call(answers(a=after(1.0, "ok")))
-        with pytest.raises(DeadlineExceededError, match="less than half of the answers take, so the request is not sent"):
+        with pytest.raises(DeadlineExceededError, match=r"the request was not sent, because .* below the median latency"):
             await pool.call(answers(a=after(0.0, "ok")), deadline_s=0.5)
 
     virtual(scenario)
@@ -334,8 +334,8 @@ def test_the_pools_own_errors_are_not_repeated() -> None:
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        ({"tries": 0}, "tries = 0: give a number from 1 to 10"),
-        ({"deadline_s": 0.0}, "deadline_s = 0.0: give seconds above 0"),
+        ({"tries": 0}, "tries = 0: must be a number from 1 to 10"),
+        ({"deadline_s": 0.0}, "deadline_s = 0.0: must be seconds above 0"),
         ({"try_timeout_s": -1.0}, "try_timeout_s = -1.0"),
         ({"try_timeout_s": float("nan")}, "try_timeout_s = nan"),
         ({"hedge_after_s": "soon"}, "hedge_after_s = 'soon'"),
@@ -364,7 +364,7 @@ def test_threads_retry_and_raise_alike() -> None:
             pool.call_in_thread(send)
     assert pool.call_in_thread(lambda endpoint: "503", judge=lambda _: Verdict(False, None, True), idempotent=True) == "503"
     assert books.balanced
-    with pytest.raises(ConfigError, match="are for asyncio"):
+    with pytest.raises(ConfigError, match="need asyncio"):
         pool.call_in_thread(send, try_timeout_s=1.0)
 
 

@@ -33,12 +33,12 @@ def test_order_weights_and_names_are_kept() -> None:
 @pytest.mark.parametrize(
     ("members", "said"),
     [
-        ("a:1", "a list of addresses, not one text"),
-        ([7], "int: give an address or an Endpoint"),
+        ("a:1", "a list of addresses, not a string"),
+        ([7], "int: use an address or an Endpoint"),
         ([Endpoint("")], "has no name"),
         ([Endpoint("a", 0.0)], "a: weight 0.0 must be above 0"),
         ([Endpoint("a", float("inf"))], "weight inf"),
-        (["a:1", "a:1"], "a:1 is given twice"),
+        (["a:1", "a:1"], "a:1 is listed twice"),
     ],
 )
 def test_mistakes_are_named(members: object, said: str) -> None:
@@ -64,11 +64,11 @@ def test_sources_of_every_kind() -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        ({"policy": "fastest"}, "no load balancing policy 'fastest'"),
+        ({"policy": "fastest"}, "unknown load balancing policy 'fastest'"),
         ({"options": {"nought": 1}}, "has no option 'nought'"),
-        ({"policy": "prequal"}, r"prequal asks end points for their load: give probe=HttpProbe\(\), or .*use_reports"),
-        ({"options": {"load": "reported", "probe": True}}, r"p2c asks end points for their load: give probe=HttpProbe\(\)$"),
-        ({"refresh_s": 0}, "refresh_s = 0: give seconds above 0"),
+        ({"policy": "prequal"}, r"prequal needs load probes: pass probe=HttpProbe\(\), or .*use_reports"),
+        ({"options": {"load": "reported", "probe": True}}, r"p2c needs load probes: pass probe=HttpProbe\(\)$"),
+        ({"refresh_s": 0}, "refresh_s = 0: must be seconds above 0"),
     ],
 )
 def test_a_pool_refuses_what_it_cannot_use(arguments: dict[str, object], said: str) -> None:

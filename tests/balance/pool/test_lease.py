@@ -103,7 +103,7 @@ def test_reports_and_keys_reach_the_policy() -> None:
 def test_a_lease_is_used_once_and_has_no_end_point_before() -> None:
     pool = Pool(["a:1"])
     lease = pool.lease()
-    with pytest.raises(PoolError, match="has no end point until it is entered"):
+    with pytest.raises(PoolError, match="has no endpoint until it is entered"):
         _ = lease.endpoint
     with lease:
         pass
@@ -151,17 +151,17 @@ def test_nobody_to_send_to_says_who_and_why() -> None:
         with lease:
             lease.failed()
     assert not any(status.usable for status in pool.status())
-    with pytest.raises(NoEndpointError, match=r"none of its 2 end points .* a:1 \(its requests failed\)"), pool.lease():
+    with pytest.raises(NoEndpointError, match=r"none of its 2 endpoints .* a:1 \(its requests failed\)"), pool.lease():
         pass
     clock.now_s += 6.0
     with pool.lease():
         assert pool.status()[0].usable, "half open"
     pool.replace([])
-    with pytest.raises(NoEndpointError, match="pool users has no end points: start a server"), pool.lease():
+    with pytest.raises(NoEndpointError, match="pool users has no endpoints: start a server"), pool.lease():
         pass
 
 
 def test_a_limit_says_so() -> None:
     pool = Pool(["a:1"], limit=AimdLimit(late_s=1.0, initial=1), name="users")
-    with pool.lease(), pytest.raises(LimitedError, match="pool users: 1 requests are on their way"), pool.lease():
+    with pool.lease(), pytest.raises(LimitedError, match=r"pool users: .* with 1 requests in flight"), pool.lease():
         pass

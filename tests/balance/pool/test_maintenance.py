@@ -55,7 +55,7 @@ def test_the_first_request_waits_for_the_first_answer_and_not_for_ever() -> None
         async with Pool(slow) as pool, pool.lease() as endpoint:
             assert endpoint.name == "a:1" and loop.time() == began_s + 2.0
         pool = Pool(never, name="users")
-        with pytest.raises(NoEndpointError, match=r"named none within 5 s: LookupError: no such service"):
+        with pytest.raises(NoEndpointError, match=r"returned none within 5 s: LookupError: no such service"):
             async with pool.lease():
                 pass
         await pool.aclose()
@@ -216,7 +216,7 @@ def test_why_it_is_unhealthy_is_told_and_panic_uses_everybody() -> None:
 def test_checks_are_checked() -> None:
     with pytest.raises(ConfigError, match="must be above 0"):
         TcpCheck(interval_s=0.0)
-    with pytest.raises(ConfigError, match="counts of at least 1"):
+    with pytest.raises(ConfigError, match="must be at least 1"):
         TcpCheck(fall=0)
     with pytest.raises(ConfigError, match=r"GET '/a b' .* cannot be sent"):
         HttpCheck("/a b")

@@ -105,7 +105,7 @@ def test_a_server_that_drains_leaves_the_rotation() -> None:
         ):
             drains.load.drain()
             await until(lambda: not pool.status()[0].usable)
-            assert pool.status()[0].why == f"health check: GET {PROBE_PATH} answered 503"
+            assert pool.status()[0].why == f"health check: GET {PROBE_PATH} returned 503"
             drained = len(drains.behaviour.served)
             for _ in range(8):
                 await pool.call(get)
@@ -121,7 +121,7 @@ def test_a_hung_server_fails_its_check() -> None:
             check = HttpCheck("/healthz", interval_s=0.02, timeout_s=0.05, fall=1)
             async with Pool([hangs.address, stays.address], health=check) as pool:
                 await until(lambda: not pool.status()[0].usable)
-                assert pool.status()[0].why == "health check: no answer within 0.05 s"
+                assert pool.status()[0].why == "health check: no response within 0.05 s"
 
     asyncio.run(scenario())
 
@@ -222,10 +222,10 @@ async def raw(answer: bytes) -> tuple[asyncio.Server, str]:
 @pytest.mark.parametrize(
     ("answer", "said"),
     [
-        (b"SSH-2.0-nonsense\r\n\r\n", "the answer is not HTTP/1.1"),
-        (b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nshort", "not HTTP/1.1|before the answer was complete"),
-        (b"", "before the answer was complete|not HTTP/1.1"),
-        (b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * (65 << 10), "a body of more than 65536 bytes"),
+        (b"SSH-2.0-nonsense\r\n\r\n", "the response is not HTTP/1.1"),
+        (b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nshort", "not HTTP/1.1|before the response was complete"),
+        (b"", "before the response was complete|not HTTP/1.1"),
+        (b"HTTP/1.1 200 OK\r\n\r\n" + b"x" * (65 << 10), "the response body exceeds 65536 bytes"),
     ],
 )
 def test_what_is_no_answer_is_an_error_and_never_a_hang(answer: bytes, said: str) -> None:
@@ -277,7 +277,7 @@ def test_an_answer_without_keep_alive_is_an_answer() -> None:
 
 def test_checks_need_addresses_and_bare_checks_ask_nothing() -> None:
     async def scenario() -> None:
-        with pytest.raises(ConfigError, match="is no address"):
+        with pytest.raises(ConfigError, match="invalid endpoint"):
             await TcpCheck().ask(Endpoint("a name"))
         with pytest.raises(OSError, match=r"refused|Connect"):
             await TcpCheck().ask(Endpoint(f"{HOST}:{free_port()}"))

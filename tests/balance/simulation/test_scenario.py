@@ -31,11 +31,11 @@ TWO = equal_servers(2)
         (lambda: FarmServer("a", speed=0.0), "server a: speed 0.0"),
         (lambda: FarmServer("a", weight=math.nan), "weight nan"),
         (lambda: FarmServer("a", workers=0), "server a: 0 workers"),
-        (lambda: ServerFailure("a", FailureKind.DIES, 5.0, 5.0), "ends after it began"),
+        (lambda: ServerFailure("a", FailureKind.DIES, 5.0, 5.0), "must start at 0 or later, then end"),
         (lambda: ServerFailure("a", FailureKind.SLOWS, 5.0, factor=0.0), "factor 0.0"),
         (lambda: Recording(()), "without arrivals"),
         (lambda: Recording((1.0, 2.0), (1.0,)), "2 arrivals and 1 works"),
-        (lambda: Recording((1.0,), (-1.0,)), "recorded work -1.0 at place 0"),
+        (lambda: Recording((1.0,), (-1.0,)), "recorded work -1.0 at index 0"),
         (lambda: FarmScenario(()), "a farm of 0 servers"),
         (lambda: FarmScenario(TWO, balancers=0), "0 balancers"),
         (lambda: FarmScenario((*TWO, FarmServer("s1"))), "two servers are called s1"),
@@ -44,13 +44,13 @@ TWO = equal_servers(2)
         (lambda: FarmScenario(TWO, probe_delay_s=-1.0), "probe_delay_s -1.0"),
         (lambda: FarmScenario(TWO, timeout_s=0.0), "timeout_s 0.0"),
         (lambda: FarmScenario(TWO, tries=0), "tries 0"),
-        (lambda: zone_failure(TWO, "east", FailureKind.DIES, 1.0), "zone 'east': no server"),
+        (lambda: zone_failure(TWO, "east", FailureKind.DIES, 1.0), "zone 'east': it has no servers"),
         (lambda: FarmScenario(TWO, failures=(ServerFailure("s9", FailureKind.DIES, 1.0),)), "failure of s9: no server"),
         (
             lambda: FarmScenario(
                 TWO, failures=(ServerFailure("s0", FailureKind.STALLS, 5.0), ServerFailure("s0", FailureKind.DIES, 1.0, 6.0))
             ),
-            "s0 fails at 5.0 s, while it has failed until 6.0 s",
+            "s0 fails at 5.0 s, during a failure that lasts until 6.0 s",
         ),
     ],
 )
@@ -69,7 +69,7 @@ def test_the_load_is_offered_work_over_capacity() -> None:
 def test_a_result_of_next_to_nothing_gives_no_figures() -> None:
     result = FarmResult(array("d", [1.0, 2.0]), array("d", [0.0, 1.0]), (), (), failed=0, unanswered=0, probes=0, events=0)
     for ask in (result.row, lambda: result.mean, lambda: result.quantile(0.5)):
-        with pytest.raises(InputError, match="2 requests were answered"):
+        with pytest.raises(InputError, match="2 requests succeeded"):
             ask()
     whole = FarmResult(array("d", range(1, 102)), array("d", range(101)), (), (), failed=0, unanswered=0, probes=0, events=0)
     assert whole.row() == pytest.approx((51.0, 51.0, 100.0, 100.9))

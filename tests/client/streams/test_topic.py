@@ -36,7 +36,7 @@ def test_values_come_as_they_were_sent(cluster: Cluster) -> None:
         read = list(orders.read(timeout=1))
         assert read[0].value == Order("c7", 3) and read[0].key == "c7"
         assert [record.value.pieces for record in read[1:]] == list(range(10))
-        with pytest.raises(ClientError, match=r"record 0 of orders/0 does not fit the type"):
+        with pytest.raises(ClientError, match=r"record 0 of orders/0 does not match the type"):
             next(connected.topic("orders", int).read())
         assert next(connected.topic("orders", bytes).read()).value == b'{"customer":"c7","pieces":3}'
 
@@ -63,7 +63,7 @@ def test_in_a_loop(cluster: Cluster) -> None:
 
 
 def test_a_server_without_kafka_is_named() -> None:
-    refused = pytest.raises(ClientError, match=r"tells of no Kafka: give its brokers")
+    refused = pytest.raises(ClientError, match=r"reports no Kafka listener: pass the brokers")
     with start_cluster() as plain, loggos.connect(plain.hosts) as connected, refused:
         connected.topic("orders").send(1)
 

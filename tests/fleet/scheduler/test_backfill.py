@@ -80,9 +80,9 @@ def test_the_short_and_the_narrow_go_ahead_the_long_and_wide_do_not() -> None:
     plan = scheduler.step(map(JobSubmitted, wanted), 0.0)
     assert [str(placed.task) for placed in plan.placed] == ["short/0", "endless/0"]
     assert plan.placed[1].placement.node == "b"
-    assert plan.reserved is not None and str(plan.reserved) == "head is promised a by 10 s for 1 tasks"
+    assert plan.reserved is not None and str(plan.reserved) == "head has reserved a from 10 s for 1 tasks"
     assert [pending.job for pending in plan.pending] == ["head", "long"]
-    assert "1 of 2 nodes have room for a task, but it is promised to head" in str(plan.pending[1].why)
+    assert "1 of 2 nodes fit a task, but the capacity is reserved for head" in str(plan.pending[1].why)
     ended = [TaskEnded(decision.task) for decision in plan.decisions if isinstance(decision, Placed)][:1]
     running = TaskEnded(next(iter(scheduler.fleet.jobs["running"].job.tasks())))
     assert [str(placed.task) for placed in scheduler.step([*ended, running], 10.0).placed] == ["head/0"]

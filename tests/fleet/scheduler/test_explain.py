@@ -26,8 +26,8 @@ def test_why_pending_counts_every_test() -> None:
         FilterFailure("zone = x", 1, 1, "c"),
     )
     assert str(why) == (
-        "none of 4 nodes has room for a task; cpu short: 2 nodes, b by the least: 1; taint gpu: 1 nodes; zone = x: 1 nodes."
-        " It would fit on 2 nodes but for cpu short: 1 more on b would help."
+        "none of 4 nodes fits a task; cpu short: 2 nodes (closest: b, by 1); taint gpu: 1 nodes; zone = x: 1 nodes."
+        " 2 nodes fail only on cpu short: 1 more on b would be enough."
     )
 
 
@@ -56,9 +56,9 @@ def test_why_pending_of_gangs_and_topology() -> None:
     plan = scheduler.step([*fleet, *map(JobSubmitted, wanted)], 0.0)
     whys = {pending.job: str(pending.why) for pending in plan.pending}
     assert list(whys) == ["gang", "far", "wide"]
-    assert whys["gang"].startswith("2 of 2 nodes have room for one task, together not for 3 tasks at once")
-    assert "far from first by rack: 2 nodes" in whys["far"]
-    assert "It would fit on 2 nodes but for this: spread over zone with skew 1" in whys["wide"]
+    assert whys["gang"].startswith("2 of 2 nodes fit one task, but together not 3 tasks at once")
+    assert "anti-affinity to first by rack: 2 nodes" in whys["far"]
+    assert "2 nodes fail only on spread over zone with skew 1" in whys["wide"]
 
 
 def test_why_here() -> None:
@@ -72,19 +72,19 @@ def test_nothing_to_explain() -> None:
     scheduler = Scheduler()
     scheduler.step([NodeJoined(node("a")), JobSubmitted(job("j"))], 0.0)
     assert scheduler.why_pending("j") is None
-    with pytest.raises(InputError, match="no job k"):
+    with pytest.raises(InputError, match="unknown job k"):
         scheduler.why_pending("k")
-    assert str(Scheduler().step([JobSubmitted(job("j"))], 0.0).pending[0].why) == "no node has joined. Let a node join."
+    assert str(Scheduler().step([JobSubmitted(job("j"))], 0.0).pending[0].why) == "no node has joined. Add a node."
 
 
 @pytest.mark.parametrize(
     ("event", "words"),
     [
-        (NodeJoined(node("a")), "node a is there already"),
-        (NodeLeft("b"), "no node b"),
-        (JobSubmitted(job("j")), "job j is there already"),
-        (JobWithdrawn("k"), "no job k"),
-        (TaskEnded(TaskId("j", 7)), "task j/7 ended, but does not run"),
+        (NodeJoined(node("a")), "node a has already joined"),
+        (NodeLeft("b"), "unknown node b"),
+        (JobSubmitted(job("j")), "job j already exists"),
+        (JobWithdrawn("k"), "unknown job k"),
+        (TaskEnded(TaskId("j", 7)), "task j/7 cannot end: it is not running"),
     ],
 )
 def test_events_that_cannot_be(event: object, words: str) -> None:
@@ -92,5 +92,5 @@ def test_events_that_cannot_be(event: object, words: str) -> None:
     scheduler.step([NodeJoined(node("a")), JobSubmitted(job("j"))], 1.0)
     with pytest.raises(InputError, match=words):
         scheduler.step([event], 2.0)  # type: ignore[list-item]
-    with pytest.raises(InputError, match="time does not go back"):
+    with pytest.raises(InputError, match="time must not go back"):
         scheduler.step([], 0.5)

@@ -136,7 +136,7 @@ def test_who_got_less_is_served_when_something_ends() -> None:
 @pytest.mark.parametrize(
     ("queues", "words"),
     [
-        ([Queue("a"), Queue("a")], "queue a is there twice"),
+        ([Queue("a"), Queue("a")], "queue a is defined twice"),
         ([Queue("a", parent="b"), Queue("b")], "list parents before their children"),
     ],
 )
@@ -147,9 +147,9 @@ def test_bad_queues(queues: list[Queue], words: str) -> None:
 
 def test_bad_queues_of_jobs() -> None:
     scheduler = Scheduler(queues=[Queue("a"), Queue("b", parent="a")])
-    with pytest.raises(InputError, match="no queue c; there are a, b"):
+    with pytest.raises(InputError, match="unknown queue c; use one of a, b"):
         scheduler.step([JobSubmitted(job("j", queue="c"))], 0.0)
-    with pytest.raises(InputError, match="queue a holds queues, not jobs: use b"):
+    with pytest.raises(InputError, match="queue a has child queues: use a leaf of it, such as b"):
         scheduler.step([JobSubmitted(job("j", queue="a"))], 0.0)
 
 

@@ -78,7 +78,7 @@ def test_one_large_victim_rather_than_two_small_ones() -> None:
     scheduler.step([NodeJoined(node("n", 8)), *map(JobSubmitted, wanted)], 0.0)
     plan = scheduler.step([JobSubmitted(job("new", 3, 0, priority=5))], 1.0)
     assert [type(decision) for decision in plan.decisions] == [Evicted, Placed]
-    assert str(plan.decisions[0]) == "large/0 (priority 0) leaves n for new (priority 5); no fewer than 1 would do"
+    assert str(plan.decisions[0]) == "large/0 (priority 0) is evicted from n for new (priority 5); victims in total: 1"
 
 
 def test_equal_priority_is_never_evicted() -> None:

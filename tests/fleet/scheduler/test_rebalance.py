@@ -75,5 +75,5 @@ def test_a_closed_node_is_emptied_a_few_at_a_time() -> None:
     scheduler.step([NodeOpened("a", False)], 1.0)
     moved = [[str(move) for move in scheduler.rebalance(float(now)).moved] for now in range(1, 6)]
     assert [len(one) for one in moved] == [1, 1, 1, 1, 0]
-    assert moved[0] == ["j/0 moves from a to b: its node takes no tasks"]
+    assert moved[0] == ["j/0 moves from a to b: its node is closed"]
     assert list(map(str, scheduler.fleet.by_name["a"].tasks)) == ["kept/0"]

@@ -122,7 +122,7 @@ def test_kept_candidates_are_those_that_asking_everybody_gives(data: st.DataObje
 
 
 def test_unknown_scores() -> None:
-    with pytest.raises(ConfigError, match="no score best: there are first_fit"):
+    with pytest.raises(ConfigError, match="unknown score best: use one of first_fit"):
         SchedulingPolicy("best")
-    with pytest.raises(ConfigError, match="no score best: there are first_fit"):
+    with pytest.raises(ConfigError, match="unknown score best: use one of first_fit"):
         scores.make("best", ())

@@ -32,7 +32,7 @@ def test_constraints(test: Match, values: tuple[str, ...], holding: list[str | N
     [
         (lambda: ResourceRequest({"cpu": -1}), "-1 of cpu"),
         (lambda: ResourceRequest({"gpu_milli": 5}), "GPUs are counted by device"),
-        (lambda: ResourceRequest({}, 2, 500), "only one device is shared"),
+        (lambda: ResourceRequest({}, 2, 500), "only one device can be shared"),
         (lambda: ResourceRequest({}, 1, 0), "1 GPUs of 0 milli"),
         (lambda: Node("n", {"cpu": -1}), "node n: -1 of cpu"),
         (lambda: Node("n", {}, 65), "node n: 65 GPUs; 0 to 64"),
@@ -45,7 +45,7 @@ def test_constraints(test: Match, values: tuple[str, ...], holding: list[str | N
         (lambda: Queue("q", guaranteed={"cpu": 2}, limit={"cpu": 1}), "queue q: 2 of cpu guaranteed, but limited to 1"),
         (lambda: Spread("zone", 0), "skew 0"),
         (lambda: Constraint("a", Match.IS), "= takes 1 values, not 0"),
-        (lambda: Constraint("a", Match.AT_LEAST, ("x",)), "'x' is no number"),
+        (lambda: Constraint("a", Match.AT_LEAST, ("x",)), "'x' is not a number"),
     ],
 )
 def test_values_that_mean_nothing(make: Callable[[], object], words: str) -> None:

@@ -49,7 +49,7 @@ def test_the_order_of_departures_and_arrivals(tmp_path: Path) -> None:
 
 
 def test_unknown_policies(trace: Trace) -> None:
-    with pytest.raises(ConfigError, match="no score best"):
+    with pytest.raises(ConfigError, match="unknown score best"):
         replay(trace, "best")
 
 

@@ -29,12 +29,12 @@ def test_a_trace(tmp_path: Path) -> None:
     [
         (NODES.replace("n1,8000", "n1,many"), PODS, r"nodes.csv:3: cpu_milli is 'many'; it must be a whole number"),
         (NODES.replace("n1,8000", "n1,-8"), PODS, r"nodes.csv:3: cpu_milli is '-8'"),
-        (NODES.replace("n1,", "n0,"), PODS, r"nodes.csv:3: node n0 is there twice"),
+        (NODES.replace("n1,", "n0,"), PODS, r"nodes.csv:3: node n0 is listed twice"),
         (NODES.replace("0,2,V100", "0,99,V100"), PODS, r"nodes.csv:3: node n1: 99 GPUs; 0 to 64"),
-        (NODES.replace("n2,8000,16000,2,T4", "n2,8000"), PODS, r"nodes.csv:4: 2 cells under a header of 5"),
+        (NODES.replace("n2,8000,16000,2,T4", "n2,8000"), PODS, r"nodes.csv:4: 2 fields, but the header has 5"),
         (NODES.splitlines()[0], PODS, r"nodes.csv: no node below the header"),
         (NODES, PODS.splitlines()[0], r"pods.csv: no pod below the header"),
-        (NODES, PODS.replace("p1,", "p0,"), r"pods.csv:3: pod p0 is there twice"),
+        (NODES, PODS.replace("p1,", "p0,"), r"pods.csv:3: pod p0 is listed twice"),
         (NODES, PODS.replace("p1,", ","), r"pods.csv:3: name is empty"),
         (NODES, PODS.replace("1000,1,500,V", "1000,1,0,V"), r"pods.csv:3: 1 GPUs of 0 milli"),
         (NODES, PODS.replace("1000,1,500,V", "1000,2,500,V"), r"pods.csv:3: 500 milli of 2 GPUs"),
@@ -50,7 +50,7 @@ def test_bad_traces(tmp_path: Path, nodes: str, pods: str, words: str) -> None:
 
 
 def test_no_folder_and_no_text(tmp_path: Path) -> None:
-    with pytest.raises(InputError, match="is no folder"):
+    with pytest.raises(InputError, match="is not a directory"):
         read_trace(tmp_path / "nothing")
     write_trace(tmp_path)
     (tmp_path / "pods.csv").write_bytes(bytes(range(256)) * 8)

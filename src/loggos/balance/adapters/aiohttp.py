@@ -64,10 +64,10 @@ class BalancedSession:
         self, pool: Pool, base_url: str, session: aiohttp.ClientSession | None = None, *, key: Key | None = None, **options: Any
     ) -> None:
         if session is not None and options:
-            raise ConfigError(f"a session that is made already takes no {', '.join(options)}: give that to aiohttp.ClientSession")
+            raise ConfigError(f"cannot combine `session` with {', '.join(options)}: pass the options to aiohttp.ClientSession")
         self._base = URL(base_url)
         if self._base.scheme not in ("http", "https") or not self._base.host:
-            raise ConfigError(f"base URL {base_url!r}: give a scheme and the name of the service, such as http://users")
+            raise ConfigError(f"invalid base URL {base_url!r}: use a scheme and the service's name, such as http://users")
         self._origin = self._base.origin()
         self._pool = pool
         self._external_session = session

@@ -72,7 +72,7 @@ class ServiceMatcher:
 def _checked(name: str) -> httpx.URL:
     url = httpx.URL(name)
     if url.scheme not in ("http", "https") or not url.host:
-        raise ConfigError(f"service {name!r}: give a scheme and the name of the service, such as http://users")
+        raise ConfigError(f"invalid service {name!r}: use a scheme and the service's name, such as http://users")
     return url
 
 

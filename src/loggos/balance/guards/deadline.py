@@ -28,7 +28,7 @@ class Deadline:
     def after(now_s: float, timeout_s: float) -> Deadline:
         """Return the deadline `timeout_s` from now. Raises ConfigError if that is negative or not finite."""
         if not isfinite(timeout_s) or timeout_s < 0:
-            raise ConfigError(f"a timeout of {timeout_s!r} s: give 0 or more seconds")
+            raise ConfigError(f"invalid timeout of {timeout_s!r} s: use 0 or more seconds")
         return Deadline(now_s + timeout_s)
 
     @staticmethod
@@ -37,7 +37,7 @@ class Deadline:
         digits, unit = text[:-1], text[-1:]
         if not (0 < len(digits) <= DIGITS_MAX and digits.isascii() and digits.isdigit() and unit in UNITS_S):
             raise ClientError(
-                f"a timeout of {text[:20]!r}: send one to eight digits and a unit of H, M, S, m, u, n, such as 250m"
+                f"invalid timeout {text[:20]!r}: send one to eight digits and a unit of H, M, S, m, u, n, such as 250m"
             )
         return Deadline(now_s + int(digits) * UNITS_S[unit])
 

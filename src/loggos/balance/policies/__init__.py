@@ -46,7 +46,7 @@ POLICIES: Final[dict[str, type[Policy]]] = {
 def options(name: str) -> dict[str, object]:
     """Return the options of the policy `name` with their default values. Raises `ConfigError` for an unknown policy."""
     if name not in POLICIES:
-        raise ConfigError(f"no load balancing policy {name!r}: there is {', '.join(POLICIES)}")
+        raise ConfigError(f"unknown load balancing policy {name!r}: use one of {', '.join(POLICIES)}")
     parameters = inspect.signature(POLICIES[name]).parameters.values()
     return {one.name: one.default for one in parameters if one.kind is inspect.Parameter.KEYWORD_ONLY}
 
@@ -56,8 +56,8 @@ def make(name: str, rng: Dice, **chosen: object) -> Policy:
     known = options(name)
     for option in chosen:
         if option not in known:
-            there = ", ".join(f"{one} ({default!r})" for one, default in known.items()) or "none"
-            raise ConfigError(f"policy {name} has no option {option!r}: there is {there}")
+            available = ", ".join(f"{one} ({default!r})" for one, default in known.items()) or "none"
+            raise ConfigError(f"policy {name} has no option {option!r}; its options are: {available}")
     build: type = POLICIES[name]
     policy = build(rng, **chosen)
     assert isinstance(policy, Policy)

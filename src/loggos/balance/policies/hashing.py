@@ -85,7 +85,7 @@ class HashingPolicy(Policy):
                 continue
             if share is None or self._loads[endpoint.name].in_flight < ceil(share * endpoint.weight):
                 return endpoint
-        raise AssertionError("no end point is below its share of the load")
+        raise AssertionError("no endpoint is below its share of the load")
 
     def started(self, name: str, now_s: float) -> None:
         self._loads.started(name)

@@ -45,7 +45,7 @@ class Maglev(HashingPolicy):
     def _build(self, endpoints: tuple[Endpoint, ...]) -> None:
         if len(endpoints) > self._size:
             count = len(endpoints)
-            raise ConfigError(f"{count} end points do not fit a Maglev table of size = {self._size}: give a larger prime")
+            raise ConfigError(f"{count} endpoints do not fit a Maglev table of size = {self._size}: use a larger prime")
         size = self._size
         seeds = [stable_hash(endpoint.name.encode()) for endpoint in endpoints]
         at = [seed % size for seed in seeds]

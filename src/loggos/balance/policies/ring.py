@@ -42,8 +42,8 @@ class RingHash(HashingPolicy):
         counts = [max(1, round(self._points * endpoint.weight)) for endpoint in endpoints]
         if sum(counts) > limits.RING_POINTS_MAX:
             raise ConfigError(
-                f"a ring of {sum(counts):,} points (points = {self._points} × weights): {limits.RING_POINTS_MAX:,} at the most; "
-                "give smaller weights or fewer points"
+                f"a ring of {sum(counts):,} points (points = {self._points} × weights) "
+                f"exceeds the limit of {limits.RING_POINTS_MAX:,}: use smaller weights or fewer points"
             )
         owners = {
             point: index for index, endpoint in enumerate(endpoints) for point in points_of(endpoint.name.encode(), counts[index])

@@ -84,7 +84,7 @@ class BackgroundLoop:
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
-            log.error("pool %s: its background work failed", self._name, exc_info=error)
+            log.error("pool %s: a background task failed", self._name, exc_info=error)
 
     async def aclose(self) -> None:
         """Cancel all tasks and stop the thread, from a coroutine."""

@@ -78,13 +78,13 @@ class CallPlan:
 
     def __post_init__(self) -> None:
         if not 1 <= self.tries <= CALL_TRIES_MAX:
-            raise ConfigError(f"call: tries = {self.tries}: give a number from 1 to {CALL_TRIES_MAX}")
+            raise ConfigError(f"call: tries = {self.tries}: must be a number from 1 to {CALL_TRIES_MAX}")
         for name in ("try_timeout_s", "deadline_s", "hedge_after_s"):
             value = getattr(self, name)
             if value == "auto" and name == "hedge_after_s":
                 continue
             if not (value is None or (isinstance(value, (int, float)) and value > 0)):
-                raise ConfigError(f"call: {name} = {value!r}: give seconds above 0, or None")
+                raise ConfigError(f"call: {name} = {value!r}: must be seconds above 0, or None")
 
 
 @dataclass(slots=True)
@@ -175,14 +175,14 @@ class RetryState:
         """Return the exception for a call whose deadline has passed."""
         tried = f" after {len(self.tried)} tries ({', '.join(self.tried)})" if self.tried else ""
         return DeadlineExceededError(
-            f"pool {self._pool.name}: the call had {self._plan.deadline_s} s, and they are over{tried}: "
-            "give it more time, or look why its end points are slow"
+            f"pool {self._pool.name}: the call exceeded its deadline of {self._plan.deadline_s} s{tried}: "
+            "raise deadline_s, or find out why the endpoints are slow"
         )
 
     def timeout_error(self, lease: Lease, limit_s: float | None, error: Exception) -> DeadlineExceededError:
         """Return the exception for an attempt that timed out."""
         name = lease.endpoint.name
-        what = f"the request to {name} was not sent" if lease.excused else f"{name} did not answer"
+        what = f"the request to {name} was not sent" if lease.excused else f"{name} did not respond"
         slow = DeadlineExceededError(f"pool {self._pool.name}: {what} within {limit_s or 0:.3g} s")
         slow.__cause__ = error
         return slow
@@ -203,8 +203,8 @@ class RetryState:
             return None
         if not granted:
             raise BudgetExhaustedError(
-                f"pool {self._pool.name}: a try at {self.tried[-1]} failed ({attempt.error!r}) and is not repeated: "
-                "too many requests were retried lately; look why end points fail, or enlarge the retry budget"
+                f"pool {self._pool.name}: an attempt at {self.tried[-1]} failed ({attempt.error!r}) and is not retried: "
+                "the retry budget is exhausted; find out why the endpoints fail, or raise the budget"
             ) from attempt.error
         return pause_s
 
@@ -352,8 +352,8 @@ def check_for_threads(name: str, plan: CallPlan) -> None:
     """Raise ConfigError if `plan` uses a feature that needs asyncio."""
     if plan.hedge_after_s is not None or plan.try_timeout_s is not None:
         raise ConfigError(
-            f"pool {name}: a thread cannot be interrupted, so try_timeout_s and hedge_after_s are for asyncio: "
-            "give the client its own timeout"
+            f"pool {name}: a thread cannot be interrupted, so try_timeout_s and hedge_after_s need asyncio: "
+            "set a timeout on the client instead"
         )
 
 

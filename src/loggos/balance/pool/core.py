@@ -118,7 +118,7 @@ class PoolCore:
         """
         with self._lock:
             if self._closed:
-                raise PoolClosedError(f"pool {self.name} is closed, no request can be sent through it: make a new pool")
+                raise PoolClosedError(f"pool {self.name} is closed: create a new one")
             now_s = self.clock()
             while self._abandoned:
                 self._settle(self._abandoned.popleft(), now_s, None, None)
@@ -157,7 +157,7 @@ class PoolCore:
         self._abandoned.append(assignment)
 
     def _settle(self, assignment: Assignment, now_s: float, ok: bool | None, report: Report | None) -> None:
-        assert not assignment.is_settled, f"a lease of {assignment.endpoint.name} was given back twice"
+        assert not assignment.is_settled, f"a lease of {assignment.endpoint.name} was released twice"
         assignment.is_settled = True
         self._balancer.finished(assignment.endpoint.name, now_s, max(now_s - assignment.started_s, 0.0), ok, report)
         counters = assignment.counters
@@ -237,23 +237,23 @@ class PoolCore:
     ) -> LimitedError | DeadlineExceededError:
         if rejection is SendRejection.OVER_LIMIT:
             return LimitedError(
-                f"pool {self.name}: {self._balancer.in_flight} requests are on their way, and its concurrency limit lets no more "
-                "in: shed this one, or try later"
+                f"pool {self.name}: the concurrency limit is reached with {self._balancer.in_flight} requests in flight: "
+                "shed this request, or retry later"
             )
         left_s = deadline.left_s(now_s) if deadline is not None else 0.0
         return DeadlineExceededError(
-            f"pool {self.name}: {left_s:.3g} s are left, less than half of the answers take, so the request is not sent: "
-            "give it more time, or look why its end points are slow"
+            f"pool {self.name}: the request was not sent, because the remaining {left_s:.3g} s are below the median latency: "
+            "raise deadline_s, or find out why the endpoints are slow"
         )
 
     def _no_endpoint_message(self, now_s: float) -> str:
         if not self._endpoints:
-            return f"pool {self.name} has no end points: start a server, or look at what names them"
+            return f"pool {self.name} has no endpoints: start a server, or check the pool's source of endpoints"
         usable = self._usable(now_s)
         out = [endpoint.name for endpoint in self._endpoints if endpoint.name not in usable]
         named = [f"{name} ({self._counters[name].reason or 'its requests failed'})" for name in out[:NAMED_IN_ERRORS]]
         more = f" and {len(out) - NAMED_IN_ERRORS} more" if len(out) > NAMED_IN_ERRORS else ""
         return (
-            f"pool {self.name}: none of its {len(self._endpoints)} end points may be used now: {', '.join(named)}{more}: "
-            "look at these servers; they are tried again by themselves"
+            f"pool {self.name}: none of its {len(self._endpoints)} endpoints is available: {', '.join(named)}{more}: "
+            "check these servers; they are retried automatically"
         )

@@ -26,16 +26,16 @@ def split_address(name: str) -> tuple[str, int]:
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
-        raise ConfigError(f"end point {name!r}: an IPv6 address with a port is written [address]:port")
+        raise ConfigError(f"invalid endpoint {name!r}: write an IPv6 address as [address]:port")
     if not (colon and host and port.isascii() and port.isdigit() and 0 < int(port) < 65_536) or "/" in host or " " in host:
-        raise ConfigError(f"end point {name!r} is no address: write host:port, with a port from 1 to 65535")
+        raise ConfigError(f"invalid endpoint {name!r}: write host:port, with a port from 1 to 65535")
     return host, int(port)
 
 
 def parse_endpoints(members: EndpointList) -> list[Endpoint]:
     """Convert addresses and endpoints to a list of endpoints in the same order. Raises ConfigError for an invalid one."""
     if isinstance(members, (str, bytes)):
-        raise ConfigError(f"end points are a list of addresses, not one text: write [{members!r}]")
+        raise ConfigError(f"endpoints must be a list of addresses, not a string: write [{members!r}]")
     endpoints: dict[str, Endpoint] = {}
     for member in members:
         if isinstance(member, str):
@@ -44,16 +44,18 @@ def parse_endpoints(members: EndpointList) -> list[Endpoint]:
         elif isinstance(member, Endpoint):
             endpoint = member
         else:
-            raise ConfigError(f"end point {member!r} is a {type(member).__name__}: give an address or an Endpoint")
+            raise ConfigError(f"endpoint {member!r} has the type {type(member).__name__}: use an address or an Endpoint")
         if not endpoint.name:
-            raise ConfigError(f"{endpoint!r} has no name: requests could not be told where to go")
+            raise ConfigError(f"{endpoint!r} has no name: set one, usually its address")
         if not (endpoint.weight > 0 and isfinite(endpoint.weight)):
-            raise ConfigError(f"end point {endpoint.name}: weight {endpoint.weight} must be above 0; leave out what gets nothing")
+            raise ConfigError(
+                f"endpoint {endpoint.name}: weight {endpoint.weight} must be above 0; omit the endpoint to drain it"
+            )
         if endpoint.name in endpoints:
-            raise ConfigError(f"end point {endpoint.name} is given twice: for a larger share give it more weight")
+            raise ConfigError(f"endpoint {endpoint.name} is listed twice: list it once, with a higher weight for a larger share")
         endpoints[endpoint.name] = endpoint
         if len(endpoints) > POOL_ENDPOINTS_MAX:
-            raise ConfigError(f"more than {POOL_ENDPOINTS_MAX} end points in one pool: give each client a subset of them")
+            raise ConfigError(f"more than {POOL_ENDPOINTS_MAX} endpoints in one pool: give each client a subset of them")
     return list(endpoints.values())
 
 

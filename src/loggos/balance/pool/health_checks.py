@@ -46,11 +46,11 @@ class Check:
         if not (self.interval_s > 0 and self.timeout_s > 0):
             raise ConfigError(f"health check: interval_s {self.interval_s} and timeout_s {self.timeout_s} must be above 0")
         if self.fall < 1 or self.rise < 1:
-            raise ConfigError(f"health check: fall {self.fall} and rise {self.rise} are counts of at least 1")
+            raise ConfigError(f"health check: fall {self.fall} and rise {self.rise} must be at least 1")
 
     async def ask(self, endpoint: Endpoint) -> None:
         """Check `endpoint` once. Return if it is healthy, and raise `OSError` or `TimeoutError` with the reason if it is not."""
-        raise OSError("a Check alone asks nothing: use TcpCheck or HttpCheck")
+        raise OSError("Check is only a base class: use TcpCheck or HttpCheck")
 
     def close(self) -> None:
         """Close any connections that the check keeps open. The pool calls this when it is closed."""
@@ -88,7 +88,7 @@ class HttpCheck(Check):
         async with asyncio.timeout(self.timeout_s):
             response = await self._getter.get(endpoint.name)
         if response.status not in self.statuses:
-            raise OSError(f"GET {self.path} answered {response.status}")
+            raise OSError(f"GET {self.path} returned {response.status}")
 
     def close(self) -> None:
         self._getter.close()

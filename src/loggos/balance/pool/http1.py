@@ -98,7 +98,7 @@ class HttpGetter:
                 http.start_next_cycle()
                 is_reusable = True
         except h11.ProtocolError as error:
-            raise BadResponseError(f"{name}{self._path}: the answer is not HTTP/1.1: {error}") from error
+            raise BadResponseError(f"{name}{self._path}: the response is not HTTP/1.1: {error}") from error
         finally:
             kept = self._idle.setdefault(name, [])
             if is_reusable and len(kept) < PROBE_CONNECTIONS_KEPT_MAX:
@@ -119,12 +119,12 @@ class HttpGetter:
             elif isinstance(event, h11.Data):
                 size_bytes += len(event.data)
                 if size_bytes > PROBE_BODY_BYTES_MAX:
-                    raise BadResponseError(f"{self._path}: a body of more than {PROBE_BODY_BYTES_MAX} bytes")
+                    raise BadResponseError(f"{self._path}: the response body exceeds {PROBE_BODY_BYTES_MAX} bytes")
             elif isinstance(event, h11.EndOfMessage):
                 assert response is not None
                 return response
             elif isinstance(event, h11.ConnectionClosed) or event is h11.PAUSED:
-                raise BadResponseError(f"{self._path}: the connection was closed before the answer was complete")
+                raise BadResponseError(f"{self._path}: the connection was closed before the response was complete")
 
 
 def _host(authority: str) -> str:

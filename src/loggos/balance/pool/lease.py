@@ -55,7 +55,7 @@ class Lease:
     def endpoint(self) -> Endpoint:
         """The chosen endpoint. Raises `PoolError` if the lease has not been entered."""
         if self._assignment is None:
-            raise PoolError(f"a lease of pool {self._pool.name} has no end point until it is entered: `with` or `async with`")
+            raise PoolError(f"a lease of pool {self._pool.name} has no endpoint until it is entered: use `with` or `async with`")
         return self._assignment.endpoint
 
     def report(self, report: Report | None) -> None:
@@ -129,7 +129,7 @@ class Lease:
 
     def _mark_used(self) -> None:
         if self._used:
-            raise PoolError(f"a lease of pool {self._pool.name} is entered twice: call pool.lease() for every request")
+            raise PoolError(f"a lease of pool {self._pool.name} was entered twice: call pool.lease() for every request")
         self._used = True
 
     def _acquire(self, *, in_loop: bool) -> Endpoint:

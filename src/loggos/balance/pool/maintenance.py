@@ -101,9 +101,9 @@ class PoolMaintenance:
                 raise self._no_members() from None
 
     def _no_members(self) -> NoEndpointError:
-        reason = self._source_error or "it has not answered"
+        reason = self._source_error or "it has not responded"
         return NoEndpointError(
-            f"pool {self._core.name} has no end points: its source named none within {self._first_timeout_s:g} s: {reason}"
+            f"pool {self._core.name} has no endpoints: its source returned none within {self._first_timeout_s:g} s: {reason}"
         )
 
     def _start(self) -> None:
@@ -121,7 +121,7 @@ class PoolMaintenance:
     def set(self, endpoints: Sequence[Endpoint]) -> None:
         """Replace the endpoints, and release the requests that wait for the first ones."""
         self._core.replace(endpoints)
-        self._source_error = "" if endpoints else "it named none"
+        self._source_error = "" if endpoints else "its list was empty"
         if endpoints:
             self._release_waiters()
 
@@ -154,7 +154,7 @@ class PoolMaintenance:
 
     def _record_source_error(self, error: Exception) -> None:
         self._source_error = f"{type(error).__name__}: {error}"
-        log.warning("pool %s: its source of end points failed, those known stay: %s", self._core.name, self._source_error)
+        log.warning("pool %s: keeping the known endpoints because their source failed: %s", self._core.name, self._source_error)
 
     # --- health --------------------------------------------------------------------------------------------------------
 
@@ -174,10 +174,10 @@ class PoolMaintenance:
             try:
                 await self._check.ask(endpoint)
             except TimeoutError:
-                reason = f"health check: no answer within {self._check.timeout_s:g} s"
+                reason = f"health check: no response within {self._check.timeout_s:g} s"
             except (OSError, EOFError) as error:
                 if is_local_error(error):
-                    log.warning("pool %s: %s could not be checked from here: %s", self._core.name, endpoint.name, error)
+                    log.warning("pool %s: cannot check %s because of a local error: %s", self._core.name, endpoint.name, error)
                     return
                 reason = f"health check: {error or type(error).__name__}"
         if self._core.record_check(endpoint.name, reason, rise=self._check.rise, fall=self._check.fall):

@@ -90,13 +90,13 @@ class Pool:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         if refresh_s <= 0:
-            raise ConfigError(f"pool {name}: refresh_s = {refresh_s}: give seconds above 0")
+            raise ConfigError(f"pool {name}: refresh_s = {refresh_s}: must be seconds above 0")
         rng = random.Random(seed)
         if isinstance(policy, str):
             check_probe(name, policy, options or {}, probe)
             policy = make(policy, rng, **(options or {}))
         elif options:
-            raise ConfigError(f"pool {name}: options belong to a policy given by name; this one is made already")
+            raise ConfigError(f"pool {name}: `options` needs a policy name; pass the options to the policy's constructor")
         self.name = name
         self.plan = plan if plan is not None else CallPlan()
         self.blame = blame
@@ -140,7 +140,7 @@ class Pool:
         plan = replace(self.plan, **differences) if differences else self.plan
         if differences.get("hedge_after_s") is not None and not plan.idempotent:
             raise ConfigError(
-                f"pool {self.name}: hedging sends a request twice: say idempotent=True if that does no harm, or leave it out"
+                f"pool {self.name}: hedging sends a request twice: pass idempotent=True if that is safe, or omit hedge_after_s"
             )
         result, lease = await AsyncCall(self, lambda lease: send(lease.endpoint), plan, judge).run()
         lease.close()
@@ -204,12 +204,12 @@ class Pool:
 
     def _open(self) -> None:
         if self.core.closed:
-            raise PoolClosedError(f"pool {self.name} is closed: make a new one")
+            raise PoolClosedError(f"pool {self.name} is closed: create a new one")
 
 
 def check_probe(name: str, policy: str, options: Mapping[str, object], probe: Probe | None) -> None:
     """Raise ConfigError if the policy needs probes but the pool has none. It would otherwise silently pick at random."""
     needed = not options.get("use_reports") if policy == "prequal" else bool(options.get("probe"))
     if needed and probe is None:
-        instead = ", or options={'use_reports': True} to live on what comes with answers" if policy == "prequal" else ""
-        raise ConfigError(f"pool {name}: policy {policy} asks end points for their load: give probe=HttpProbe(){instead}")
+        instead = ", or options={'use_reports': True} to use the reports in responses" if policy == "prequal" else ""
+        raise ConfigError(f"pool {name}: policy {policy} needs load probes: pass probe=HttpProbe(){instead}")

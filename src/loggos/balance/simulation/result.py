@@ -68,9 +68,7 @@ class FarmResult:
 
     def _answered(self) -> array[float]:
         if len(self.latencies) < 4:
-            raise InputError(
-                f"{len(self.latencies)} requests were answered: too few to say anything of their latency; run longer"
-            )
+            raise InputError(f"{len(self.latencies)} requests succeeded: too few to estimate their latency; run longer")
         return self.latencies
 
 

@@ -34,9 +34,9 @@ class FarmServer:
 
     def __post_init__(self) -> None:
         if not 0.0 < self.speed < math.inf or not 0.0 < self.weight < math.inf:
-            raise InputError(f"server {self.name}: speed {self.speed} and weight {self.weight} are above 0 and finite")
+            raise InputError(f"server {self.name}: speed {self.speed} and weight {self.weight} must be above 0 and finite")
         if self.workers < 1:
-            raise InputError(f"server {self.name}: {self.workers} workers; give at least one")
+            raise InputError(f"server {self.name}: {self.workers} workers; use at least one")
 
     @property
     def capacity(self) -> float:
@@ -69,9 +69,11 @@ class ServerFailure:
 
     def __post_init__(self) -> None:
         if not 0.0 <= self.at_s < self.until_s:
-            raise InputError(f"failure of {self.server}: from {self.at_s} s until {self.until_s} s; it ends after it began")
+            raise InputError(
+                f"failure of {self.server}: from {self.at_s} s until {self.until_s} s; it must start at 0 or later, then end"
+            )
         if not 0.0 < self.factor < math.inf:
-            raise InputError(f"failure of {self.server}: factor {self.factor} is above 0; a server of speed 0 stalls")
+            raise InputError(f"failure of {self.server}: factor {self.factor} must be above 0; use STALLS for a speed of 0")
 
 
 def zone_failure(
@@ -80,7 +82,9 @@ def zone_failure(
     """Return simultaneous failures of all servers in `zone`. Raises InputError if the zone has no servers."""
     failures = tuple(ServerFailure(server.name, kind, at_s, until_s, factor) for server in servers if server.zone == zone)
     if not failures:
-        raise InputError(f"failure of zone {zone!r}: no server is in it; there is {sorted({server.zone for server in servers})}")
+        raise InputError(
+            f"failure of zone {zone!r}: it has no servers; the zones are {sorted({server.zone for server in servers})}"
+        )
     return failures
 
 
@@ -95,10 +99,12 @@ class Recording:
         if not self.arrivals_s:
             raise InputError("a recording without arrivals: give at least one")
         if self.works_s and len(self.works_s) != len(self.arrivals_s):
-            raise InputError(f"a recording of {len(self.arrivals_s)} arrivals and {len(self.works_s)} works: give one for each")
+            raise InputError(
+                f"a recording of {len(self.arrivals_s)} arrivals and {len(self.works_s)} works: the numbers must match"
+            )
         for index, work_s in enumerate(self.works_s):
             if not 0.0 <= work_s < math.inf:
-                raise InputError(f"recorded work {work_s} at place {index}: it is finite and not negative")
+                raise InputError(f"recorded work {work_s} at index {index}: must be finite and not negative")
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,32 +143,34 @@ class FarmScenario:
         if not 1 <= len(names) <= FARM_SERVERS_MAX or not 1 <= self.balancers <= FARM_BALANCERS_MAX:
             raise InputError(
                 f"a farm of {len(names)} servers and {self.balancers} balancers: "
-                f"from 1 to {FARM_SERVERS_MAX}, and from 1 to {FARM_BALANCERS_MAX}"
+                f"use 1 to {FARM_SERVERS_MAX} servers and 1 to {FARM_BALANCERS_MAX} balancers"
             )
         if len(dict.fromkeys(names)) < len(names):
             twice = next(name for index, name in enumerate(names) if name in names[:index])
             raise InputError(f"two servers are called {twice}: give each its own name")
         if not 0.0 < self.load < math.inf:
-            raise InputError(f"load {self.load}: offered work over capacity is above 0, and finite")
+            raise InputError(f"load {self.load}: must be above 0 and finite")
         if not 0 <= self.warm_up < self.arrivals:
-            raise InputError(f"{self.arrivals} requests, {self.warm_up} of them to warm up: leave some to be counted")
+            raise InputError(f"{self.arrivals} requests, {self.warm_up} of them to warm up: leave some to be measured")
         for what, value in (("probe_delay_s", self.probe_delay_s), ("probe_work_s", self.probe_work_s), ("keys", self.keys)):
             if not 0.0 <= value < math.inf:
-                raise InputError(f"{what} {value}: it is finite and not negative")
+                raise InputError(f"{what} {value}: must be finite and not negative")
         if self.tries < 1:
-            raise InputError(f"tries {self.tries}: a request is sent once at least")
+            raise InputError(f"tries {self.tries}: must be at least 1")
         if not self.timeout_s > 0.0 or not self.noticed_after_s >= 0.0:
-            raise InputError(f"timeout_s {self.timeout_s} is above 0, noticed_after_s {self.noticed_after_s} is not negative")
+            raise InputError(f"timeout_s {self.timeout_s} must be above 0, and noticed_after_s {self.noticed_after_s} at least 0")
         self._check_failures(names)
 
     def _check_failures(self, names: Sequence[str]) -> None:
         for failure in self.failures:
             if failure.server not in names:
-                raise InputError(f"failure of {failure.server}: no server is called so")
+                raise InputError(f"failure of {failure.server}: no server has this name")
         in_order = sorted(self.failures, key=lambda failure: (failure.server, failure.at_s))
         for earlier, later in pairwise(in_order):
             if earlier.server == later.server and later.at_s < earlier.until_s:
-                raise InputError(f"server {later.server} fails at {later.at_s} s, while it has failed until {earlier.until_s} s")
+                raise InputError(
+                    f"server {later.server} fails at {later.at_s} s, during a failure that lasts until {earlier.until_s} s"
+                )
 
     @property
     def arrivals(self) -> int:

@@ -54,7 +54,7 @@ def supermarket(
     """
     _check(load, max(equilibrium, 1))
     if not 1 <= servers <= FARM_SERVERS_MAX or requests < 1:
-        raise InputError(f"{servers} servers and {requests} requests: from 1 to {FARM_SERVERS_MAX}, and at least one")
+        raise InputError(f"{servers} servers and {requests} requests: use 1 to {FARM_SERVERS_MAX} servers and at least 1 request")
     endpoints = tuple(Endpoint(f"s{number}") for number in range(servers))
     index_of = {endpoint.name: index for index, endpoint in enumerate(endpoints)}
     policy.update(endpoints, 0.0)
@@ -107,6 +107,6 @@ def _fill(
 
 def _check(load: float, d: int) -> None:
     if not 0.0 < load < 1.0:
-        raise InputError(f"load {load}: the supermarket model comes to rest between 0 and 1 only")
+        raise InputError(f"load {load}: the supermarket model needs a load between 0 and 1")
     if d < 1:
-        raise InputError(f"{d} choices: at least one")
+        raise InputError(f"{d} choices: use at least one")

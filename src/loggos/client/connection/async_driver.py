@@ -84,7 +84,7 @@ class AsyncDriver:
 
     def _check_usable(self) -> None:
         if asyncio.get_running_loop() is not self.loop:
-            raise ConnectError("this connection belongs to another event loop: call loggos.connect_async() in each")
+            raise ConnectError("this connection belongs to another event loop: call loggos.connect_async() in each loop")
         self.session.check_usable()
 
     async def _wait_or_state_change(self, future: asyncio.Future[None], deadline_s: float | None) -> bool:

@@ -62,7 +62,7 @@ class BackgroundTasks:
         self._tasks.discard(running)
         error = None if running.cancelled() else running.exception()
         if error is not None and not self._session.closed:
-            _LOGGER.error("background work of the client failed", exc_info=error)
+            _LOGGER.error("a background task of the client failed", exc_info=error)
 
     def _run(self, started: Future[AsyncDriver]) -> None:
         asyncio.run(self._main(started))

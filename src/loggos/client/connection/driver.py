@@ -106,7 +106,7 @@ def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
         result: T = done.value
         return result
     coroutine.close()
-    raise AssertionError("steps of a thread were about to suspend: they await something else than Steps")
+    raise AssertionError("a coroutine suspended in run_sync: it must await only its ThreadDriver")
 
 
 class ThreadDriver:

@@ -97,7 +97,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         self._failures += 1
         if options["address"] == self._hung_address:
             self._hung_address = None
-            raise ConnectionRefusedError("it did not answer a moment ago: the others come first")
+            raise ConnectionRefusedError("this server just stopped responding: trying the others first")
         options["timeout"] = self._cap_timeout(self._connect_timeout_s(options["timeout"]))
         return super().create_connection(*args, **options)
 

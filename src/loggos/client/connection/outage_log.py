@@ -59,14 +59,14 @@ class SessionLogger(logging.Logger):
     def connected(self) -> None:
         """Record the end of an outage, and log it if the outage itself was logged."""
         if self._down_s is not None and self._log_after_s > OUTAGE_LOG_S:
-            self._warn(f"connected again to {self.servers}, after {self._clock() - self._down_s:.0f} s")
+            self._warn(f"reconnected to {self.servers} after {self._clock() - self._down_s:.0f} s")
         self._down_s, self.reason = None, ""
 
     def _log_when_due(self) -> None:
         if self._down_s is not None and self._clock() - self._down_s >= self._log_after_s:
             self._log_after_s *= OUTAGE_LOG_FACTOR
             reason = f" ({self.reason})" if self.reason else ""
-            self._warn(f"no server of {self.servers} has answered for {self._clock() - self._down_s:.0f} s{reason}; trying on")
+            self._warn(f"no server at {self.servers} has responded for {self._clock() - self._down_s:.0f} s{reason}; retrying")
 
     def _warn(self, message: str) -> None:
         super().handle(self.makeRecord(self.name, logging.WARNING, __file__, 0, message, (), None))

@@ -31,7 +31,7 @@ async def with_retry(driver: Driver, path: str, request: Callable[[], Awaitable[
                 break
         except KazooException as error:
             raise await explain_error(driver, path, error, failure) from None
-    raise ConnectError(f"{failure} within {seconds:g} s: no server answered; check the cluster, then try again")
+    raise ConnectError(f"{failure} within {seconds:g} s: no server responded; check the cluster, then try again")
 
 
 async def read_with_retry(driver: Driver, read: Callable[[], Awaitable[T]], path: str) -> T:

@@ -107,8 +107,8 @@ class ClientSession:
         hosts = ", ".join(f"{host}:{port}" for host, port in self.client.hosts)
         reason = f" ({self._logger.reason})" if self._logger.reason else ""
         return ConnectError(
-            f"no ZooKeeper-compatible server answered at {hosts} within {timeout_s:g} s{reason}: "
-            "check the addresses and that a quorum is up"
+            f"no ZooKeeper-compatible server responded at {hosts} within {timeout_s:g} s{reason}: "
+            "check the addresses and that a quorum is running, or start a cluster with `loggos up`"
         )
 
     def close(self, seconds: float = CLOSE_S) -> None:
@@ -135,8 +135,8 @@ class ClientSession:
     def __reduce__(self) -> Any:
         """Reject pickling with an explanation. Pickling a cluster, a lock or a held lock ends up here."""
         raise TypeError(
-            "a connection to a cluster belongs to one process, with all that was made from it: "
-            "call loggos.connect() in the other one, or send it a DistributedLock"
+            "cannot pickle a cluster connection or an object created from it: "
+            "call loggos.connect() in the other process, or send it a DistributedLock"
         )
 
     def _mark_closed(self) -> bool:
@@ -179,9 +179,9 @@ class ClientSession:
     def check_usable(self) -> None:
         """Raise ConnectError if the session is closed or inherited from a parent process."""
         if self.is_inherited:
-            raise ConnectError("this connection was made by the parent process: call loggos.connect() again after a fork")
+            raise ConnectError("this connection belongs to the parent process: call loggos.connect() again after a fork")
         if self.closed:
-            raise ConnectError("this connection was closed: call loggos.connect() for another")
+            raise ConnectError("this connection is closed: call loggos.connect() to open another")
 
     def wait_connected(self, deadline_s: float | None) -> bool:
         """Wait until connected. Return False if the deadline passes first. Raises ConnectError if the session is unusable."""
@@ -206,7 +206,7 @@ class ClientSession:
         try:
             return str(self.client.command(b"srvr"))
         except (OSError, KazooException, AttributeError) as error:  # AttributeError: kazoo has no socket
-            raise ConnectError("the server could not be asked what it is (four-letter word srvr): try again") from error
+            raise ConnectError("cannot read the server's version (four-letter word srvr): try again") from error
 
     @property
     def hosts(self) -> str:
@@ -219,7 +219,7 @@ class ClientSession:
         try:
             lines = str(self.client.command(b"conf")).splitlines()
         except (OSError, KazooException, AttributeError) as error:
-            raise ConnectError("the server could not be asked where its Kafka is (four-letter word conf): try again") from error
+            raise ConnectError("cannot read the server's Kafka address (four-letter word conf): try again") from error
         return next((line.removeprefix("kafka=") for line in lines if line.startswith("kafka=")), "")
 
     def supports_containers(self) -> bool:
@@ -302,7 +302,9 @@ class ClientSession:
                 return
             self._probed_s = now_s()
         try:
-            threading.Thread(target=self._probe_server, args=(self._handler, sent_s), name="loggos-doubt", daemon=True).start()
+            threading.Thread(
+                target=self._probe_server, args=(self._handler, sent_s), name="loggos-server-probe", daemon=True
+            ).start()
         except RuntimeError:
             pass  # the interpreter is shutting down
 
@@ -351,6 +353,6 @@ _EXIT_HOOK = _ExitHook()
 def outcome_unknown(reason: str) -> OutcomeUnknown:
     """Return the exception for a request whose reply was lost."""
     return OutcomeUnknown(
-        f"no answer from the server ({reason}): what was asked was done once or not at all; "
-        "wait for the connection, then read before you repeat it"
+        f"no reply from the server ({reason}): the request was applied once or not at all; "
+        "wait for the connection, then read the current state before you retry"
     )

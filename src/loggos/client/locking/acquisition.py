@@ -170,15 +170,15 @@ class LockQueue:
     def _check_deadline(self, deadline_s: float | None, seconds: float | None) -> None:
         """Raise Unreachable if the deadline has passed. Called after a connection loss or while disconnected."""
         if deadline_s is not None and now_s() >= deadline_s:
-            raise Unreachable(f"{self.failure.format(self.path)} within {seconds:g} s: no server answered; check the cluster")
+            raise Unreachable(f"{self.failure.format(self.path)} within {seconds:g} s: no server responded; check the cluster")
 
     async def timeout_error(self, seconds: float | None) -> LockTimeout:
         """Return the exception for a timeout. It names the current holder if that can be read."""
-        advice = "wait longer or see what it does"
+        advice = "wait longer, or check what the holder is doing"
         try:
             first = await self.contenders(limit=1)
             if first and self._context.watchdog.is_monitoring(first[0].path):
-                advice = "that is this very connection: release what an earlier `acquire` gave"
+                advice = "the holder is this connection: release the result of the earlier acquire()"
         except (OutcomeUnknown, KazooException):
             first = []
         holder = f"held by {first[0].identifier!r} (token {first[0].token})" if first else "the holder could not be read"

@@ -37,7 +37,7 @@ async def ensure_container(driver: Driver, path: str) -> None:
             return
         else:
             return
-    raise NoNodeError(f"{parent or 'the chroot'} went each time before {path} could be made in it: see who deletes it")
+    raise NoNodeError(f"cannot create {path}: {parent or 'the chroot'} keeps being deleted; find the client that deletes it")
 
 
 async def _create_parent(driver: Driver, parent: str) -> None:

@@ -84,7 +84,9 @@ class BaseGuardedTransaction:
                     raise
                 if reason := oversize_reason(self._request):
                     sizes = [len(operation.serialize()) for operation in self._request.operations]
-                    raise WriteRefused(f"nothing was written: {reason}; split it", sizes.index(max(sizes)) - 1) from None
+                    raise WriteRefused(
+                        f"nothing was written: {reason}; split the transaction", sizes.index(max(sizes)) - 1
+                    ) from None
             again = self._client.transaction()
             again.operations = self._request.operations
             self._request = again
@@ -172,7 +174,7 @@ def oversize_reason(request: Any) -> str:
     size_bytes = len(Transaction(request.operations).serialize())
     if size_bytes <= JUTE_FRAME_BYTES_MAX:
         return ""
-    return f"the request has {size_bytes:,} bytes, and servers take {JUTE_FRAME_BYTES_MAX:,} at once, unless told otherwise"
+    return f"the request has {size_bytes:,} bytes, and the server's default limit is {JUTE_FRAME_BYTES_MAX:,}"
 
 
 def first_failure(results: list[Any]) -> tuple[int, KazooException] | None:

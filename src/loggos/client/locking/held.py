@@ -136,7 +136,7 @@ class BaseHeld:
             try:
                 await self._context.driver.wait_for_reply(removed)
             except NoNodeError:
-                reason = "its znode was gone"
+                reason = "its znode no longer exists"
             except OutcomeUnknown:
                 pass  # the watchdog retries the deletion
         if reason is not None:
@@ -145,8 +145,8 @@ class BaseHeld:
     def _check_not_forked(self) -> None:
         if self._session.is_inherited:
             raise NotHeld(
-                f"the lock at {self._node.parent} is held by the process that this one was forked from: "
-                "call loggos.connect() here, then acquire it"
+                f"the lock at {self._node.parent} is held by the parent process: "
+                "call loggos.connect() after the fork, then acquire it"
             )
 
     # --- detecting a loss -------------------------------------------------------------------------------------------------------
@@ -158,7 +158,7 @@ class BaseHeld:
                 self._mark_lost("its session ended")
             elif self._unconfirmed_too_long(time_s):
                 silent_s = time_s - self._confirmed_s
-                self._mark_lost(f"not confirmed by the server for {silent_s:.1f} s of a session of {self._session.timeout_s:g} s")
+                self._mark_lost(f"no server confirmed it for {silent_s:.1f} s (session timeout {self._session.timeout_s:g} s)")
         return self._lost_reason
 
     @property
@@ -184,12 +184,13 @@ class BaseHeld:
 
     def _on_guard_failed(self) -> LockLost:
         """Mark the lock lost because the server rejected a guarded write, and return the exception to raise."""
-        self._mark_lost("the server refused a guarded write: its znode is gone")
+        self._mark_lost("the server rejected a guarded write because its znode no longer exists")
         return self._lost_error(self._lost_reason or "released")
 
     def _lost_error(self, reason: str) -> LockLost:
         return LockLost(
-            f"the lock at {self._node.parent} (token {self.token}) is lost: {reason}; another may hold it: stop, then acquire again"
+            f"the lock at {self._node.parent} (token {self.token}) is lost: {reason}; "
+            "another client may hold it, so stop the protected work and acquire it again"
         )
 
     # --- confirmation -----------------------------------------------------------------------------------------------------------
@@ -242,7 +243,7 @@ class BaseHeld:
             self._on_foreign_node(suspect)
 
     def _on_foreign_node(self, conflict: ForeignNode) -> None:
-        self._mark_lost(f"{conflict.name} has come into its queue, a node {conflict.origin}; {conflict.advice}")
+        self._mark_lost(f"its queue was joined by {conflict.name}, a node {conflict.origin}; {conflict.advice}")
 
     def is_there(self, answer: Any) -> bool:
         """For the heartbeat: return whether a reply to `exists` shows the lock node unchanged. If it does not, the lock is lost.
@@ -253,7 +254,7 @@ class BaseHeld:
             return False
         stat = answer.value
         if stat is None or int(stat.czxid) != self.token or int(stat.version) != GUARD_VERSION:
-            self._mark_lost("its znode was deleted or altered")
+            self._mark_lost("its znode was deleted or modified")
             return False
         return True
 

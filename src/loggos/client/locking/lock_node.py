@@ -215,8 +215,8 @@ class QueueWaiter:
             data, stat = await self.driver.call(self.client.get_async, path)
             owner = f"session 0x{int(stat.ephemeralOwner):x}, data {data[:80]!r}"
         except KazooException:
-            owner = "gone meanwhile"
+            owner = "since deleted"
         return QueueMixed(
-            f"in the queue at {self.node.parent} stands {conflict.name} ({owner}), a node {conflict.origin}: "
-            f"both could hold; {conflict.advice}"
+            f"the lock queue at {self.node.parent} contains {conflict.name} ({owner}), a node {conflict.origin}: "
+            f"both clients could hold the lock at once; {conflict.advice}"
         )

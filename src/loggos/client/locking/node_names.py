@@ -157,14 +157,14 @@ def incompatible_nodes(names: Collection[str], ours: NodeNaming) -> list[Foreign
         ForeignNode(
             name,
             f"of {naming.description}, which does not wait for this lock",
-            _USE_ANOTHER_PATH if naming.names is None else f"give this lock names={naming.names!r}, or another path",
+            _USE_ANOTHER_PATH if naming.names is None else f"use names={naming.names!r} or another path",
         )
         for name, naming in found
         if not ours.can_share_a_queue(naming)
     ]
     if "leases" in names and "locks" in names:
         conflicts.append(
-            ForeignNode("leases", "of Curator's InterProcessSemaphoreV2, whose places are elsewhere", _USE_ANOTHER_PATH)
+            ForeignNode("leases", "of Curator's InterProcessSemaphoreV2, which keeps its leases elsewhere", _USE_ANOTHER_PATH)
         )
     return conflicts
 
@@ -175,9 +175,9 @@ def suspect_nodes(names: Iterable[str]) -> list[SuspectNode]:
     unnumbered: dict[str, SuspectNode] = {}
     for name in names:
         if _GUID.fullmatch(name):  # a lease of kazoo's Semaphore, or a counter's write marker
-            semaphore = "of kazoo's Semaphore, which counts places and knows no queue"
+            semaphore = "of kazoo's Semaphore, which does not wait for this lock"
             unnumbered["guid"] = SuspectNode(name, semaphore, _USE_ANOTHER_PATH, "-__lock__", ephemeral=False)
         elif _NUMBERED.search(name) and parse_node_name(name) is None:
-            unknown = "of a client that is not known here"
+            unknown = "of an unknown lock implementation"
             numbered[_NUMBERED.sub("", name)] = SuspectNode(name, unknown, _USE_ANOTHER_PATH, f"/{name}", ephemeral=True)
     return [*unnumbered.values(), *numbered.values()]

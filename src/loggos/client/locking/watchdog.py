@@ -77,7 +77,7 @@ class LockWatchdog:
                 return
             if len(self._pending_removals) >= LOCKS_ABANDONED_MAX:
                 raise OverloadedError(
-                    f"{LOCKS_ABANDONED_MAX} places in queues wait for a connection to be removed: close this Cluster"
+                    f"{LOCKS_ABANDONED_MAX} abandoned lock nodes are waiting to be deleted: close this Cluster and connect again"
                 )
             self._pending_removals.append((parent, guid))
             self._wake()
@@ -108,7 +108,7 @@ class LockWatchdog:
 
     def _wake(self) -> None:
         if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="loggos-keeper", daemon=True)
+            self._thread = threading.Thread(target=self._run, name="loggos-lock-watchdog", daemon=True)
             self._thread.start()
         self.session.changed.notify_all()
 
@@ -154,7 +154,7 @@ class LockWatchdog:
             try:
                 callback()
             except Exception:  # a user's callback must not stop the monitoring of other locks
-                _LOGGER.exception("a callback failed")
+                _LOGGER.exception("a user callback raised an exception")
 
     def _remove_one(self) -> None:
         with self.session.changed:
@@ -166,5 +166,5 @@ class LockWatchdog:
         except OutcomeUnknown:
             return  # it stays at the head, and the loop waits for a connection
         except (KazooException, LoggosError):
-            _LOGGER.exception("a place under %s could not be removed; it goes when this session ends", parent)
+            _LOGGER.exception("cannot delete a lock node under %s; it will be deleted when this session ends", parent)
         self._pending_removals.popleft()

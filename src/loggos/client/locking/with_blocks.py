@@ -33,7 +33,7 @@ class BlockTracker:
     def release(self) -> None:
         """Always raise `NotHeld`. Call `release()` on the object that `acquire()` returned instead, or use `with`."""
         raise NotHeld(
-            f"the lock at {self.path} is released by what `acquire` gave: held = lock.acquire(), then held.release(); "
+            f"release the lock at {self.path} through the result of acquire(): held = lock.acquire(), then held.release(); "
             "or use `with`, or `rlock`, which has a release()"
         )
 
@@ -41,8 +41,8 @@ class BlockTracker:
         """Return the hold to reuse if the caller is already inside a block, or None to acquire. Raises LockError by default."""
         if self._open_holds():
             raise LockError(
-                f"this thread or task is inside a `with` block of the lock at {self.path} already: it would wait for itself for "
-                "ever; leave that block first, or use `rlock` for both"
+                f"this thread or task is already inside a `with` block of the lock at {self.path} and would deadlock: "
+                "leave that block first, or use `rlock` for both"
             )
         return None
 

@@ -48,7 +48,7 @@ class BaseBarrier:
             return True
 
         with session.subscribed(self.path, wakeup.notify):
-            while await with_retry(self._driver, self.path, is_closed, f"the barrier at {self.path} could not be seen"):
+            while await with_retry(self._driver, self.path, is_closed, f"the barrier at {self.path} could not be read"):
                 if not await wakeup.wait(deadline_s):
                     return False
                 wakeup.clear()

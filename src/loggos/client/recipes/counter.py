@@ -35,13 +35,13 @@ class BaseCounter:
 
     async def _add(self, delta: int, seconds: float | None) -> int:
         if not isinstance(delta, int):
-            raise ClientError(f"{delta!r} cannot be added to the counter at {self.path}: it holds whole numbers")
+            raise ClientError(f"cannot add {delta!r} to the counter at {self.path}: it must be an integer")
         deadline_s = None if seconds is None else now_s() + seconds
         async with self._mutex:
             while True:
                 if not await self._driver.wait_connected(deadline_s):
                     raise ConnectError(
-                        f"nothing was added to the counter at {self.path} within {seconds:g} s: no server was reachable; "
+                        f"nothing was added to the counter at {self.path} within {seconds:g} s: no server responded; "
                         "check the cluster, then try again"
                     )
                 try:
@@ -90,7 +90,7 @@ class BaseCounter:
             return int(data or b"0"), int(stat.version)
         except ValueError as error:
             raise ClientError(
-                f"the node {self.path} holds {data[:40]!r}, which is no number: it is not a counter; use another path"
+                f"the znode {self.path} is not a counter: its data {data[:40]!r} is not an integer; use another path"
             ) from error
 
 

@@ -40,7 +40,7 @@ def _decode_parties(data: bytes) -> list[str]:
 class _PartyQueue(LockQueue):
     """The parties that wait at the barrier, as a `LockQueue`."""
 
-    failure = "not all parties came to the barrier at {}"
+    failure = "not all parties entered the barrier at {}"
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, parties: int) -> None:
         super().__init__(context, path, identifier, _PARTY)
@@ -56,9 +56,9 @@ class _PartyQueue(LockQueue):
         try:
             there = str(len(await self.contenders()))
         except OutcomeUnknown:
-            there = "nobody knows how many"
+            there = "an unknown number"
         return BarrierTimeout(
-            f"{self.failure.format(self.path)} within {seconds:g} s: {there} of {self._parties} were; this one has withdrawn"
+            f"{self.failure.format(self.path)} within {seconds:g} s: {there} of {self._parties} entered; this party has withdrawn"
         )
 
 
@@ -114,7 +114,7 @@ class BaseDoubleBarrier:
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, parties: int, timeout: float | None = None) -> None:
         if not 1 <= parties <= BARRIER_PARTIES_MAX:
-            raise ClientError(f"a barrier for {parties} parties cannot be: give 1 to {BARRIER_PARTIES_MAX:,}")
+            raise ClientError(f"invalid number of parties {parties}: use 1 to {BARRIER_PARTIES_MAX:,}")
         self.path, self.parties, self.timeout = path, parties, parse_timeout(timeout)
         self._context, self._driver, self._client = ground, ground.driver, ground.session.client
         self._queue = _PartyQueue(ground, path, identifier, parties)
@@ -132,10 +132,12 @@ class BaseDoubleBarrier:
         start = parties.index(mine) + 1 if mine in parties else 0
         others = parties[start:] + parties[:start]  # each party watches the next one, to avoid a herd effect
         while (
-            other := await with_retry(self._driver, self.path, lambda: self._first_present(others), "it is not known who is left")
+            other := await with_retry(
+                self._driver, self.path, lambda: self._first_present(others), "the parties could not be listed"
+            )
         ) is not None:
             if not await self._wait_for_change(other, deadline_s):
-                raise BarrierTimeout(f"others are at the barrier at {self.path} after {seconds:g} s; this party has left")
+                raise BarrierTimeout(f"other parties are still in the barrier at {self.path} after {seconds:g} s; this one left")
 
     async def _remove_own_node(self, hold: BaseHeld) -> None:
         """Delete this party's node. Raises LockLost if it was already gone; a merely overdue heartbeat does not matter here."""

@@ -153,10 +153,10 @@ def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> Non
     """Log why an interrupted leader becomes a candidate again, or raise `error` if it came from another connection."""
     if not isinstance(error, LockLost | OutcomeUnknown) and lock.breaks == disconnects:
         raise error
-    _LOGGER.info("the leader at %s was interrupted and stands again: %s", lock.path, error)
+    _LOGGER.info("the leader at %s was interrupted and is a candidate again: %s", lock.path, error)
 
 
 async def wait_for_free_space(lock: BaseLock, error: NotReadOnlyCallError) -> None:
     """Pause before the next candidacy. Servers with full disks reject new candidates until space is freed."""
-    _LOGGER.warning("nobody can stand for the office at %s now, trying on: %s", lock.path, error)
+    _LOGGER.warning("cannot join the election at %s, retrying: %s", lock.path, error)
     await lock.pause(now_s() + FOLLOW_RETRY_S)

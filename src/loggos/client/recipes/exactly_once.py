@@ -48,7 +48,7 @@ class WriteMarker:
 
         Raises OutcomeUnknown, with a message that starts with `failure`, if the outcome cannot be determined.
         """
-        assert self._path is not None, "`prepare` comes before"
+        assert self._path is not None, "`prepare` must be called first"
         request.set_data(self._path, b"", self._version)
         try:
             results = await self._driver.call(request.commit_async)
@@ -82,7 +82,7 @@ class WriteMarker:
                 continue
             if stat is None:
                 self._path = None
-                raise OutcomeUnknown(f"{failure} was applied once or not at all: the session ended meanwhile")
+                raise OutcomeUnknown(f"{failure} was applied once or not at all: the session ended before the reply")
             applied = int(stat.version) > self._version
             self._version = int(stat.version)
             return applied

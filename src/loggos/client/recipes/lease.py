@@ -32,7 +32,7 @@ class BaseLease:
 
     def __init__(self, ground: RecipeContext, path: str, seconds: float, holder: str) -> None:
         if seconds <= 0:
-            raise ClientError(f"a lease of {seconds:g} s is none: give a time above 0")
+            raise ClientError(f"invalid lease duration of {seconds:g} s: use a time above 0")
         self.path, self.seconds, self.holder = path, seconds, holder
         self._driver, self._client = ground.driver, ground.session.client
 
@@ -67,7 +67,7 @@ class BaseLease:
         try:
             record = msgspec.json.decode(data, type=_LeaseRecord)
         except msgspec.DecodeError as error:
-            raise ClientError(f"the node {self.path} holds {data[:40]!r}, which is no lease: use another path") from error
+            raise ClientError(f"the znode {self.path} holds {data[:40]!r}, which is not a lease: use another path") from error
         return record, int(stat.version), await self._now_ms() - int(stat.mtime) >= record.seconds * 1000
 
     async def _now_ms(self) -> int:

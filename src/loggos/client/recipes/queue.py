@@ -71,7 +71,7 @@ class BaseQueue(Generic[T]):
 
     async def _put(self, values: Sequence[T], priority: int) -> None:
         if not 0 <= priority <= 999:
-            raise ClientError(f"priority {priority} cannot be: give 0 (first) to 999")
+            raise ClientError(f"invalid priority {priority}: use 0 (first) to 999")
         data = [self._codec.encode(value) for value in values]
         failure = f"an entry for the queue at {self.path}"
         try:
@@ -84,13 +84,13 @@ class BaseQueue(Generic[T]):
                     self._driver,
                     self._producers,
                     lambda: self._with_parent(self._producers, marker.prepare),
-                    f"{failure} was not put",
+                    f"{failure} was not added",
                 )
                 request = self._client.transaction()
                 for one in data:
                     request.create(f"{self._entries}/{priority:03d}-", one, sequence=True)
                 if len(data) > 1 and (reason := oversize_reason(request)):
-                    raise ClientError(f"nothing was put into the queue at {self.path}: {reason}; put fewer at once")
+                    raise ClientError(f"nothing was added to the queue at {self.path}: {reason}; put fewer values at once")
                 rejection = await marker.commit(request, failure)
                 if rejection is None:
                     return
@@ -99,7 +99,7 @@ class BaseQueue(Generic[T]):
                         self._driver,
                         self._entries,
                         lambda: ensure_container(self._driver, self._entries),
-                        f"{failure} was not put",
+                        f"{failure} was not added",
                     )
                 elif rejection.cause is not None:
                     raise await explain_write_error(self._driver, self._entries, rejection.cause) from rejection.cause
@@ -146,7 +146,7 @@ class BaseQueue(Generic[T]):
         return item
 
     def _empty(self, seconds: float | None) -> QueueEmpty:
-        return QueueEmpty(f"nothing came into the queue at {self.path} within {seconds:g} s")
+        return QueueEmpty(f"no entry became available in the queue at {self.path} within {seconds:g} s")
 
     async def _next(self, make_item: ItemFactory, deadline_s: float | None, wakeup: Wakeup | None) -> Any:
         """Claim and return the next free entry. If there is none, return None, after setting watches if `wakeup` is given."""
@@ -164,9 +164,7 @@ class BaseQueue(Generic[T]):
                     return None
             except OutcomeUnknown:
                 if not await self._driver.wait_connected(deadline_s):
-                    raise ConnectError(
-                        f"the queue at {self.path} is out of reach: no server answers; check the cluster"
-                    ) from None
+                    raise ConnectError(f"cannot read the queue at {self.path}: no server responded; check the cluster") from None
             except KazooException as error:
                 raise await explain_error(
                     self._driver, self.path, error, f"nothing was taken from the queue at {self.path}"
@@ -210,7 +208,7 @@ class BaseQueue(Generic[T]):
             return None
         except msgspec.DecodeError as error:
             self._undecodable.add(name)
-            _LOGGER.error("an entry is left in its queue: the data of %s does not fit: %s", entry, error)
+            _LOGGER.error("skipping queue entry %s, which does not match the queue's type: %s", entry, error)
             return None
         sent_s, epoch = now_s(), self._driver.session.epoch
         try:

@@ -48,7 +48,7 @@ class BaseItem(BaseHeld, Generic[T]):
             self.let_go()  # the entry was deleted from outside the queue
         except OutcomeUnknown:
             if await with_retry(
-                self._context.driver, self._entry, self._entry_exists, f"it is not known whether {self._entry} was taken out"
+                self._context.driver, self._entry, self._entry_exists, f"it is not known whether {self._entry} was finished"
             ):
                 self.check()
                 await self._done()

@@ -112,9 +112,9 @@ class BaseSemaphore:
         self, ground: RecipeContext, path: str, identifier: bytes, leases: int, timeout: float | None = None, names: str = "kazoo"
     ) -> None:
         if leases < 1:
-            raise ClientError(f"a semaphore with {leases} leases lets nobody in: give 1 or more")
+            raise ClientError(f"invalid number of leases {leases}: use 1 or more")
         if names not in LAYOUTS:
-            raise ClientError(f"names={names!r} is not known: give one of {', '.join(map(repr, LAYOUTS))}")
+            raise ClientError(f"names={names!r} is not supported here: use one of {', '.join(map(repr, LAYOUTS))}")
         self.path, self.leases, self.timeout = path, leases, parse_timeout(timeout)
         layout = LAYOUTS[names]
         self._context = ground

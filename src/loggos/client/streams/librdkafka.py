@@ -13,7 +13,7 @@ try:
     from confluent_kafka import TopicCollection as TopicCollection
     from confluent_kafka.admin import AdminClient, ConfigResource  # type: ignore[attr-defined]
 except ImportError:
-    raise ClientError("topics need a Kafka client: pip install 'loggos[streams]'") from None
+    raise ClientError("topics need a Kafka client (confluent-kafka): pip install 'loggos[streams]'") from None
 
 __all__ = [
     "OFFSET_BEGINNING",
@@ -48,4 +48,4 @@ def new_client(kind: Callable[[dict[str, Any]], C], servers: str, settings: Mapp
         return kind({"bootstrap.servers": servers, **COMMON, **settings})
     except (KafkaException, TypeError, ValueError) as error:
         reason = error.args[0].str() if isinstance(error, KafkaException) else error
-        raise TopicError(f"confluent-kafka does not take these settings: {reason}") from None
+        raise TopicError(f"confluent-kafka rejected these settings: {reason}") from None

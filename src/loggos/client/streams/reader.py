@@ -75,7 +75,7 @@ class TopicReader(Generic[T]):
         settings: Mapping[str, Any],
     ) -> None:
         if start not in STARTS:
-            raise ClientError(f"start={start!r} is no place in a topic: give 'earliest' or 'latest'")
+            raise ClientError(f"invalid start {start!r}: use 'earliest' or 'latest'")
         self._topic = topic
         self._codec = codec
         self._group = group
@@ -139,7 +139,7 @@ class TopicReader(Generic[T]):
                 if not has_backlog:
                     break
                 if time.monotonic() > deadline + BACKLOG_S:
-                    _logger.warning("a read of %s timed out before its last record: the brokers do not answer", self._topic)
+                    _logger.warning("a read of %s timed out before its last record: the brokers are not responding", self._topic)
                     break
         return None
 
@@ -178,7 +178,7 @@ class TopicReader(Generic[T]):
             self._end_offsets[message.partition()] = message.offset()
         elif error.code() == KafkaError._MAX_POLL_EXCEEDED:
             hint = "process records faster, or raise the setting max.poll.interval.ms"
-            _logger.warning("a reader of %s rejoins group %s, and records may come again: %s", self._topic, self._group, hint)
+            _logger.warning("a reader of %s rejoins group %s, and records may be redelivered: %s", self._topic, self._group, hint)
             self._expect(None)
         elif not error.retriable() and error.code() not in _TRANSIENT:
             raise KafkaException(error)
@@ -190,7 +190,7 @@ class TopicReader(Generic[T]):
             value: Any = None if data is None else self._codec.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             where = f"record {message.offset()} of {self._topic}/{message.partition()}"
-            raise TopicError(f"{where} does not fit the type: {error}: read it with kind=bytes to see it") from None
+            raise TopicError(f"{where} does not match the type: {error}: read it with kind=bytes to see it") from None
         at = datetime.fromtimestamp(min(max(message.timestamp()[1], -1), _TIMESTAMP_MS_MAX) / 1000, UTC)
         raw_key = message.key()
         key = None if raw_key is None else raw_key.decode("utf-8", "replace")

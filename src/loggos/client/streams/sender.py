@@ -155,7 +155,7 @@ class RecordSender:
         """Queue a record and return its outcome, or return None if the caller has to offer it again a little later."""
         with self._lock:
             if not self._is_accepting:
-                raise TopicError(f"nothing more can be sent to {route.topic}: its cluster is closed")
+                raise TopicError(f"cannot send to {route.topic}: the cluster is closed")
             if route.is_limit_outdated and not route.in_flight:
                 route.producer = None
             if route.producer is None:
@@ -360,10 +360,10 @@ def _failure(route: TopicRoute, producer: PolledProducer, error: Any, message: A
     if error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
         size = len(message.key() or b"") + len(message.value() or b"")
         hint = f"raise the limit with `loggos topic alter {route.topic} --set max.message.bytes=N`"
-        return TopicError(f"{what} was not taken: with {size:,} bytes it is too large for the topic: {hint}")
+        return TopicError(f"{what} was rejected: at {size:,} bytes it is too large for the topic: {hint}")
     if error.code() in _TOPIC_GONE:
-        return TopicError(f"{what} was not taken: the topic does not exist: create it with `loggos topic create {route.topic}`")
+        return TopicError(f"{what} was rejected: the topic does not exist: create it with `loggos topic create {route.topic}`")
     if error.code() in (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):
         return NotSent(f"{what} was not acknowledged, and may or may not be written: {producer.stop_reason}")
     kind = NotSent if error.retriable() or error.code() in _OUTCOME_UNKNOWN else TopicError
-    return kind(f"{what} was not taken: {error.str()}")
+    return kind(f"{what} was not acknowledged: {error.str()}")

@@ -55,15 +55,15 @@ class BrokerAccess:
             found = ""
         self._found = tuple(dict.fromkeys(filter(None, (found, *self._found))))
         if not self._found:
-            hint = "give its brokers, connect(…, kafka='host:9092'), or add [streams] to the nodes' configuration"
-            raise ClientError(f"this server tells of no Kafka: {hint}")
+            hint = "pass the brokers as connect(…, kafka='host:9092'), or add [streams] to the nodes' configuration"
+            raise ClientError(f"the server reports no Kafka listener: {hint}")
         return ",".join(self._found)
 
     def sender(self) -> RecordSender:
         """Return the sender of all topics."""
         with self._lock:
             if self._is_closed:
-                raise TopicError("nothing more can be sent: the cluster is closed")
+                raise TopicError("cannot send: the cluster is closed")
             if self._sender is None:
                 self._sender = self._sender_class(self.servers)
             return self._sender
@@ -161,7 +161,7 @@ class _BaseTopic(Generic[T]):
             raise self._timed_out(timeout_s)
 
     def _timed_out(self, timeout_s: float | None) -> NotSent:
-        reason = self._route.delay_reason or "are its brokers there?"
+        reason = self._route.delay_reason or "check that its brokers are running"
         return NotSent(f"a record for {self.name} was not acknowledged in {timeout_s:g} s: {reason}")
 
     def _reader(self, group: str | None, start: str) -> TopicReader[T]:

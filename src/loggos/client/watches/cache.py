@@ -55,7 +55,7 @@ class WatchedCache(Generic[S]):
     def current(self) -> S:
         """Return the latest state. Raises ConnectError once the cluster is closed, because the state would silently go stale."""
         self._context.session.check_usable()
-        assert self._entry is not None, "`first` comes before"
+        assert self._entry is not None, "`wait_loaded` must be called first"
         return self._entry.state
 
     def watch(self, callback: Callable[[S], object]) -> None:
@@ -72,7 +72,7 @@ class WatchedCache(Generic[S]):
         if not await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: True), deadline_s):
             raise ConnectError(
                 f"{self.path} could not be read within {self._context.session.operation_timeout_s:g} s: "
-                "no server answers; check the cluster, then try again"
+                "no server responded; check the cluster, then try again"
             )
 
     def states(self) -> Iterator[S]:
@@ -126,7 +126,7 @@ class WatchedCache(Generic[S]):
             except OutcomeUnknown:
                 continue
             except KazooException as error:
-                self._publish_error(await explain_error(driver, self.path, error, f"{self.path} cannot be followed"))
+                self._publish_error(await explain_error(driver, self.path, error, f"cannot watch {self.path}"))
                 await wakeup.wait(now_s() + FOLLOW_RETRY_S)
                 continue
             self._error = None
@@ -144,7 +144,7 @@ class WatchedCache(Generic[S]):
 
     def _publish_error(self, error: Refused) -> None:
         if str(error) != str(self._error):
-            _LOGGER.error("%s; the last known state stays", error)
+            _LOGGER.error("%s; keeping the last known state", error)
         self._error = error
         self._notifier.notify_all()
 
@@ -152,7 +152,7 @@ class WatchedCache(Generic[S]):
 def check_callback(callback: Callable[..., object]) -> None:
     """Raise ClientError if `callback` is a coroutine function, which would never be awaited."""
     if inspect.iscoroutinefunction(callback):
-        raise ClientError("a coroutine function cannot be called back: use `async for … in ….changes()` in a task of your own")
+        raise ClientError("a callback cannot be a coroutine function: use `async for` over changes() in your own task")
 
 
 class _Subscriber(Generic[S]):

@@ -49,7 +49,7 @@ async def _compare_and_set(driver: Driver, path: str, change: Callable[[bytes | 
         ):  # either nothing changes, or the write whose reply was lost did it
             return
         if is_conflict:
-            raise VersionChanged(f"nothing was written to {path}: its version is {found}, not {version}; read it, then decide")
+            raise VersionChanged(f"nothing was written to {path}: its version is {found}, not {version}; read it and retry")
         try:
             if await _write(driver, path, new, found):
                 return
@@ -83,5 +83,5 @@ async def _write(driver: Driver, path: str, data: bytes, version: int) -> bool:
 
 def _connection_error(path: str, unconfirmed_version: int | None) -> ConnectError | OutcomeUnknown:
     if unconfirmed_version is None:
-        return ConnectError(f"nothing was written to {path}: no server answers; check the cluster, then try again")
-    return OutcomeUnknown(f"a write to {path} was applied once or not at all: the connection broke; read it, then decide")
+        return ConnectError(f"nothing was written to {path}: no server responded; check the cluster, then try again")
+    return OutcomeUnknown(f"a write to {path} was applied once or not at all: the connection was lost; read it before you retry")

@@ -114,12 +114,12 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
         try:
             self._last_valid = self._schema.read(data)
         except ShapeError as reason:
-            error = self._error(reason if mzxid else f"none are stored, and not all have a default ({reason})")
+            error = self._error(reason if mzxid else f"nothing is stored, and not all have a default ({reason})")
             _LOGGER.error("%s", error)
         return _ConfigState(mzxid, version, self._last_valid, error)
 
     def _error(self, reason: object) -> ConfigError:
-        return ConfigError(f"the settings at {self.path} are no {self._schema.name}: {reason}")
+        return ConfigError(f"the settings at {self.path} are not a valid {self._schema.name}: {reason}")
 
     # --- writing ----------------------------------------------------------------------------------------------------------------
 
@@ -131,8 +131,8 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
                 raise ConfigError(f"nothing was written to {self.path}: {reason}") from reason
             if len(new) > VALUE_BYTES_MAX:
                 raise ConfigError(
-                    f"nothing was written to {self.path}: it would have {len(new)} bytes, and a node holds {VALUE_BYTES_MAX}; "
-                    "use several paths"
+                    f"nothing was written to {self.path}: {len(new):,} bytes exceed the znode limit of {VALUE_BYTES_MAX:,}; "
+                    "split the settings over several paths"
                 )
             return new
 

@@ -50,9 +50,9 @@ class ConfigSchema(Generic[T]):
         try:
             stored = msgspec.json.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise ShapeError(f"it is not JSON ({error})") from error
+            raise ShapeError(f"the stored data is not JSON ({error})") from error
         if not isinstance(stored, dict):
-            raise ShapeError(f"it is no JSON object but {data[:40]!r}")
+            raise ShapeError(f"the stored data is not a JSON object: {data[:40]!r}")
         return stored
 
     def items(self, value: T) -> Mapping[str, Any]:
@@ -85,7 +85,7 @@ class ConfigSchema(Generic[T]):
         try:
             data = msgspec.json.format(msgspec.json.encode(raw), indent=2)
         except (TypeError, ValueError) as error:
-            raise ShapeError(f"JSON cannot hold it ({error})") from error
+            raise ShapeError(f"cannot serialize the value as JSON ({error})") from error
         self.read(data)
         return data
 
@@ -94,7 +94,7 @@ class ConfigSchema(Generic[T]):
             return name
         if name not in self._keys:
             near = difflib.get_close_matches(name, self._keys, 1) or list(self._keys)
-            raise ShapeError(f"there is no {name!r}; there is {', '.join(near)}")
+            raise ShapeError(f"unknown setting {name!r}; use {', '.join(near)}")
         return self._keys[name]
 
 
@@ -105,7 +105,7 @@ def _object_type(kind: Any) -> StructType | DataclassType | TypedDictType | Dict
         info = None
     if isinstance(info, StructType | DataclassType | TypedDictType | DictType):
         return info
-    raise ClientError(f"{kind!r} is no type for a JSON object: give a dataclass, a msgspec.Struct, a TypedDict or dict[str, …]")
+    raise ClientError(f"invalid settings type {kind!r}: use a dataclass, a msgspec.Struct, a TypedDict or dict[str, …]")
 
 
 def _describe_error(error: msgspec.ValidationError) -> str:

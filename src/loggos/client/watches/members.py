@@ -144,7 +144,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
         try:
             return Member(name, self._codec.decode(data), int(stat.czxid), int(stat.version))
         except msgspec.DecodeError as error:
-            _LOGGER.error("a member of %s is left out: the data of %s does not fit: %s", self.path, name, error)
+            _LOGGER.error("ignoring a member of %s: the data of %s does not match the type: %s", self.path, name, error)
             return None
 
     def _on_member_event(self, event: Any) -> None:

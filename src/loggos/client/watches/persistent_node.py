@@ -42,14 +42,14 @@ class PersistentNode:
             raise
         if not there:
             self._set_desired(None)
-            raise ConnectError(f"{self.path} was not made: no server answers; check the cluster, then try again")
+            raise ConnectError(f"{self.path} was not created: no server responded; check the cluster, then try again")
 
     async def update(self, data: bytes | None) -> None:
         """Set the data, or delete the znode if `data` is None, and wait for it. While disconnected, return and apply it later."""
         if data is not None:
             self._context.session.check_usable()
             if self._data is None:
-                raise ClientError(f"{self.path} was given up: join again")
+                raise ClientError(f"the membership {self.path} has ended: join again")
         elif self._data is None:
             return
         self._set_desired(data)

@@ -73,7 +73,7 @@ def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFi
                 touched[end.number] = None
         for number in touched:
             node_state = fleet.node_states[number]
-            assert node_state is not None, "it runs something"
+            assert node_state is not None, "a node with running tasks cannot have left"
             slots = fitting_slots(node_state, shadows[number], shape, wanted, accept)
             slot_count += len(slots) - len(fits[number])
             fits[number] = slots

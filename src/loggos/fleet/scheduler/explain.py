@@ -24,7 +24,7 @@ def explain_pending(
     """Return why no node can start the job's next task."""
     bins = list(fleet.nodes())
     if not bins:
-        return PendingReason("no node has joined", remedy="Let a node join.")
+        return PendingReason("no node has joined", remedy="Add a node.")
     failed: dict[str, int] = {}
     only: dict[str, int] = {}
     nearest: dict[str, tuple[int, str]] = {}
@@ -44,15 +44,15 @@ def explain_pending(
     wanted = state.batch_size()
     what = f"{wanted} tasks at once" if wanted > 1 else "a task"
     if fitting and wanted > 1:
-        summary, remedy = f"{fitting} of {len(bins)} nodes have room for one task, together not for {what}", _remedy(failures)
+        summary, remedy = f"{fitting} of {len(bins)} nodes fit one task, but together not {what}", _remedy(failures)
     elif fitting:
-        held = f"promised to {reservation.job}" if reservation is not None else "held back in this round"
+        held = f"reserved for {reservation.job}" if reservation is not None else "held back in this round"
         summary, remedy = (
-            f"{fitting} of {len(bins)} nodes have room for {what}, but it is {held}",
-            "A shorter run time would let it in.",
+            f"{fitting} of {len(bins)} nodes fit {what}, but the capacity is {held}",
+            "A shorter run time would allow backfilling it.",
         )
     else:
-        summary, remedy = f"none of {len(bins)} nodes has room for {what}", _remedy(failures)
+        summary, remedy = f"none of {len(bins)} nodes fits {what}", _remedy(failures)
     return PendingReason(summary, len(bins), failures, remedy)
 
 
@@ -103,8 +103,8 @@ def _remedy(failures: tuple[FilterFailure, ...]) -> str:
     """Suggest a fix for the filter that alone excludes the most nodes."""
     helpful = [failure for failure in failures if failure.only]
     if not helpful:
-        return "Every node fails more than one test." if failures else ""
+        return "Every node fails more than one filter." if failures else ""
     best = max(helpful, key=lambda failure: failure.only)
     if best.least_short is not None:
-        return f"It would fit on {best.only} nodes but for {best.test}: {best.least_short} more on {best.node} would help."
-    return f"It would fit on {best.only} nodes but for this: {best.test}."
+        return f"{best.only} nodes fail only on {best.test}: {best.least_short} more on {best.node} would be enough."
+    return f"{best.only} nodes fail only on {best.test}."

@@ -51,9 +51,9 @@ class QueueTree:
         self.roots: list[QueueShare] = []
         for queue in queues or (Queue("default"),):
             if queue.name in self.shares:
-                raise ConfigError(f"queue {queue.name} is there twice: give each its own name")
+                raise ConfigError(f"queue {queue.name} is defined twice: give each its own name")
             if queue.parent is not None and queue.parent not in self.shares:
-                raise ConfigError(f"queue {queue.name}: no parent {queue.parent} above it; list parents before their children")
+                raise ConfigError(f"queue {queue.name}: unknown parent {queue.parent}; list parents before their children")
             parent = self.shares[queue.parent] if queue.parent is not None else None
             share = self.shares[queue.name] = QueueShare(queue, len(self.shares), parent)
             (parent.children if parent else self.roots).append(share)
@@ -62,10 +62,10 @@ class QueueTree:
         """Raise InputError unless the job's queue exists and is a leaf."""
         share = self.shares.get(job.queue)
         if share is None:
-            raise InputError(f"job {job.name}: no queue {job.queue}; there are {', '.join(self.shares)}")
+            raise InputError(f"job {job.name}: unknown queue {job.queue}; use one of {', '.join(self.shares)}")
         if share.children:
             raise InputError(
-                f"job {job.name}: queue {job.queue} holds queues, not jobs: use {share.children[0].queue.name} or another"
+                f"job {job.name}: queue {job.queue} has child queues: use a leaf of it, such as {share.children[0].queue.name}"
             )
 
     def adjust_capacity(self, node: Node, sign: int) -> None:
@@ -105,7 +105,7 @@ class QueueTree:
 
     def next(self, heads: Mapping[str, TaskShape]) -> str:
         """Return the queue to serve next. `heads` maps each queue with pending jobs to the shape of its first job."""
-        assert heads, "ask only when somebody waits"
+        assert heads, "at least one queue must have a pending job"
         if len(heads) == 1:
             return next(iter(heads))
         reach: dict[str, list[TaskShape]] = {}

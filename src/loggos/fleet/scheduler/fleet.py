@@ -180,17 +180,17 @@ class Fleet:
     def job(self, name: str) -> JobState:
         """Return the state of a job. Raises InputError if it does not exist."""
         if name not in self.jobs:
-            raise InputError(f"no job {name}: it was never submitted, or is over")
+            raise InputError(f"unknown job {name}: it was never submitted, or has ended")
         return self.jobs[name]
 
     def _node_state(self, name: str) -> NodeState:
         if name not in self.by_name:
-            raise InputError(f"no node {name}: it never joined, or has left")
+            raise InputError(f"unknown node {name}: it never joined, or has left")
         return self.by_name[name]
 
     def _join(self, node: Node) -> None:
         if node.name in self.by_name:
-            raise InputError(f"node {node.name} is there already: let it leave first")
+            raise InputError(f"node {node.name} has already joined: it must leave first")
         for name in sorted(node.amounts):
             index = self._index(name)
             if node.amounts[name] > self.scale[index]:
@@ -234,7 +234,7 @@ class Fleet:
 
     def _submit(self, job: Job) -> None:
         if job.name in self.jobs:
-            raise InputError(f"job {job.name} is there already: withdraw it first, or choose another name")
+            raise InputError(f"job {job.name} already exists: withdraw it first, or choose another name")
         self.queues.check(job)
         self._arrivals += 1
         state = JobState(job, self.shape(job.request, job.constraints, job.tolerates), self._arrivals)
@@ -258,7 +258,7 @@ class Fleet:
     def _end(self, task: TaskId) -> None:
         state = self.job(task.job)
         if task.number not in state.running:
-            raise InputError(f"task {task} ended, but does not run")
+            raise InputError(f"task {task} cannot end: it is not running")
         self._release(task)
         if not state.running and not state.pending:
             self._forget(state.job)

@@ -47,8 +47,8 @@ class Evicted:
     together: int
 
     def __str__(self) -> str:
-        who = f"{self.task} (priority {self.priority}) leaves {self.placement.node}"
-        return f"{who} for {self.for_job} (priority {self.for_priority}); no fewer than {self.together} would do"
+        victim = f"{self.task} (priority {self.priority}) is evicted from {self.placement.node}"
+        return f"{victim} for {self.for_job} (priority {self.for_priority}); victims in total: {self.together}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class Moved:
     gain: float | None
 
     def __str__(self) -> str:
-        reason = "its node takes no tasks" if self.gain is None else f"gains {self.gain:.6g}"
+        reason = "its node is closed" if self.gain is None else f"gains {self.gain:.6g}"
         return f"{self.task} moves from {self.origin.node} to {self.placement.node}: {reason}"
 
 
@@ -79,7 +79,7 @@ class Reserved:
     nodes: tuple[str, ...]
 
     def __str__(self) -> str:
-        return f"{self.job} is promised {', '.join(self.nodes)} by {self.start_s:g} s for {self.tasks} tasks"
+        return f"{self.job} has reserved {', '.join(self.nodes)} from {self.start_s:g} s for {self.tasks} tasks"
 
 
 class FilterFailure(NamedTuple):
@@ -95,7 +95,7 @@ class FilterFailure(NamedTuple):
     least_short: int | None = None
 
     def __str__(self) -> str:
-        short = f", {self.node} by the least: {self.least_short}" if self.least_short is not None else ""
+        short = f" (closest: {self.node}, by {self.least_short})" if self.least_short is not None else ""
         return f"{self.test}: {self.nodes} nodes{short}"
 
 
@@ -126,7 +126,7 @@ class Pending:
     why: PendingReason | None
 
     def __str__(self) -> str:
-        return f"{self.job}: {self.tasks} tasks wait{f': {self.why}' if self.why else ''}"
+        return f"{self.job}: {self.tasks} tasks pending{f': {self.why}' if self.why else ''}"
 
 
 Decision = Placed | Evicted | Moved

@@ -34,7 +34,7 @@ def rebalance(
     fleet: Fleet, topology: Topology, score: Potential, now_s: float, moves_max: int, gain_min: float
 ) -> Iterator[Moved]:
     """Apply and yield up to `moves_max` moves. `gain_min` must be positive."""
-    assert gain_min > 0, "or it would not come to an end"
+    assert gain_min > 0, "rebalancing terminates only with a positive gain"
     score.prepare(fleet)
     lists: dict[TaskShape, CandidateHeap] = {}
     moved: dict[str, int] = {}

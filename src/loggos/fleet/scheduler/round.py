@@ -245,7 +245,7 @@ class SchedulingRound:
             return node_state.number == chosen.number and (accept is None or accept(node_state, devices))
 
         found = self.cache.candidates(state.shape, self.score).ranked(1, there)
-        assert found, "that is what they were evicted for"
+        assert found, "the task must fit after the evictions"
         self._start(state, trial, found)
         return True
 

@@ -47,9 +47,9 @@ class SchedulingPolicy:
 
     def __post_init__(self) -> None:
         if self.score not in scores.NAMES:
-            raise ConfigError(f"no score {self.score}: there are {', '.join(scores.NAMES)}")
+            raise ConfigError(f"unknown score {self.score}: use one of {', '.join(scores.NAMES)}")
         if self.runners_up < 0 or self.evictions_max < 0:
-            raise ConfigError("runners_up and evictions_max are 0 or more")
+            raise ConfigError("runners_up and evictions_max must be 0 or more")
 
 
 class Scheduler:
@@ -73,7 +73,7 @@ class Scheduler:
         Raises InputError if `now_s` is before the previous step or an event is invalid. The events before that one stay applied.
         """
         if now_s < self.now_s:
-            raise InputError(f"a step at {now_s} s after one at {self.now_s} s: time does not go back")
+            raise InputError(f"a step at {now_s} s after one at {self.now_s} s: time must not go back")
         self.now_s = now_s
         for event in happened:
             self.fleet.apply(event)

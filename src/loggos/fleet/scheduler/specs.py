@@ -52,10 +52,10 @@ class ResourceRequest:
     def __post_init__(self) -> None:
         check_amounts("a request", self.amounts)
         if self.gpus < 0 or not 0 < self.gpu_milli <= DEVICE_MILLI:
-            raise InputError(f"{self.gpus} GPUs of {self.gpu_milli} milli are asked for: it is 0 or more, of 1 to 1,000 milli")
+            raise InputError(f"a request for {self.gpus} GPUs of {self.gpu_milli} milli: use 0 or more GPUs of 1 to 1,000 milli")
         if self.gpus > 1 and self.gpu_milli < DEVICE_MILLI:
             raise InputError(
-                f"{self.gpu_milli} milli of {self.gpus} GPUs are asked for: only one device is shared; ask for whole ones"
+                f"{self.gpu_milli} milli of {self.gpus} GPUs are requested: only one device can be shared; request whole GPUs"
             )
 
     def totals(self) -> dict[str, int]:
@@ -70,7 +70,7 @@ def check_amounts(owner: str, amounts: Mapping[str, int]) -> None:
     """Raise InputError for a negative amount, or for "gpu_milli", since GPUs are specified as devices."""
     for name, amount in amounts.items():
         if amount < 0:
-            raise InputError(f"{owner}: {amount} of {name}; an amount is 0 or more")
+            raise InputError(f"{owner}: {amount} of {name}; an amount must be 0 or more")
         if name == GPU:
             raise InputError(f"{owner}: {GPU} among the amounts; GPUs are counted by device: use `gpus`")
 
@@ -93,7 +93,7 @@ class Node:
     def __post_init__(self) -> None:
         check_amounts(f"node {self.name}", self.amounts)
         if not 0 <= self.gpus <= FLEET_DEVICES_PER_NODE_MAX:
-            raise InputError(f"node {self.name}: {self.gpus} GPUs; 0 to {FLEET_DEVICES_PER_NODE_MAX} are possible")
+            raise InputError(f"node {self.name}: {self.gpus} GPUs; 0 to {FLEET_DEVICES_PER_NODE_MAX} are allowed")
 
 
 class Match(Enum):
@@ -120,7 +120,7 @@ class Constraint:
         if len(self.values) != wanted:
             raise InputError(f"constraint {self}: {self.test.value} takes {wanted} values, not {len(self.values)}")
         if self.test in (Match.AT_LEAST, Match.AT_MOST) and as_number(self.values[0]) is None:
-            raise InputError(f"constraint {self}: {self.values[0]!r} is no number")
+            raise InputError(f"constraint {self}: {self.values[0]!r} is not a number")
 
     def holds(self, labels: Mapping[str, str]) -> bool:
         """Return whether a node with these labels satisfies the constraint."""
@@ -172,7 +172,7 @@ class Spread:
 
     def __post_init__(self) -> None:
         if self.skew < 1:
-            raise InputError(f"spread over {self.key!r} with skew {self.skew}: it is 1 or more")
+            raise InputError(f"spread over {self.key!r} with skew {self.skew}: the skew must be 1 or more")
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,13 +203,13 @@ class Job:
 
     def __post_init__(self) -> None:
         if not 1 <= self.count <= FLEET_TASKS_PER_JOB_MAX:
-            raise InputError(f"job {self.name}: {self.count} tasks; 1 to {FLEET_TASKS_PER_JOB_MAX:,} are possible")
+            raise InputError(f"job {self.name}: {self.count} tasks; 1 to {FLEET_TASKS_PER_JOB_MAX:,} are allowed")
         if not 0 <= self.gang <= self.count:
-            raise InputError(f"job {self.name}: a gang of {self.gang} among {self.count} tasks; 0 to {self.count} are possible")
+            raise InputError(f"job {self.name}: a gang of {self.gang} among {self.count} tasks; 0 to {self.count} are allowed")
         if self.runtime_s is not None and not 0 < self.runtime_s < float("inf"):
-            raise InputError(f"job {self.name}: a run time of {self.runtime_s} s; give more than 0, or nothing if unknown")
+            raise InputError(f"job {self.name}: a run time of {self.runtime_s} s; use more than 0, or None if unknown")
         if self.disruptions is not None and self.disruptions < 0:
-            raise InputError(f"job {self.name}: {self.disruptions} disruptions; 0 or more are possible")
+            raise InputError(f"job {self.name}: {self.disruptions} disruptions; 0 or more are allowed")
 
     def tasks(self) -> list[TaskId]:
         """Return the ids of all its tasks."""
@@ -233,10 +233,10 @@ class Queue:
 
     def __post_init__(self) -> None:
         if self.weight < 1:
-            raise InputError(f"queue {self.name}: weight {self.weight}; it is 1 or more")
+            raise InputError(f"queue {self.name}: weight {self.weight}; it must be 1 or more")
         for name, amount in [*self.guaranteed.items(), *self.limit.items()]:
             if amount < 0:
-                raise InputError(f"queue {self.name}: {amount} of {name}; a quota is 0 or more")
+                raise InputError(f"queue {self.name}: {amount} of {name}; a quota must be 0 or more")
         for name, amount in self.guaranteed.items():
             if amount > self.limit.get(name, amount):
                 raise InputError(f"queue {self.name}: {amount} of {name} guaranteed, but limited to {self.limit[name]}")

@@ -76,4 +76,4 @@ def describe_rule(rule: Rule) -> str:
     over = rule.key or "node"
     if isinstance(rule, Spread):
         return f"spread over {over} with skew {rule.skew}"
-    return f"{'near' if rule.near else 'far from'} {rule.job} by {over}"
+    return f"{'affinity to' if rule.near else 'anti-affinity to'} {rule.job} by {over}"

@@ -80,9 +80,9 @@ def html(trace: Trace, outcomes: Sequence[ReplayOutcome]) -> str:
         parts.append(_section("GPUs left unallocated", bar_chart("GPUs left unallocated, by policy", shown)))
     for words, y, value in (
         ("GPUs allocated", "% of all", lambda sample: sample.gpu * 100),
-        ("GPUs free and of no use to a task of this workload, on average", "% of all", lambda sample: sample.fragmented * 100),
+        ("Fragmented GPUs: free, but unusable for an average task", "% of all", lambda sample: sample.fragmented * 100),
         ("CPU allocated", "% of all", lambda sample: sample.cpu * 100),
-        *((("Pods that wait", "pods", lambda sample: float(sample.waiting)),) if departures else ()),
+        *((("Pending pods", "pods", lambda sample: float(sample.waiting)),) if departures else ()),
     ):
         parts.append(_section(words, _plot(words, best, departures, y, value)))
     return page(f"What if: {trace.name}", "".join(parts))
@@ -90,7 +90,7 @@ def html(trace: Trace, outcomes: Sequence[ReplayOutcome]) -> str:
 
 def _tiles(best: Sequence[ReplayOutcome]) -> str:
     first, last = best[0], best[-1]
-    tiles = [(first.policy, "is best here"), (f"{first.gpus:,}", "GPUs"), (f"{first.gpus_asked:,.1f}", "GPUs asked for, in all")]
+    tiles = [(first.policy, "is best here"), (f"{first.gpus:,}", "GPUs"), (f"{first.gpus_asked:,.1f}", "GPUs requested in total")]
     if not first.departures:
         tiles.append((f"{first.gpus_unallocated:,.1f}", "left unallocated"))
         if last is not first:
@@ -109,7 +109,7 @@ def _section(words: str, svg: str) -> str:
 
 
 def _plot(words: str, best: Sequence[ReplayOutcome], departures: bool, y: str, value: Callable[[UsageSample], float]) -> str:
-    scale, x = (86_400.0, "days") if departures else (1.0, "pods that have come")
+    scale, x = (86_400.0, "days") if departures else (1.0, "pods submitted")
     drawn = [
         Line(outcome.policy, [(sample.at / scale, value(sample)) for sample in outcome.samples]) for outcome in best[:PLOTTED_MAX]
     ]

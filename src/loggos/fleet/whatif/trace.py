@@ -63,7 +63,7 @@ class TraceRow:
         """Return the value in `column`. Raises InputError if it is empty."""
         value = self.text(column)
         if not value:
-            raise self.error(f"{column} is empty; each row needs a name of its own")
+            raise self.error(f"{column} is empty; each row needs a unique name")
         return value
 
     def whole(self, column: str) -> int:
@@ -83,7 +83,7 @@ class TraceRow:
 def read_trace(directory: Path) -> Trace:
     """Read the trace in `directory`. Raises InputError unless it has exactly one file of each kind and all rows are valid."""
     if not directory.is_dir():
-        raise InputError(f"{directory} is no folder: give the one that holds the trace's CSV files")
+        raise InputError(f"{directory} is not a directory: pass the directory with the trace's CSV files")
     nodes, pods = None, None
     for path in sorted(directory.glob("*.csv")):
         header = header_of(path)
@@ -101,7 +101,7 @@ def read_trace(directory: Path) -> Trace:
 def only(path: Path, before: Path | None, what: str) -> Path:
     """Return `path`, or raise InputError if another file of the same kind was found `before`."""
     if before is not None:
-        raise InputError(f"{path} and {before.name} both hold {what}: leave one of them in the folder")
+        raise InputError(f"{path} and {before.name} both hold {what}: keep only one of them in the directory")
     return path
 
 
@@ -126,7 +126,9 @@ def rows(path: Path) -> Iterator[TraceRow]:
         for line, cells in zip(lines, found, strict=True):
             row = TraceRow(path, line, {name: cell.strip() for name, cell in zip(header, cells, strict=False)}, sheet.marks)
             if len(cells) != len(header):
-                raise row.error(f"{len(cells)} cells under a header of {len(header)}; it is cut off, or a comma is missing")
+                raise row.error(
+                    f"{len(cells)} fields, but the header has {len(header)}; the row is truncated, or a comma is missing"
+                )
             yield row
 
 
@@ -136,7 +138,7 @@ def read_nodes(path: Path) -> list[Node]:
     for row in rows(path):
         name, model = row.name("sn"), row.text(MODEL)
         if name in nodes:
-            raise row.error(f"node {name} is there twice")
+            raise row.error(f"node {name} is listed twice")
         amounts = {"cpu_milli": row.whole("cpu_milli"), "memory_mib": row.whole("memory_mib")}
         try:
             nodes[name] = Node(name, amounts, row.whole("gpu"), {MODEL: model} if model else {})
@@ -153,7 +155,7 @@ def read_pods(path: Path) -> list[Pod]:
     for row in rows(path):
         name = row.name("name")
         if name in pods:
-            raise row.error(f"pod {name} is there twice")
+            raise row.error(f"pod {name} is listed twice")
         pods[name] = read_pod(row, name)
     if not pods:
         raise InputError(f"{path}: no pod below the header")
@@ -164,7 +166,7 @@ def read_pod(row: TraceRow, name: str) -> Pod:
     """Convert one row to a pod. Raises InputError if it is invalid."""
     gpus, milli = row.whole("num_gpu"), row.whole("gpu_milli")
     if gpus and not milli:
-        raise row.error(f"{gpus} GPUs of 0 milli; gpu_milli is 1 to 1,000 where num_gpu is not 0")
+        raise row.error(f"{gpus} GPUs of 0 milli; gpu_milli must be 1 to 1,000 unless num_gpu is 0")
     created_s, ended_s = row.time_s("creation_time") or 0.0, row.time_s("deletion_time")
     begun_s = row.time_s("scheduled_time")
     if ended_s is not None and ended_s < max(created_s, begun_s or 0.0):

@@ -34,7 +34,7 @@ def make(name: str, workload: Sequence[Class]) -> Score:
         return STATIC_SCORES[name]()
     if name in WORKLOAD_SCORES:
         return WORKLOAD_SCORES[name](workload)
-    raise ConfigError(f"no score {name}: there are {', '.join(NAMES)}")
+    raise ConfigError(f"unknown score {name}: use one of {', '.join(NAMES)}")
 
 
 __all__ = ["NAMES", "Class", "FragmentationGradient", "Potential", "Score", "make"]
