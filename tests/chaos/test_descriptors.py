@@ -108,7 +108,7 @@ def test_a_burst_at_every_port_while_the_node_is_away(cluster: Cluster) -> None:
 
 def test_the_lack_of_descriptors_is_said_once_with_its_mend(cluster: Cluster) -> None:
     for node in cluster.nodes.values():
-        lines = [line for line in node.output.read_text().splitlines() if "takes fewer clients than it could" in line]
+        lines = [line for line in node.output.read_text().splitlines() if "the client connection limit is reduced" in line]
         starts = node.output.read_text().count("serves: zookeeper=")
         assert len(lines) == starts > 0
         assert all(f"limit of open files is {DESCRIPTORS}" in line and "ulimit -Hn" in line for line in lines)

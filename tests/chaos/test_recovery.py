@@ -52,7 +52,7 @@ def test_a_cell_of_three_goes_on_with_the_data_of_one(tmp_path: Path) -> None:
         for number in (1, 2):
             shutil.rmtree(cluster[number].data)
         asked = recover(cluster[3])
-        assert asked.returncode == 2 and "add --yes" in asked.stderr and "lost for good" in asked.stdout
+        assert asked.returncode == 2 and "add --yes" in asked.stderr and "lost permanently" in asked.stdout
         assert not any(cluster[3].data.glob("before-recovery*"))
         done = recover(cluster[3], "--yes")
         assert done.returncode == 0, done

@@ -193,7 +193,7 @@ def test_observe_and_forecast(tmp_path: Path) -> None:
 
 
 def test_a_server_is_asked_for_a_query() -> None:
-    assert "say what to ask it for" in bad("observe", "http://127.0.0.1:1")
+    assert "give a query" in bad("observe", "http://127.0.0.1:1")
     assert "both must be above 0" in bad("observe", "http://127.0.0.1:1", "--query", "up", "--step-s", "0")
     assert "127.0.0.1:1" in bad("observe", "http://127.0.0.1:1", "--query", "up")
 

@@ -117,7 +117,7 @@ def test_people_hear_where_it_is_if_its_usual_port_is_in_use(tmp_path: Path) -> 
 def test_a_node_that_is_damaged_stops_nobody_else(tmp_path: Path) -> None:
     heard = Heard()
     assert run(heard, pretend(node2=refuse("its journal is damaged", EXIT_FAILED)), tmp_path) == EXIT_FAILED
-    assert heard.lines == ["node 2 cannot start: its journal is damaged; the others go on without it"]
+    assert heard.lines == ["node 2 cannot start: its journal is damaged; the others continue without it"]
     nodes = heard.described["nodes"]
     assert [node.get("error") for node in nodes] == [None, "its journal is damaged", None]
     assert [node["pid"] is None for node in nodes] == [False, True, False]
@@ -127,15 +127,15 @@ def test_a_node_that_ends_without_a_word_stops_nobody_else(tmp_path: Path) -> No
     heard = Heard()
     assert run(heard, pretend(node3=lambda report_to: EXIT_FAILED), tmp_path) == EXIT_FAILED
     (line,) = heard.lines
-    assert line.startswith("node 3 cannot start: it ended before it served: see ") and "node3/node.log" in line
+    assert line.startswith("node 3 cannot start: it exited before it served: see ") and "node3/node.log" in line
 
 
 def test_too_few_that_can_start_stop_all(tmp_path: Path) -> None:
     heard, bad = Heard(), refuse("its disk fails", EXIT_FAILED)
     assert run(heard, pretend(node1=bad, node2=bad, node3=bad), tmp_path) == EXIT_FAILED
     first, last = heard.lines
-    assert first.endswith(" cannot start: its disk fails; the others go on without it")
-    assert last.endswith(" cannot start: its disk fails; 1 of 3 nodes are left, no quorum: all are stopped")
+    assert first.endswith(" cannot start: its disk fails; the others continue without it")
+    assert last.endswith(" cannot start: its disk fails; 1 of 3 nodes are left, which is no quorum: stopping all")
     assert heard.described == {}
 
 
@@ -155,7 +155,7 @@ def test_a_node_that_does_not_serve_in_time_is_left_out_of_a_quorum(tmp_path: Pa
     heard = Heard()
     assert run(heard, pretend(node1=wait), tmp_path, start_timeout_ms=5_000) == EXIT_FAILED
     (line,) = heard.lines
-    assert line.startswith("nodes [1] do not serve after 5 s: see node.log under ") and line.endswith("go on without them")
+    assert line.startswith("nodes [1] do not serve after 5 s: see node.log under ") and line.endswith("continue without them")
     assert heard.described["nodes"][0]["error"] == "it does not serve yet"
     heard = Heard()
     assert run(heard, pretend(node1=wait, node2=wait), tmp_path, start_timeout_ms=100) == EXIT_FAILED
@@ -189,7 +189,7 @@ def test_a_node_that_dies_is_started_again_until_it_cannot_be(tmp_path: Path) ->
     assert up(wanted, heard.announce, said, node) == EXIT_OK
     log = f"; its log is {tmp_path}/data/node2/node.log"
     died = f"node 2 has died: killed by SIGKILL{log}"
-    assert lines == [died, "node 2 is started again", "node 2 cannot start: its disk is gone"]
+    assert lines == [died, "restarting node 2", "node 2 cannot start: its disk is gone"]
     assert lives.stat().st_size == 2
 
 
@@ -251,7 +251,7 @@ def refused(*words: str) -> str:
 def test_a_directory_that_cannot_be_made_is_one_line(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     for path in (tmp_path / "file", tmp_path / "file" / "below"):
-        assert refused("--data", str(path)) == f"loggos: cannot make the data directory {path}: Not a directory: choose another"
+        assert refused("--data", str(path)) == f"loggos: cannot create the data directory {path}: Not a directory: choose another"
 
 
 def test_a_node_whose_directory_cannot_be_made_is_one_line(tmp_path: Path) -> None:
@@ -278,7 +278,7 @@ def test_two_real_nodes_go_on_without_the_third(tmp_path: Path) -> None:
         process.terminate()
         _, said = process.communicate(timeout=DEADLINE_S)
         assert process.returncode == EXIT_FAILED
-        assert said == f"loggos: node 2 cannot start: {errors[1]}; the others go on without it\n"
+        assert said == f"loggos: node 2 cannot start: {errors[1]}; the others continue without it\n"
 
 
 def test_a_crash_loop_at_the_start_shows_in_up_in_status_and_in_the_probes(tmp_path: Path) -> None:

@@ -31,6 +31,7 @@ class CommandGroup(TyperGroup):
     """Lists commands under their panels, with whole summaries, also when help is plain text."""
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """Write one section for each panel."""
         panels: dict[str, list[tuple[str, str]]] = {}
         for name in self.list_commands(ctx):
             command = self.commands[name]

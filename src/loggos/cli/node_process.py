@@ -131,7 +131,7 @@ class NodeProcess:
         limits = connection_limits(descriptors, peers)
         if limits.clients < CONNECTIONS_MAX:
             self.log(
-                "takes fewer clients than it could",
+                "the client connection limit is reduced",
                 clients=limits.clients,
                 why=f"the hard limit of open files is {descriptors}",
                 mend=f"raise it to {descriptors_for_all(peers)} for {CONNECTIONS_MAX} clients: ulimit -Hn, LimitNOFILE of a "
@@ -145,7 +145,7 @@ class NodeProcess:
             await console.listen(node.env.network, self.config.host, self.config.ports.console)
             await node.start()
         except DamageError as error:  # raised only in a one-node cluster, where no other node has the missing data
-            hint = f"restore it, or go on with what can be read: loggos recover --data {self.config.data}"
+            hint = f"restore it, or continue with what can be read: loggos recover --data {self.config.data}"
             self._fail_start(f"{error}: {hint}", EXIT_FAILED)
             return
         except LoggosError as error:  # the directory is unusable, full or read-only; nothing was overwritten
@@ -169,7 +169,7 @@ class NodeProcess:
             reason = node.refuses_writes
             if reason != reported:
                 reported = reason
-                self.log("writes are refused" if reason else "writes are taken again", why=reason)
+                self.log("rejecting writes" if reason else "accepting writes again", why=reason)
                 self.reporter.send({"refuses_writes": reason})
             self._report_crash_loop(node)
             await asyncio.sleep(DISK_SPACE_CHECK_MS / 1000)
@@ -189,7 +189,7 @@ class NodeProcess:
 
     def _on_parent_exit(self, loop: asyncio.AbstractEventLoop, lifeline: int) -> None:
         loop.remove_reader(lifeline)
-        self.log("stops", why="the process that started it has ended")
+        self.log("stopping", why="the parent process has exited")
         # no parent is left to kill a node that hangs while stopping
         loop.call_later(UP_STOP_TIMEOUT_MS / 1000, os._exit, EXIT_FAILED)
         self._stop.set()
@@ -212,7 +212,7 @@ def make_data_directory(path: Path) -> None:
     try:
         make_directory(path)
     except OSError as error:
-        raise ConfigError(f"cannot make the data directory {path}: {error.strerror}: choose another") from None
+        raise ConfigError(f"cannot create the data directory {path}: {error.strerror}: choose another") from None
 
 
 def prefork_data_process(config: NodeConfig) -> PreforkedProcess | None:

@@ -58,7 +58,7 @@ def load_observation(source: DataSource, quiet: bool = False) -> Observation:
 def reject_server_options(source: DataSource) -> None:
     """Raise InputError if a file comes with options that apply only to a server, rather than ignore them."""
     if source.server_options:
-        ahead = "" if source.days is None else "; how far ahead a forecast looks is --months, in an intent horizon_months"
+        ahead = "" if source.days is None else "; set the forecast's horizon with --months, or horizon_months in an intent"
         raise InputError(
             f"{source.server_options}: only for a Prometheus server (http://HOST:PORT), and {source.data} is a file,"
             f" which is read whole: leave that out{ahead}"
@@ -71,7 +71,7 @@ def query_server(source: DataSource) -> Observation:
     from loggos.planner.observe.promql_windows import check_window_coverage
 
     if not source.query:
-        raise InputError(f"{source.data} is a server: say what to ask it for, --query 'sum(rate(http_requests_total[1h]))'")
+        raise InputError(f"{source.data} is a server: give a query, such as --query 'sum(rate(http_requests_total[1h]))'")
     days, step_s = DAYS if source.days is None else source.days, STEP_S if source.step_s is None else source.step_s
     if not (step_s > 0 and days > 0):
         raise InputError(f"--days {days:g} and --step-s {step_s:g}: both must be above 0")

@@ -113,7 +113,7 @@ def describe_listen_error(name: str, host: str, port: int, error: OSError) -> st
     if error.errno == errno.EADDRINUSE:
         return f"the {name} port {port} is in use on {host}: stop what uses it, or choose another"
     if error.errno in (errno.EACCES, errno.EPERM):
-        return f"the {name} port {port} on {host} is not for this user: choose one above 1023, or give the process that right"
+        return f"the {name} port {port} on {host} needs privileges: choose one above 1023, or grant CAP_NET_BIND_SERVICE"
     reason = error.strerror if isinstance(error, socket.gaierror) else os.strerror(error.errno or errno.EADDRNOTAVAIL)
     return f"cannot listen on {host} for the {name} port: {reason}: name an address of this machine"
 
@@ -147,7 +147,7 @@ def assign_ports(host: str, nodes: int, base: int | None, notify: Callable[[str]
     if base is not None:
         if not 1024 <= base <= 65_535 - PORTS_PER_NODE * nodes:
             highest = 65_535 - PORTS_PER_NODE * nodes
-            raise ConfigError(f"--base-port {base} leaves no room for {nodes} nodes: choose one from 1024 to {highest}")
+            raise ConfigError(f"--base-port {base} is out of range for {nodes} nodes: choose one from 1024 to {highest}")
         wanted = [ports_of(base, number) for number in range(1, nodes + 1)]
         busy = [port for ports in wanted for port in ports_in_use(host, ports)]
         if busy:

@@ -26,7 +26,7 @@ def parse_voter_ids(text: str) -> list[int]:
     except ValueError:
         found = []
     if not found or found[0] < 1:
-        raise ConfigError(f"--voters {text!r}: write their ids, as 1,2,3")
+        raise ConfigError(f"--voters {text!r}: write node ids, such as 1,2,3")
     return found
 
 
@@ -34,14 +34,14 @@ def describe(remains: RecoverySummary) -> str:
     """Describe what a data directory holds, and what a recovery from it would lose."""
     identity = remains.identity
     written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(remains.wall_ms / 1000))
-    whose = f"node {identity.node} of cell {identity.cell!r}"
-    lines = [f"This is the data of {whose}: {remains.znodes} znodes, up to operation {remains.index} of {written}."]
+    owner = f"node {identity.node} of cluster {identity.cell!r}"
+    lines = [f"This is the data of {owner}: {remains.znodes} znodes, up to operation {remains.index}, written at {written}."]
     lines += [f"Not all of it can be read: {damage}." for damage in remains.damages]
     others = ", ".join(str(voter) for voter in identity.voters if voter != identity.node)
     lines += [
-        "It will go on as a new cell. What the others had acknowledged and this node lacks is lost for good; all sessions",
-        "end, and their locks with them. Do this only if a majority of the old cell cannot come back, and on the node with",
-        "the latest operation.",
+        "It will become the state of a new cluster. Acknowledged writes that this node lacks are lost permanently.",
+        "All sessions expire, which releases their locks. Do this only if a majority of the cluster cannot be restored, and only",
+        "on the node with the latest operation.",
     ]
     if partitions := remains.partitions_elsewhere:
         shown = ", ".join(partitions[:PARTITIONS_SHOWN]) + (", …" if len(partitions) > PARTITIONS_SHOWN else "")
@@ -58,15 +58,15 @@ def confirm(description: str, yes: bool) -> bool:
     """Print the description and ask for confirmation, unless `yes`. Raises ConfigError if there is no terminal to ask on."""
     print(description, flush=True)
     if not yes and not sys.stdin.isatty():
-        raise ConfigError("nothing was changed: add --yes to go on")
-    return yes or typer.confirm("Go on?")
+        raise ConfigError("nothing was changed: add --yes to continue")
+    return yes or typer.confirm("Continue?")
 
 
 def run(data: Path, yes: bool, rejoins: bool = False, **options: Any) -> int:
     """Recover the data directory, or prepare it to rejoin. Return 0, or 1 if the user declines."""
     given = {name: value for name, value in options.items() if value is not None}
     if rejoins and given:
-        raise ConfigError("--rejoin takes no --voters, --id or --cell: the node reads them from its configuration")
+        raise ConfigError("--rejoin takes no --voters, --id or --cluster: the node reads them from its configuration")
     if rejoins:
         kept = rejoin(data, lambda: confirm(REJOIN, yes))
     else:

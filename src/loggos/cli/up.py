@@ -60,7 +60,7 @@ class UpOptions:
     base_port: int | None = None
     as_json: bool = False
     restart: bool = False
-    cell: str = "local"
+    cluster: str = "local"
     host: str = "127.0.0.1"
     start_timeout_ms: int = UP_START_TIMEOUT_MS
     services: bool = True
@@ -117,7 +117,7 @@ class ChildNode:
         if not data:
             self.close_pipe()
             if self.is_starting:
-                self.error = f"it ended before it served: see {self.config.data}/node.log"
+                self.error = f"it exited before it served: see {self.config.data}/node.log"
         return warnings
 
     def close_pipe(self) -> None:
@@ -139,7 +139,7 @@ def node_configs(options: UpOptions, data: Path, ports: list[Ports]) -> list[Nod
             services["files"]["trusted"] = list(options.trust)
         names = (options.advertise,) if options.advertise else ()
         return NodeConfig(
-            number, voters, directory, options.cell, host, own, insecure=bool(names), services=services, http_names=names
+            number, voters, directory, options.cluster, host, own, insecure=bool(names), services=services, http_names=names
         )
 
     return [config(number, own) for number, own in enumerate(ports, 1)]
@@ -155,7 +155,7 @@ class ClusterSupervisor:
 
     def __init__(self, options: UpOptions, notify: Notify, node: RunNode = run_quietly) -> None:
         if not 1 <= options.nodes <= 7:
-            raise ConfigError(f"--nodes {options.nodes}: a cell has 1 to 7 voters; 3 survive the loss of one, 5 of two")
+            raise ConfigError(f"--nodes {options.nodes}: a cluster has 1 to 7 nodes; 3 tolerate one failure, and 5 two")
         try:
             FilesNodeService.SECTION(trusted=options.trust)
         except ValueError as error:
@@ -166,7 +166,9 @@ class ClusterSupervisor:
             notify(
                 "the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust"
             )
-        self.options, self.notify, self._run_node = options, notify, node
+        self.options = options
+        self.notify = notify
+        self._run_node = node
         ports = assign_ports(options.host, options.nodes, options.base_port, notify)
         self._temporary = make_temporary_directory(options.data) if options.data is None or options.ephemeral else None
         self.data = self._temporary or (options.data or Path()).resolve()
@@ -198,8 +200,11 @@ class ClusterSupervisor:
             os.close(read_end)
             self._run_child(child, write_end)
         os.close(write_end)
-        child.pid, child.pipe, child.unread = pid, read_end, b""
-        child.served, child.error, child.is_config_error, child.refuses_writes = False, "", False, ""
+        child.pid = pid
+        child.pipe = read_end
+        child.unread = b""
+        child.served = child.is_config_error = False
+        child.error = child.refuses_writes = ""
 
     def _run_child(self, child: ChildNode, report_to: int) -> None:
         """Run the node in the forked process, and exit. If this returned, the process would continue as a second parent."""
@@ -230,7 +235,8 @@ class ClusterSupervisor:
 
         Raises ConfigError for an error that the user must fix, and NoQuorumError if too few nodes are left.
         """
-        began, patience = time.monotonic(), 1
+        began = time.monotonic()
+        patience = 1  # in start timeouts
         while any(child.is_starting for child in self.children) and not self.stopping:
             left = began + patience * self.options.start_timeout_ms / 1000 - time.monotonic()
             if left > 0:
@@ -240,7 +246,8 @@ class ClusterSupervisor:
             else:
                 patience += 1
         if not self.stopping:
-            self.is_up, self.late = True, [child for child in self.children if not child.is_serving]
+            self.is_up = True
+            self.late = [child for child in self.children if not child.is_serving]
 
     def poll_children(self, timeout_s: float) -> None:
         """Handle the reports of the nodes, waiting for one at most `timeout_s`."""
@@ -261,14 +268,14 @@ class ClusterSupervisor:
         elif child.error:
             self.notify(f"node {child.number} cannot start: {child.error}")
         else:
-            self.notify(f"node {child.number} serves now")
+            self.notify(f"node {child.number} is serving")
 
     def _report_write_rejections(self) -> None:
         """Print once when writes start or stop being rejected, although every node reports it."""
         reason = next((child.refuses_writes for child in self.children if child.refuses_writes), "")
         if reason != self._write_rejection:
             self._write_rejection = reason
-            self.notify(f"reads go on, writes are refused: {reason}" if reason else "writes are taken again")
+            self.notify(f"the cluster is read-only: {reason}" if reason else "the cluster accepts writes again")
 
     def _check_start_failure(self, child: ChildNode) -> None:
         """Handle a node's failure during the first start. Raises an error if that must stop the whole cluster."""
@@ -279,8 +286,8 @@ class ClusterSupervisor:
         what = f"node {child.number} cannot start: {child.error}"
         left = sum(1 for other in self.children if not other.error)
         if left < self._quorum:
-            raise NoQuorumError(f"{what}; {left} of {len(self.children)} nodes are left, no quorum: all are stopped")
-        self.notify(f"{what}; the others go on without it")
+            raise NoQuorumError(f"{what}; {left} of {len(self.children)} nodes are left, which is no quorum: stopping all")
+        self.notify(f"{what}; the others continue without it")
 
     def _should_stop_waiting(self, times: int) -> bool:
         """Decide what to do after `times` start timeouts: continue with a quorum, wait longer for slow disks, or raise."""
@@ -288,7 +295,7 @@ class ClusterSupervisor:
         waited_s = times * self.options.start_timeout_ms / 1000
         what = f"nodes {waiting} do not serve after {waited_s:g} s: see node.log under {self.data}"
         if sum(1 for child in self.children if child.is_serving) >= self._quorum:
-            self.notify(f"{what}; the others go on without them")
+            self.notify(f"{what}; the others continue without them")
             return True
         if times >= UP_START_TIMEOUT_FACTOR:
             raise NoQuorumError(what)
@@ -345,7 +352,7 @@ class ClusterSupervisor:
             f"node {child.number} has died: {describe_wait_status(status)}{detail}; its log is {child.config.data}/node.log"
         )
         if self.options.restart:
-            self.notify(f"node {child.number} is started again")
+            self.notify(f"restarting node {child.number}")
             self.fork(child)
 
     def reap(self, child: ChildNode) -> int | None:
@@ -401,7 +408,7 @@ def make_temporary_directory(parent: Path | None) -> Path:
         return Path(tempfile.mkdtemp(prefix="loggos-", dir=parent)).resolve()
     except OSError as error:
         where = f"in {parent}" if parent is not None else f"in {tempfile.gettempdir()}"
-        raise ConfigError(f"cannot make a temporary directory {where}: {error.strerror}: name another with --data") from None
+        raise ConfigError(f"cannot create a temporary directory {where}: {error.strerror}: name another with --data") from None
 
 
 def describe_wait_status(status: int) -> str:

@@ -1,7 +1,7 @@
-"""`loggos sim`: explore seeds in the simulator. Reads the options, runs the explorer, prints what it finds.
+"""The command `loggos sim`: parses its options, runs the explorer, and prints the reports that report.py formats.
 
-Exit code 0: every seed passed; 1: one failed; 2: the options make no sense; 130: interrupted. What is printed is made in
-report.py. Output goes to stdout, progress to stderr; with --json, stdout holds one JSON document.
+The exit code is 0 if every seed passed, 1 if one failed, 2 for invalid options and 130 after an interrupt. Results go to standard
+output and progress to standard error. With --json, standard output holds only one JSON document.
 """
 
 from __future__ import annotations
@@ -127,7 +127,7 @@ def _tasks(seeds: list[int], scenario: str | None, plant: str, schedule: Path | 
 
 
 def read_schedule(path: Path) -> FaultSchedule:
-    """A saved schedule. ConfigError when the file holds none."""
+    """Read a saved fault schedule. Raises ConfigError if the file does not contain one."""
     try:
         return FaultSchedule.from_json(decode_text(path.read_bytes(), str(path)))
     except OSError as error:
@@ -137,18 +137,21 @@ def read_schedule(path: Path) -> FaultSchedule:
 
 
 class _Command:
-    """One call, its options understood."""
+    """One run of `loggos sim`, with validated options."""
 
     def __init__(self, options: SimOptions, tasks: list[SeedTask], processes: ProcessRunner) -> None:
-        self.options, self.tasks, self.processes = options, tasks, processes
+        self.options = options
+        self.tasks = tasks
+        self.processes = processes
         self.totals = report.Totals()
         self.failures: list[SeedResult] = []
         self.shrunk: dict[int, tuple[ShrinkResult, str]] = {}
 
     def run(self) -> int:
+        """Run the tasks, and return the exit code."""
         return self._trace() if self.options.trace else self._explore()
 
-    def _say(self, lines: Sequence[str]) -> None:
+    def _print(self, lines: Sequence[str]) -> None:
         for line in lines:
             print(line, file=sys.stderr if self.options.json else sys.stdout, flush=True)
 
@@ -163,11 +166,11 @@ class _Command:
                 progress.advance(report.progress_line(finding), len(self.totals.failed))
                 if not finding.passed:
                     self.failures.append(finding)
-                    progress.interrupt(lambda finding=finding: self._say(report.failure_lines(finding)))  # type: ignore[misc]
+                    progress.interrupt(lambda finding=finding: self._print(report.failure_lines(finding)))  # type: ignore[misc]
         if not self.options.no_shrink:
             self._shrink()
         wall_s = time.monotonic() - began
-        self._say(report.summary_lines(self.totals, wall_s))
+        self._print(report.summary_lines(self.totals, wall_s))
         if self.options.json:
             print(json.dumps(self._as_json(wall_s)))
         return 1 if self.failures else 0
@@ -183,13 +186,13 @@ class _Command:
                 try:
                     file = self._save(finding, shrunk)
                 except ConfigError as error:
-                    self._say([f"seed {finding.task.seed}: {error}"])
+                    self._print([f"seed {finding.task.seed}: {error}"])
                     continue
                 self.shrunk[finding.task.seed] = (shrunk, file)
-                self._say(report.shrunk_lines(finding, shrunk, file))
+                self._print(report.shrunk_lines(finding, shrunk, file))
 
     def _save(self, finding: SeedResult, shrunk: ShrinkResult) -> str:
-        """ConfigError: the directory does not take it."""
+        """Write a shrunk schedule to the --save directory and return its path. Raises ConfigError if that fails."""
         file: Path = self.options.save / f"{finding.task.seed}-{finding.task.effective_scenario.name}.json"
         try:
             self.options.save.mkdir(parents=True, exist_ok=True)
@@ -218,12 +221,12 @@ class _Command:
     def _trace(self) -> int:
         recorded = self.processes.call(run_task_recorded, self.tasks[0])
         if isinstance(recorded, ProcessCrash):
-            self._say([recorded.text or recorded.message, f"seed {self.tasks[0].seed} FAILED: {recorded.message}"])
+            self._print([recorded.text or recorded.message, f"seed {self.tasks[0].seed} FAILED: {recorded.message}"])
             return 1
         assert isinstance(recorded, RecordedRun)
         if self.options.trace_file is not None:
             write_report(self.options.trace_file, "\n".join(recorded.report.lines) + "\n", TRACE_FILE)
-        self._say(list(report.trace_lines(recorded, self.options.trace_lines)))
+        self._print(list(report.trace_lines(recorded, self.options.trace_lines)))
         if self.options.json:
             violations = [violation._asdict() for violation in recorded.report.violations]
             print(json.dumps({"seed": recorded.report.seed, "digest": recorded.report.digest, "violations": violations}))
