@@ -6,7 +6,9 @@ import re
 import shlex
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -36,6 +38,11 @@ def test_every_command_has_help_for_each_parameter_and_an_example_that_parses() 
             words = shlex.split(example.rpartition(" | ")[2].partition(" > ")[0])
             assert words[: len(path) + 1] == ["loggos", *path]
             command.make_context(path[-1], words[len(path) + 1 :])
+
+
+def test_the_extra_all_is_the_union_of_the_features() -> None:
+    extras = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
+    assert set(extras["all"]) == {needed for name, extra in extras.items() if name not in ("all", "dev") for needed in extra}
 
 
 @pytest.mark.process
