@@ -112,7 +112,7 @@ def test_a_topic_is_placed_where_its_maker_says(admin: AdminClient) -> None:
 def test_what_cannot_be_made_is_refused_with_the_reason(admin: AdminClient) -> None:
     create(admin, NewTopic("there", 1, 1)).result()
     for topic, code, why in (
-        (NewTopic("there", 1, 1), Code.TOPIC_ALREADY_EXISTS, "topic there exists"),
+        (NewTopic("there", 1, 1), Code.TOPIC_ALREADY_EXISTS, "topic there already exists"),
         (NewTopic("a b", 1, 1), Code.INVALID_TOPIC_EXCEPTION, "not ' '"),
         (NewTopic("wide", 1, 4), Code.INVALID_REPLICATION_FACTOR, "4 is not possible: the cluster has 3 brokers"),
         (NewTopic("vast", 100_000, 1), Code.INVALID_PARTITIONS, "a topic must have 1 to 10000 partitions, not 100000"),

@@ -29,8 +29,8 @@ def test_an_unknown_transaction_from_before_the_recovery_is_aborted():
 
     async def scenario():
         mark_recovered(scene)
-        await scene.brokers[1].context.ask(InitProducer("listed", 600_000, OLD + 1))
-        await scene.brokers[1].context.ask(AddToTxn("listed", ProducerIdentity(OLD + 1, 0), (scene.key,)))
+        await scene.brokers[1].context.propose(InitProducer("listed", 600_000, OLD + 1))
+        await scene.brokers[1].context.propose(AddToTxn("listed", ProducerIdentity(OLD + 1, 0), (scene.key,)))
         for producer in (OLD, OLD + 1, NEW):
             append(scene, batch(producer, 0, 0, TRANSACTIONAL))
         for node in (1, 2, 3):

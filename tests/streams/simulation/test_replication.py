@@ -60,7 +60,7 @@ class Scene:
         def started(broker):
             brokers[broker.node] = broker
             if broker.node == 1:
-                broker.context.world.spawner.spawn(run(), "scenario")
+                broker.context.env.spawner.spawn(run(), "scenario")
 
         async def run():
             await until(lambda: len(brokers[1].topics.brokers) == 3)
