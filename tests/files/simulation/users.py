@@ -20,7 +20,7 @@ class User:
     """`known`: by path, what may be there; None for nothing. `appended`: to the shared file, with the answers."""
 
     def __init__(self, run, client, number):
-        self.run, self.client, self.home, self.draws = run, client, f"/u{number}", run.env.draws(f"user {number}")
+        self.run, self.client, self.home, self.draws = run, client, f"/u{number}", run.world.draws(f"user {number}")
         self.known, self.appended, self.snapshots = {}, {}, []
         self.count, self.served_s, self.has_ended = 0, 0.0, False
 
@@ -84,7 +84,7 @@ class User:
 
     async def create(self):
         (path, _), data = self.existing() if len(self.certain()) > 5 else self.fresh(), self.data()
-        began_s = self.run.env.loop.time()
+        began_s = self.run.world.loop.time()
         answer = await self.upload("PUT", path, "CREATE", data, overwrite="true", replication=self.draws.choice((2, 3)))
         self.note(answer, {path: data})
         self.served_s = began_s if answer.is_done else self.served_s
