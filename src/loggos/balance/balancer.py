@@ -62,12 +62,15 @@ class Balancer:
         hedging: Hedging | None = None,
         limit: ConcurrencyLimit | None = None,
     ) -> None:
-        self._policy, self._rng = policy, rng
+        self._policy = policy
+        self._rng = rng
         self._health = HealthFilter()
         self._panic = PanicThreshold([self._health, *_as_list(outliers)], below=panic_below)
         self._filters = FilterChain([self._panic, *_as_list(breakers), *_as_list(slow_start)])
         self._zones = zones
-        self._retries, self._hedging, self._limit = retries, hedging, limit
+        self._retries = retries
+        self._hedging = hedging
+        self._limit = limit
         self._endpoints: tuple[Endpoint, ...] = ()
         self._eligible: tuple[Endpoint, ...] = ()
         self._splits: tuple[ZoneSplit, ...] = ()

@@ -42,7 +42,9 @@ class DistributedLock:
     def __init__(
         self, hosts: str = "localhost:2181", path: str = "/locks/default", *, timeout: float = 10.0, **options: Any
     ) -> None:
-        self.hosts, self.path, self.timeout_s = hosts, path, timeout
+        self.hosts = hosts
+        self.path = path
+        self.timeout_s = timeout
         self._options = options
         self._reset()
         _INSTANCES.add(self)

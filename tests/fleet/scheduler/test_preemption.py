@@ -65,7 +65,7 @@ def test_victims_are_as_few_and_as_low_as_can_be(data: st.DataObject) -> None:
         for gone in combinations(removable(scheduler, state, bin_), count)
         if fits_without(scheduler, state, bin_, gone)
     ]
-    where = EvictableNodes(scheduler.fleet, state.shape, 9).bins()
+    where = EvictableNodes(scheduler.fleet, state.shape, 9).nodes()
     found = select_victims(scheduler.fleet, state, None, 1_000, where)
     assert (found is None) == (not sets)
     if found is not None:

@@ -192,7 +192,8 @@ class BalancedSession:
         if url is None or url.origin() != self._origin:
             socket: aiohttp.ClientWebSocketResponse = await self.session.ws_connect(url or given, **arguments)
             return socket
-        plan, send = self._plan("GET", url, {}), partial(open_socket, self.session, url, arguments)
+        plan = self._plan("GET", url, {})
+        send = partial(open_socket, self.session, url, arguments)
         try:
             opened, lease = await AsyncCall(self._pool, send, plan, classify_handshake, discard_handshake).run()
         except PoolError as error:

@@ -55,7 +55,8 @@ def _retry_after_s(headers: Mapping[str, str]) -> float:
     value = headers.get("retry-after", "").strip()
     if value.isascii() and value.isdigit():
         return float(value[:SECONDS_DIGITS_MAX])
-    until, now = _date(value), _date(headers.get("date", "")) or datetime.now(UTC)
+    until = _date(value)
+    now = _date(headers.get("date", "")) or datetime.now(UTC)
     return max((until - now).total_seconds(), 0.0) if until is not None else 0.0
 
 

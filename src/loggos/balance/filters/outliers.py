@@ -61,9 +61,14 @@ class OutlierEjection(Filter):
         check_above("deviations", deviations, 0)
         check_integer("requests_min", requests_min, 1)
         check_integer("hosts_min", hosts_min, 2)
-        self._consecutive, self._interval_s = consecutive, interval_s
-        self._base_s, self._longest_s, self._share_max = base_s, longest_s, share_max
-        self._deviations, self._requests_min, self._hosts_min = deviations, requests_min, hosts_min
+        self._consecutive = consecutive
+        self._interval_s = interval_s
+        self._base_s = base_s
+        self._longest_s = longest_s
+        self._share_max = share_max
+        self._deviations = deviations
+        self._requests_min = requests_min
+        self._hosts_min = hosts_min
         self._records: dict[str, _EndpointStats] = {}
         self._sweep_at_s = -inf
 

@@ -34,7 +34,9 @@ class SlowStart(Filter):
         check_above("least", least, 0)
         check_between("least", least, 0, 1)
         check_integer("steps", steps, 1)
-        self._window_s, self._power, self._least = window_s, 1 / aggression, least
+        self._window_s = window_s
+        self._power = 1 / aggression
+        self._least = least
         self._step_s = window_s / steps
         self._since_s: dict[str, float] = {}  # since when each endpoint has been eligible
         self._changes_at_s = inf

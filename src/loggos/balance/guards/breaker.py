@@ -56,8 +56,11 @@ class Breaker:
         check_above("open_s", open_s, 0)
         check_at_least("longest_s", longest_s, open_s)
         check_integer("trials", trials, 1)
-        self._requests_min, self._share, self._trials = requests_min, share, trials
-        self._open_s, self._longest_s = open_s, longest_s
+        self._requests_min = requests_min
+        self._share = share
+        self._trials = trials
+        self._open_s = open_s
+        self._longest_s = longest_s
         self._results: deque[bool] = deque(maxlen=window)
         self._failures = 0
         self._openings = 0  # since the breaker was last closed

@@ -22,7 +22,8 @@ class ConcurrencyLimit(ABC):
         check_integer("least", least, 1)
         check_integer("most", most, least, limits.CONCURRENCY_MAX)
         check_integer("initial", initial, least, most)
-        self._least, self._most = least, most
+        self._least = least
+        self._most = most
         self._limit = float(initial)
 
     @property
@@ -54,7 +55,8 @@ class AimdLimit(ConcurrencyLimit):
         check_above("late_s", late_s, 0)
         check_between("decrease", decrease, 0.5, 0.99)
         super().__init__(initial, least, most)
-        self._late_s, self._decrease = late_s, decrease
+        self._late_s = late_s
+        self._decrease = decrease
 
     def finished(self, now_s: float, latency_s: float, ok: bool, in_flight: int) -> None:
         if not ok or latency_s > self._late_s:
@@ -97,8 +99,11 @@ class GradientLimit(ConcurrencyLimit):
         check_above("every_s", every_s, window_s)
         check_integer("quiet_samples", quiet_samples, 1, limits.LATENCIES_KEPT)
         super().__init__(initial, least, most)
-        self._buffer, self._window_s, self._samples_min = buffer, window_s, samples_min
-        self._every_s, self._quiet_samples = every_s, quiet_samples
+        self._buffer = buffer
+        self._window_s = window_s
+        self._samples_min = samples_min
+        self._every_s = every_s
+        self._quiet_samples = quiet_samples
         self._samples: list[float] = []
         self._window_ends_s = inf
         self._baseline_s = 0.0  # the latency without queueing; 0 until it is measured

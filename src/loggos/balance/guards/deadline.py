@@ -34,7 +34,8 @@ class Deadline:
     @staticmethod
     def parse(text: str, now_s: float) -> Deadline:
         """Return the deadline for a remaining time in gRPC's format. Raises ClientError if the text is malformed."""
-        digits, unit = text[:-1], text[-1:]
+        digits = text[:-1]
+        unit = text[-1:]
         if not (0 < len(digits) <= DIGITS_MAX and digits.isascii() and digits.isdigit() and unit in UNITS_S):
             raise ClientError(
                 f"invalid timeout {text[:20]!r}: send one to eight digits and a unit of H, M, S, m, u, n, such as 250m"

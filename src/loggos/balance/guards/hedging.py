@@ -37,7 +37,9 @@ class Hedging:
         check_between("quantile", quantile, 0, 1)
         check_integer("samples_min", samples_min, 1, limits.LATENCIES_KEPT)
         check_at_least("delay_min_s", delay_min_s, 0)
-        self._quantile, self._samples_min, self._delay_min_s = quantile, samples_min, delay_min_s
+        self._quantile = quantile
+        self._samples_min = samples_min
+        self._delay_min_s = delay_min_s
         self.latencies = WindowQuantile(limits.LATENCIES_KEPT)  # of successful requests; the balancer adds to it directly
         self._budget = RetryBudget(share=share, per_s_min=per_s_min)
 

@@ -73,7 +73,8 @@ class ReportLoadASGI:
 
     def _is_probe(self, scope: Scope) -> bool:
         """Return whether the request is for the probe path. Only some servers include `root_path` in `path`."""
-        path, root = scope["path"], scope.get("root_path", "").rstrip("/")
+        path = scope["path"]
+        root = scope.get("root_path", "").rstrip("/")
         return self._probe_path is not None and path in (self._probe_path, root + self._probe_path)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -40,7 +40,8 @@ def parse_report(value: str | None) -> Report | None:
         return None
     form, _, rest = value.strip().partition(" ")
     metrics = _from_text(rest) if form == "TEXT" else _from_json(rest) if form == "JSON" else {}
-    in_flight, latency_s = metrics.get(_IN_FLIGHT), metrics.get(_LATENCY)
+    in_flight = metrics.get(_IN_FLIGHT)
+    latency_s = metrics.get(_LATENCY)
     if in_flight is None or latency_s is None:
         return None
     if not (math.isfinite(in_flight) and math.isfinite(latency_s)) or in_flight < 0 or latency_s < 0:

@@ -48,13 +48,15 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
         if not among:
             return None
         loads, cumulative = self._views.of(among)
-        best, least = -1, float("inf")
+        best = -1
+        least = float("inf")
         for index in self._draw(among, cumulative):
             cost = self._cost(loads[index], now_s)
             if cumulative is not None:
                 cost /= among[index].weight
             if cost < least or best < 0:
-                best, least = index, cost
+                best = index
+                least = cost
         return among[best]
 
     def started(self, name: str, now_s: float) -> None:
@@ -83,7 +85,9 @@ class ReportedLoad(Load):
 
     def record_report(self, report: Report, now_s: float) -> None:
         """Record a load report from the endpoint."""
-        self.reported, self.reported_at_s, self.sent_since = report.in_flight, now_s, 0
+        self.reported = report.in_flight
+        self.reported_at_s = now_s
+        self.sent_since = 0
 
     def estimate(self, now_s: float, fade_s: float) -> float:
         """Estimate the endpoint's requests in flight from its last report. The result is at least the local count."""
@@ -142,7 +146,8 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
         if not self._probe:
             return super()._draw(among, cumulative)
         ahead = self._ahead if among is self._last else ()
-        self._last, self._ahead = among, ()
+        self._last = among
+        self._ahead = ()
         return ahead or super()._draw(among, cumulative)
 
 

@@ -52,7 +52,8 @@ class Maglev(HashingPolicy):
         skips = [(seed >> 32) % (size - 1) + 1 for seed in seeds]
         slots = array("l", [-1]) * size
         for owner in self._turns(endpoints):
-            slot, skip = at[owner], skips[owner]
+            slot = at[owner]
+            skip = skips[owner]
             while slots[slot] >= 0:
                 slot += skip
                 if slot >= size:
@@ -66,7 +67,8 @@ class Maglev(HashingPolicy):
         most = max(endpoint.weight for endpoint in endpoints)
         shares = [endpoint.weight / most for endpoint in endpoints]
         taken = [0] * len(shares)
-        left, turn = self._size, 0
+        left = self._size
+        turn = 0
         while True:
             turn += 1
             for owner, share in enumerate(shares):
@@ -78,7 +80,8 @@ class Maglev(HashingPolicy):
                         return
 
     def _probe_order(self, key_hash: int) -> Iterable[int]:
-        size, slots = self._size, self._slots
+        size = self._size
+        slots = self._slots
         slot = key_hash % size
         yield slots[slot]
         skip = (key_hash // size) % (size - 1) + 1

@@ -80,8 +80,12 @@ class Prequal(Policy):
         self._rng = rng
         # without probes, one report arrives per pick, so none needs removing
         self._rates = (probes, remove if probes > 0 else 0.0)
-        self._pool_max, self._pool_min = pool, pool_min
-        self._q_rif, self._age_s, self._slack, self._use_reports = q_rif, age_s, slack, use_reports
+        self._pool_max = pool
+        self._pool_min = pool_min
+        self._q_rif = q_rif
+        self._age_s = age_s
+        self._slack = slack
+        self._use_reports = use_reports
         self._endpoints: Sequence[Endpoint] = ()
         self._names: dict[str, None] = {}
         self._pool: list[_Probe] = []  # oldest first
@@ -155,7 +159,8 @@ class Prequal(Policy):
             usable += 1
             cost = (True, float(probe.in_flight)) if probe.in_flight > hot_above else (False, probe.latency_s)
             if best is None or cost < best_cost:
-                best, best_cost = probe, cost
+                best = probe
+                best_cost = cost
         return best, usable
 
     def _hot_above(self) -> float:

@@ -93,7 +93,8 @@ class SmoothWeightedRoundRobin(Policy):
             credit = row[0]
             credit.current = current = credit.current + row[1]
             if current > most:
-                most, best = current, row
+                most = current
+                best = row
         best[0].current = most - total
         return best[2]
 

@@ -41,7 +41,8 @@ class ViewCache(Generic[Table]):
     def _find_or_build(self, among: Sequence[Endpoint]) -> Table:
         for view, table in self._others:
             if view is among:
-                self._last, self._table = view, table
+                self._last = view
+                self._table = table
                 return table
         unchanging = tuple(among)
         for view, table in self._others:
@@ -53,7 +54,8 @@ class ViewCache(Generic[Table]):
         if len(self._others) >= self._kept:
             del self._others[0]
         self._others.append((among, table))
-        self._last, self._table = among, table
+        self._last = among
+        self._table = table
         return table
 
 

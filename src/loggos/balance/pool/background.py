@@ -41,7 +41,9 @@ class BackgroundLoop:
             if self._loop is not None and not self._loop.is_closed():
                 return False
             self._tasks.clear()
-            self._loop, self._thread, self._thread_id = asyncio.get_running_loop(), None, threading.get_ident()
+            self._loop = asyncio.get_running_loop()
+            self._thread = None
+            self._thread_id = threading.get_ident()
             return True
 
     def start_in_thread(self) -> bool:
@@ -55,7 +57,8 @@ class BackgroundLoop:
             loop = asyncio.new_event_loop()
             self._thread = threading.Thread(target=_run, args=(loop,), name=f"loggos pool {self._name}", daemon=True)
             self._thread.start()
-            self._loop, self._thread_id = loop, self._thread.ident
+            self._loop = loop
+            self._thread_id = self._thread.ident
             return True
 
     @property

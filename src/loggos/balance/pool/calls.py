@@ -105,7 +105,9 @@ class CallAttempt(Generic[T]):
     @property
     def preference(self) -> int:
         """The rank among hedged attempts: a good result, then any result, then an error, then a rejection."""
-        return 3 if self.good else 2 if self.error is None else 0 if self.rejected else 1
+        if self.error is None:
+            return 3 if self.good else 2
+        return 0 if self.rejected else 1
 
     def classify(self, classify: Classifier[T] | None) -> None:
         """Classify the result, and pass the verdict to the lease."""
@@ -166,7 +168,8 @@ class RetryState:
 
     def limit_s(self) -> float | None:
         """Return the timeout of the next attempt in seconds, or None. Raises DeadlineExceededError if no time is left."""
-        left_s, try_s = self.left_s(), self._plan.try_timeout_s
+        left_s = self.left_s()
+        try_s = self._plan.try_timeout_s
         if left_s is None or try_s is None:
             return try_s if left_s is None else left_s
         return min(left_s, try_s)
@@ -271,7 +274,8 @@ class AsyncCall(Generic[T]):
             limit_s = self._retry_state.limit_s()
             endpoint = await lease.__aenter__()
         except PoolError as error:
-            attempt.error, attempt.rejected = error, True
+            attempt.error = error
+            attempt.rejected = True
             return attempt
         self._retry_state.tried.append(endpoint.name)
         timer = None if limit_s is None else asyncio.timeout(limit_s)

@@ -103,7 +103,8 @@ class PoolCore:
             counters.opposing_checks = 0 if healthy == counters.healthy else counters.opposing_checks + 1
             if counters.opposing_checks < (rise if healthy else fall):
                 return False
-            counters.healthy, counters.opposing_checks = healthy, 0
+            counters.healthy = healthy
+            counters.opposing_checks = 0
             self._balancer.set_health(name, healthy)
             return True
 

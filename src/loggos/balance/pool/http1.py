@@ -57,7 +57,8 @@ class HttpGetter:
     async def get(self, name: str) -> ResponseHead:
         """Request the path from the endpoint `name` ("host:port"). Raises OSError. A stale idle connection is replaced once."""
         if self._loop is not asyncio.get_running_loop():
-            self._loop, self._idle = asyncio.get_running_loop(), {}
+            self._loop = asyncio.get_running_loop()
+            self._idle = {}
         kept = self._idle.get(name)
         while kept:
             connection = kept.pop()

@@ -82,7 +82,8 @@ class Lease:
         """
         assert self._assignment is not None and not self._assignment.is_settled
         self._assignment = self._pool.core.keep_busy(self._assignment, self._report)
-        self._ok, self._abandoned = None, True
+        self._ok = None
+        self._abandoned = True
 
     def reached(self) -> None:
         """Record that the request reached the endpoint, so that a later connection error does not prove that it was unsent."""
@@ -106,7 +107,10 @@ class Lease:
             return
         ok = self._ok
         if ok is None and not self._abandoned:
-            ok = True if error is None else False if self.blames(error) else None
+            if error is None:
+                ok = True
+            elif self.blames(error):
+                ok = False
         self._pool.core.release(assignment, ok, self._report)
 
     def __enter__(self) -> Endpoint:

@@ -163,7 +163,8 @@ class Farm:
     def _served(self, request: _Attempt | None) -> None:
         if request is None:
             return  # this was the work of a probe
-        now_s, host = self._kernel.now_s, request.host
+        now_s = self._kernel.now_s
+        host = request.host
         host.meter.finished(request.ticket, now_s)
         if request.is_open:  # otherwise the balancer has timed it out
             self._close(request)
@@ -173,7 +174,8 @@ class Farm:
 
     def _fail(self, request: _Attempt) -> None:
         """Handle an attempt that was refused, lost or timed out, and retry it elsewhere if that is allowed."""
-        now_s, chooser = self._kernel.now_s, request.chooser
+        now_s = self._kernel.now_s
+        chooser = request.chooser
         self._close(request)
         chooser.finished(request.host.endpoint.name, now_s, now_s - request.sent_s, False)
         if len(request.tried) + 1 < self._scenario.tries and chooser.may_retry(now_s):

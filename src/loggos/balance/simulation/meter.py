@@ -78,7 +78,8 @@ class SimulatedMeter:
         level.add(now_s - started_s)
 
     def report(self, now_s: float) -> Report:
-        in_flight, levels = self._in_flight, self._levels
+        in_flight = self._in_flight
+        levels = self._levels
         level = levels.get(in_flight)
         if level is None:
             if not levels:

@@ -36,7 +36,8 @@ def theory(load: float, d: int) -> float:
     _check(load, d)
     if d == 1:
         return 1.0 / (1.0 - load)
-    total, step = 0.0, 1
+    total = 0.0
+    step = 1
     while (share := tail(load, d, step)) > SMALLEST_TERM:
         total += share
         step += 1
@@ -58,12 +59,21 @@ def supermarket(
     endpoints = tuple(Endpoint(f"s{number}") for number in range(servers))
     index_of = {endpoint.name: index for index, endpoint in enumerate(endpoints)}
     policy.update(endpoints, 0.0)
-    free_at, ends = [0.0] * servers, []
+    free_at = [0.0] * servers
+    ends = []
     if equilibrium:
         ends = _fill(policy, endpoints, _fixed_point(servers, load, equilibrium), works, free_at)
-    times, now = array("d"), 0.0
-    pick, started, finished, arrival, work = policy.pick, policy.started, policy.finished, arrivals.random, works.random
-    push, pop, log, gap = heapq.heappush, heapq.heappop, math.log, -1.0 / (load * servers)
+    times = array("d")
+    now = 0.0
+    pick = policy.pick
+    started = policy.started
+    finished = policy.finished
+    arrival = arrivals.random
+    work = works.random
+    push = heapq.heappush
+    pop = heapq.heappop
+    log = math.log
+    gap = -1.0 / (load * servers)
     for _ in range(requests):
         now += gap * log(1.0 - arrival())
         while ends and ends[0][0] <= now:

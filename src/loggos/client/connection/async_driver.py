@@ -26,7 +26,8 @@ class AsyncDriver:
     """A `Driver` that suspends the calling task. It serves one event loop; only `post` and `call_soon` are thread-safe."""
 
     def __init__(self, session: ClientSession, loop: asyncio.AbstractEventLoop) -> None:
-        self.session, self.loop = session, loop
+        self.session = session
+        self.loop = loop
         self._inbox: deque[Callable[[], object]] = deque()
         self._woken = False  # whether the loop has been asked to drain the inbox
         self._waiting: dict[asyncio.Future[None], None] = {}  # futures to resolve when the session changes its state

@@ -104,7 +104,8 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
     def select(self, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None) -> Any:
         self._socket = (readers or writers)[0]
         if len(readers) > 1:  # only kazoo's main loop has several readers, so the session is established
-            self._established, self._failures = self._socket, 0
+            self._established = self._socket
+            self._failures = 0
         elif self._socket is not self._established and self.resuming:
             timeout = self._connect_timeout_s(timeout)
         ready = super().select(readers, writers, others, self._cap_timeout(timeout))

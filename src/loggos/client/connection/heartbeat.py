@@ -55,7 +55,8 @@ class SessionHeartbeat:
         return max(sent_s for proven, sent_s in (*self._confirmations, (connection, 0.0)) if proven == connection)
 
     def _send(self, time_s: float, node: HeldNode) -> None:
-        client, connection = self._session.client, self._session.disconnects
+        client = self._session.client
+        connection = self._session.disconnects
         self._sent_s = time_s
 
         def on_reply(reply: Any) -> None:

@@ -54,13 +54,15 @@ class SessionLogger(logging.Logger):
     def lost(self) -> None:
         """Record the start of an outage, unless one is in progress."""
         if self._down_s is None:
-            self._down_s, self._log_after_s = self._clock(), OUTAGE_LOG_S
+            self._down_s = self._clock()
+            self._log_after_s = OUTAGE_LOG_S
 
     def connected(self) -> None:
         """Record the end of an outage, and log it if the outage itself was logged."""
         if self._down_s is not None and self._log_after_s > OUTAGE_LOG_S:
             self._warn(f"reconnected to {self.servers} after {self._clock() - self._down_s:.0f} s")
-        self._down_s, self.reason = None, ""
+        self._down_s = None
+        self.reason = ""
 
     def _log_when_due(self) -> None:
         if self._down_s is not None and self._clock() - self._down_s >= self._log_after_s:

@@ -146,7 +146,8 @@ class ClientSession:
         with self.changed:
             if self.closed:
                 return False
-            self.closed, self.connected = True, False
+            self.closed = True
+            self.connected = False
             self.epoch += 1
             self.changed.notify_all()
         self._notify_listeners()
@@ -165,7 +166,8 @@ class ClientSession:
         elif not self.closed:
             self._logger.lost()
         if self._handler is not None:
-            self._handler.resuming, self._handler.timeout_s = state != KazooState.LOST, self.timeout_s
+            self._handler.resuming = state != KazooState.LOST
+            self._handler.timeout_s = self.timeout_s
 
     def _notify_listeners(self) -> None:
         for listener in tuple(self.listeners):
@@ -273,7 +275,8 @@ class ClientSession:
 
     def result(self, pending: Any) -> Any:
         """Wait up to the operation timeout for a pending kazoo result. Raises as `call` does."""
-        sent_s, end_s = now_s(), now_s() + self.operation_timeout_s
+        sent_s = now_s()
+        end_s = now_s() + self.operation_timeout_s
         try:
             while not pending.wait(min(self.timeout_s * PROBE_SHARE, max(end_s - now_s(), 0))) and now_s() < end_s:
                 self.check_for_hang(sent_s)

@@ -43,8 +43,11 @@ class LockQueue:
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming) -> None:
         self.path = path
-        self._context, self._driver, self._session = context, context.driver, context.session
-        self._identifier, self._naming = identifier, naming
+        self._context = context
+        self._driver = context.driver
+        self._session = context.session
+        self._identifier = identifier
+        self._naming = naming
 
     async def acquire(
         self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H], began_s: float | None = None

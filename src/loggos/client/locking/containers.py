@@ -48,7 +48,8 @@ async def _create_parent(driver: Driver, parent: str) -> None:
 
 
 async def _create_container(driver: Driver, path: str) -> None:
-    session, client = driver.session, driver.session.client
+    session = driver.session
+    client = driver.session.client
     has_containers = session.has_containers
     if has_containers is None:
         has_containers = await driver.run_blocking(session.supports_containers)

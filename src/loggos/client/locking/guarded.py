@@ -41,7 +41,9 @@ class BaseGuardedTransaction:
     """Collects the operations of a guarded transaction, for threads and for asyncio."""
 
     def __init__(self, steps: Driver, guard: LockGuard) -> None:
-        self._driver, self._client, self._guard = steps, steps.session.client, guard
+        self._driver = steps
+        self._client = steps.session.client
+        self._guard = guard
         self._request = self._client.transaction()
         self._operations: list[tuple[str, str]] = []  # (operation, path)
         self._request.check(guard.path, GUARD_VERSION)
@@ -103,7 +105,8 @@ class BaseGuardedTransaction:
             return False
 
     async def _is_unmodified(self, sent_zxid: int) -> bool:
-        client, call = self._client, self._driver.call
+        client = self._client
+        call = self._driver.call
         await call(client.sync_async, self._guard.path)
         for kind, path in self._operations:
             if kind == "set" and (stat := await call(client.exists_async, path)) is not None:

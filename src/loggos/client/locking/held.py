@@ -44,7 +44,10 @@ class BaseHeld:
     """The state of one acquisition, for threads and for asyncio. It is true while the lock is held."""
 
     def __init__(self, ground: RecipeContext, place: LockNode) -> None:
-        self._context, self._watchdog, self._session, self._node = ground, ground.watchdog, ground.session, place
+        self._context = ground
+        self._watchdog = ground.watchdog
+        self._session = ground.session
+        self._node = place
         self._confirmed_s = place.confirmed_s
         # the connections, by disconnect count, on which the node was last watched and last seen
         self._watched_on = self._seen_on = -1

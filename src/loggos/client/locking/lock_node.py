@@ -88,8 +88,11 @@ class NodeCreator:
     """Creates exactly one lock node, in as many attempts as the connection requires."""
 
     def __init__(self, driver: Driver, parent: str, identifier: bytes, naming: NodeNaming = KAZOO) -> None:
-        self.driver, self.client = driver, driver.session.client
-        self.parent, self.identifier, self.naming = parent, identifier, naming
+        self.driver = driver
+        self.client = driver.session.client
+        self.parent = parent
+        self.identifier = identifier
+        self.naming = naming
         self.guid = naming.prefix(uuid.uuid4())
         self.epoch = driver.session.epoch
         self.maybe_created = False  # a create request was sent, so a node may exist
@@ -101,14 +104,16 @@ class NodeCreator:
 
         After OutcomeUnknown, call it again. Raises LockRefused if the server rejects the node.
         """
-        self.sent_s, self.children_reply = now_s(), None
+        self.sent_s = now_s()
+        self.children_reply = None
         created = await self._find_created() if self.maybe_created else None
         if created is None:
             created = await self._create_with_parents()
         name, stat = created
         if self.driver.session.epoch != self.epoch:
             return None
-        token, owner = int(stat.czxid), int(stat.ephemeralOwner)
+        token = int(stat.czxid)
+        owner = int(stat.ephemeralOwner)
         return LockNode(self.parent, name, self.guid, token, owner, self.epoch, self.sent_s, self.naming, self.children_reply)
 
     async def _create_with_parents(self) -> tuple[str, Any]:
@@ -126,7 +131,8 @@ class NodeCreator:
     async def _create(self) -> tuple[str, Any]:
         self.driver.session.check_usable()
         prefix = child_path(self.parent, self.guid + self.naming.marker)
-        self.maybe_created, self.sent_s = True, now_s()
+        self.maybe_created = True
+        self.sent_s = now_s()
         created = self.client.create_async(prefix, self.identifier, ephemeral=True, sequence=True, include_data=True)
         self.children_reply = self.client.get_children_async(self.parent)  # pipelined, so that a free lock takes one round trip
         path, stat = await self.driver.wait_for_reply(created)
@@ -145,7 +151,9 @@ class QueueWaiter:
     """Waits until a lock node is first in its queue, watching only its predecessor."""
 
     def __init__(self, driver: Driver, node: LockNode) -> None:
-        self.driver, self.client, self.node = driver, driver.session.client, node
+        self.driver = driver
+        self.client = driver.session.client
+        self.node = node
         self.ahead: str | None = None  # the predecessor's name
         self._harmless: set[str] = set()  # suspect nodes that turned out not to be contenders
 
@@ -175,7 +183,9 @@ class QueueWaiter:
     async def wait(self, deadline_s: float | None) -> None:
         """Wait until the predecessor or the connection changes, or the deadline passes."""
         assert self.ahead is not None
-        session, wakeup, path = self.driver.session, self.driver.new_wakeup(), child_path(self.node.parent, self.ahead)
+        session = self.driver.session
+        wakeup = self.driver.new_wakeup()
+        path = child_path(self.node.parent, self.ahead)
         with session.subscribed(path, wakeup.notify):
             try:  # `exists` would leave a watch on a node that is already gone
                 await self.driver.call(self.client.get_async, path, session.on_watch_event)

@@ -143,7 +143,8 @@ class LockWatchdog:
                 self._state = state
                 due, self._monitored = self._monitored, []
                 return due
-            due, time_s = [], now_s()
+            due = []
+            time_s = now_s()
             while self._monitored and self._monitored[0][0] <= time_s:
                 due.append(heapq.heappop(self._monitored))
             return due

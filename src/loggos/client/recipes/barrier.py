@@ -15,7 +15,8 @@ class BaseBarrier:
 
     def __init__(self, ground: RecipeContext, path: str) -> None:
         self.path = path
-        self._driver, self._client = ground.driver, ground.session.client
+        self._driver = ground.driver
+        self._client = ground.session.client
 
     async def _create(self) -> None:
         async def create() -> None:
@@ -37,7 +38,8 @@ class BaseBarrier:
 
     async def _wait(self, seconds: float | None) -> bool:
         deadline_s = None if seconds is None else now_s() + seconds
-        session, wakeup = self._driver.session, self._driver.new_wakeup()
+        session = self._driver.session
+        wakeup = self._driver.new_wakeup()
 
         async def is_closed() -> bool:
             await self._driver.call(self._client.sync_async, self.path)

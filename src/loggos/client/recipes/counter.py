@@ -22,7 +22,9 @@ class BaseCounter:
 
     def __init__(self, steps: Driver, path: str, initial: int = 0) -> None:
         self.path = path
-        self._driver, self._client, self._initial = steps, steps.session.client, initial
+        self._driver = steps
+        self._client = steps.session.client
+        self._initial = initial
         self._mutex = steps.new_mutex()
         self._marker = WriteMarker(steps, path)
 

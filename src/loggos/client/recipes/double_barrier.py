@@ -99,7 +99,9 @@ class _RoundWaiter(QueueWaiter):
         if self.ahead is not None:
             await super().wait(deadline_s)
             return
-        session, wakeup, parent = self.driver.session, self.driver.new_wakeup(), self.node.parent
+        session = self.driver.session
+        wakeup = self.driver.new_wakeup()
+        parent = self.node.parent
         with session.subscribed(parent, wakeup.notify):
             try:
                 _, stat = await self.driver.call(self.client.get_async, parent, session.on_watch_event)
@@ -115,8 +117,12 @@ class BaseDoubleBarrier:
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, parties: int, timeout: float | None = None) -> None:
         if not 1 <= parties <= BARRIER_PARTIES_MAX:
             raise ClientError(f"invalid number of parties {parties}: use 1 to {BARRIER_PARTIES_MAX:,}")
-        self.path, self.parties, self.timeout = path, parties, parse_timeout(timeout)
-        self._context, self._driver, self._client = ground, ground.driver, ground.session.client
+        self.path = path
+        self.parties = parties
+        self.timeout = parse_timeout(timeout)
+        self._context = ground
+        self._driver = ground.driver
+        self._client = ground.session.client
         self._queue = _PartyQueue(ground, path, identifier, parties)
 
     async def _arrive(self, timeout_s: float | None) -> BaseHeld:
@@ -141,7 +147,8 @@ class BaseDoubleBarrier:
 
     async def _remove_own_node(self, hold: BaseHeld) -> None:
         """Delete this party's node. Raises LockLost if it was already gone; a merely overdue heartbeat does not matter here."""
-        ended, gone = hold.session_ended, hold.let_go()
+        ended = hold.session_ended
+        gone = hold.let_go()
         try:
             if gone is not None:
                 await self._driver.wait_for_reply(gone)
@@ -168,7 +175,9 @@ class BaseDoubleBarrier:
 
     async def _wait_for_change(self, name: str, deadline_s: float | None) -> bool:
         """Wait until this party's node or the connection changes. Return False if the deadline passes first."""
-        session, wakeup, path = self._driver.session, self._driver.new_wakeup(), child_path(self.path, name)
+        session = self._driver.session
+        wakeup = self._driver.new_wakeup()
+        path = child_path(self.path, name)
         with session.subscribed(path, wakeup.notify):
             try:
                 await self._driver.call(self._client.get_async, path, session.on_watch_event)

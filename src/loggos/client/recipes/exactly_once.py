@@ -29,7 +29,8 @@ class WriteMarker:
     """The marker znode for a sequence of writes, of which only one may be in flight."""
 
     def __init__(self, driver: Driver, parent: str) -> None:
-        self._driver, self._client = driver, driver.session.client
+        self._driver = driver
+        self._client = driver.session.client
         self._parent = parent
         self._path: str | None = None
         self._version = 0
@@ -41,7 +42,9 @@ class WriteMarker:
         if self._path is None or self._epoch != epoch:
             path = f"{self._parent}/{uuid.uuid4().hex}"
             await self._driver.call(self._client.create_async, path, b"", ephemeral=True)
-            self._path, self._version, self._epoch = path, 0, epoch
+            self._path = path
+            self._version = 0
+            self._epoch = epoch
 
     async def commit(self, request: Any, failure: str, deadline_s: float | None = None) -> WriteRejection | None:
         """Commit kazoo's transaction `request` together with the marker. Return None if it was applied.

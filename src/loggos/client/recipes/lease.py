@@ -33,8 +33,11 @@ class BaseLease:
     def __init__(self, ground: RecipeContext, path: str, seconds: float, holder: str) -> None:
         if seconds <= 0:
             raise ClientError(f"invalid lease duration of {seconds:g} s: use a time above 0")
-        self.path, self.seconds, self.holder = path, seconds, holder
-        self._driver, self._client = ground.driver, ground.session.client
+        self.path = path
+        self.seconds = seconds
+        self.holder = holder
+        self._driver = ground.driver
+        self._client = ground.session.client
 
     async def _take(self) -> bool:
         mine = _LeaseRecord(self.holder, self.seconds, uuid.uuid4().hex)

@@ -26,7 +26,8 @@ class BaseLock:
     ) -> None:
         self.path = path
         self.timeout = parse_timeout(timeout)
-        self._context, self._queue = ground, LockQueue(ground, path, identifier, naming)
+        self._context = ground
+        self._queue = LockQueue(ground, path, identifier, naming)
 
     @property
     def breaks(self) -> int:

@@ -58,9 +58,14 @@ class BaseQueue(Generic[T]):
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, kind: Any) -> None:
         self.path = path
-        self._context, self._driver, self._client = ground, ground.driver, ground.session.client
-        self._identifier, self._codec = identifier, ValueCodec[T](kind)
-        self._entries, self._taken, self._producers = f"{path}/entries", f"{path}/taken", f"{path}/producers"
+        self._context = ground
+        self._driver = ground.driver
+        self._client = ground.session.client
+        self._identifier = identifier
+        self._codec = ValueCodec[T](kind)
+        self._entries = f"{path}/entries"
+        self._taken = f"{path}/taken"
+        self._producers = f"{path}/producers"
         self._idle = LockQueue(ground, f"{path}/idle", identifier, KAZOO)
         self._markers: list[WriteMarker] = []  # those that are not in use
         self._candidates: list[str] = []  # the entries that were free at the last listing, in order
@@ -135,7 +140,8 @@ class BaseQueue(Generic[T]):
             raise
         except LockTimeout as error:
             raise self._empty(seconds) from error
-        session, wakeup = self._driver.session, self._driver.new_wakeup()
+        session = self._driver.session
+        wakeup = self._driver.new_wakeup()
         try:
             with session.subscribed(self._entries, wakeup.notify), session.subscribed(self._taken, wakeup.notify):
                 while (item := await self._next(make_item, deadline_s, wakeup)) is None:
@@ -196,9 +202,11 @@ class BaseQueue(Generic[T]):
 
     async def _take(self, name: str, make_item: ItemFactory) -> Any:
         """Claim the entry `name` and return its item, or return None if it is taken, gone or cannot be decoded."""
-        entry, mine = f"{self._entries}/{name}", f"{name}.{uuid.uuid4().hex}"
+        entry = f"{self._entries}/{name}"
+        mine = f"{name}.{uuid.uuid4().hex}"
         # in this order, so that a claim after the listing also changes the version that was read
-        read, others = self._client.get_async(entry), self._client.get_children_async(self._taken)
+        read = self._client.get_async(entry)
+        others = self._client.get_children_async(self._taken)
         try:
             data, stat = await self._driver.wait_for_reply(read)
             if await self._is_taken(name, others):
@@ -210,7 +218,8 @@ class BaseQueue(Generic[T]):
             self._undecodable.add(name)
             _LOGGER.error("skipping queue entry %s, which does not match the queue's type: %s", entry, error)
             return None
-        sent_s, epoch = now_s(), self._driver.session.epoch
+        sent_s = now_s()
+        epoch = self._driver.session.epoch
         try:
             made = await self._claim(entry, data, int(stat.version), f"{self._taken}/{mine}")
         except BaseException:
@@ -234,7 +243,8 @@ class BaseQueue(Generic[T]):
         request = self._client.transaction()
         request.set_data(entry, data, version)
         request.create(mine, self._identifier, ephemeral=True)
-        committed, seen = request.commit_async(), self._client.exists_async(mine)
+        committed = request.commit_async()
+        seen = self._client.exists_async(mine)
         try:
             failed = first_failure(await self._driver.wait_for_reply(committed))
             if failed is not None and failed[0] == 1 and isinstance(failed[1], NoNodeError):

@@ -57,7 +57,8 @@ class BaseItem(BaseHeld, Generic[T]):
             self._set_released()
 
     async def _entry_exists(self) -> bool:
-        client, call = self._session.client, self._context.driver.call
+        client = self._session.client
+        call = self._context.driver.call
         await call(client.sync_async, self._entry)
         try:
             await call(client.get_async, self._entry)
@@ -71,7 +72,8 @@ class _BaseFinishTransaction(BaseGuardedTransaction):
 
     def __init__(self, driver: Driver, hold: BaseHeld, entry: str, on_finished: Callable[[], object]) -> None:
         super().__init__(driver, hold)
-        self._last, self._on_finished = (entry, hold.path), on_finished
+        self._last = (entry, hold.path)
+        self._on_finished = on_finished
 
     async def _commit(self) -> list[Any]:
         for path in self._last:

@@ -89,13 +89,16 @@ class _LeaseWaiter(QueueWaiter):
             return None
         if self.node.name not in names:
             return None
-        mine, self._seen = _sequence_number(self.node.name), frozenset(names)
+        mine = _sequence_number(self.node.name)
+        self._seen = frozenset(names)
         assert mine is not None, self.node.name
         others = [number for name in names if (number := _sequence_number(name)) != mine]
         return sum(number is None or is_ahead(number, mine) for number in others) < self._max_leases
 
     async def wait(self, deadline_s: float | None) -> None:
-        session, wakeup, parent = self.driver.session, self.driver.new_wakeup(), self.node.parent
+        session = self.driver.session
+        wakeup = self.driver.new_wakeup()
+        parent = self.node.parent
         with session.subscribed(parent, wakeup.notify):
             try:
                 names = await self.driver.call(self.client.get_children_async, parent, session.on_watch_event)
@@ -115,7 +118,9 @@ class BaseSemaphore:
             raise ClientError(f"invalid number of leases {leases}: use 1 or more")
         if names not in LAYOUTS:
             raise ClientError(f"names={names!r} is not supported here: use one of {', '.join(map(repr, LAYOUTS))}")
-        self.path, self.leases, self.timeout = path, leases, parse_timeout(timeout)
+        self.path = path
+        self.leases = leases
+        self.timeout = parse_timeout(timeout)
         layout = LAYOUTS[names]
         self._context = ground
         self._gate = LockQueue(ground, path + layout.gate, identifier, layout.gate_naming)

@@ -43,7 +43,8 @@ class WatchedCache(Generic[S]):
 
     def __init__(self, context: RecipeContext, path: str, read: Callable[[Driver, Wakeup], Awaitable[S]]) -> None:
         self.path = path
-        self._context, self._read = context, read
+        self._context = context
+        self._read = read
         self._entry: CacheEntry[S] | None = None
         self._error: Refused | None = None  # set while the server rejects the read
         self._reads = 0  # the number of reads started
@@ -112,8 +113,10 @@ class WatchedCache(Generic[S]):
     # --- the background task ----------------------------------------------------------------------------------------------------
 
     async def _refresh_loop(self) -> None:
-        driver, wakeup = self._context.background.driver(), self._wakeup
-        session, epoch = self._context.session, -1
+        driver = self._context.background.driver()
+        wakeup = self._wakeup
+        session = self._context.session
+        epoch = -1
         while True:
             await driver.wait_connected(None)
             wakeup.clear()
@@ -159,7 +162,8 @@ class _Subscriber(Generic[S]):
     """One callback, and the number of the last state that it received."""
 
     def __init__(self, cache: WatchedCache[S], callback: Callable[[S], object]) -> None:
-        self._cache, self._callback = cache, callback
+        self._cache = cache
+        self._callback = callback
         self._delivered = 0
 
     def deliver(self) -> None:

@@ -54,7 +54,8 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
     """The read side of `Members` and `AsyncMembers`: a sequence of members, oldest first, served from the local cache."""
 
     def __init__(self, ground: RecipeContext, path: str, kind: Any) -> None:
-        self.path, self._codec = path, ValueCodec[T](kind)
+        self.path = path
+        self._codec = ValueCodec[T](kind)
         self._context = ground
         self._known: dict[str, Member[T] | None] = {}  # by znode name; None for a child that is not a member
         self._stale: set[str | None] = set()  # paths whose data changed; None stands for all
@@ -158,7 +159,8 @@ class BaseMembership(Generic[T]):
 
     def __init__(self, presence: PersistentNode, roster: BaseMembers[T]) -> None:
         self.id = presence.path.rsplit("/", 1)[1]  # equal to `Member.id` as other clients see it
-        self._node, self._members = presence, roster
+        self._node = presence
+        self._members = roster
 
     async def _update(self, data: T) -> None:
         await self._node.update(self._members._codec.encode(data))

@@ -56,7 +56,8 @@ class PersistentNode:
         await self._notifier.wait_for(lambda: self._is_applied() or not self._context.session.connected, None)
 
     def _set_desired(self, data: bytes | None) -> None:
-        self._data, self._error = data, None
+        self._data = data
+        self._error = None
         self._desired_number += 1
         self._wakeup.notify()
 
@@ -66,23 +67,27 @@ class PersistentNode:
         return self._applied_number >= self._desired_number
 
     async def _reconcile_loop(self) -> None:
-        driver, wakeup = self._context.background.driver(), self._wakeup
+        driver = self._context.background.driver()
+        wakeup = self._wakeup
         while True:
             await driver.wait_connected(None)
             wakeup.clear()
-            number, data = self._desired_number, self._data
+            number = self._desired_number
+            data = self._data
             retry_s: float | None = None
             try:
                 if data is None:
                     await self._remove(driver)
                 else:
                     await self._ensure_node(driver, data)
-                self._error, self._applied_number = None, number
+                self._error = None
+                self._applied_number = number
             except OutcomeUnknown:
                 continue
             except KazooException as error:  # a missing permission or an exceeded limit
                 parent = self.path.rpartition("/")[0]  # the limit is the parent's or the session's
-                self._error, retry_s = await explain_write_error(driver, parent, error), now_s() + FOLLOW_RETRY_S
+                self._error = await explain_write_error(driver, parent, error)
+                retry_s = now_s() + FOLLOW_RETRY_S
             self._notifier.notify_all()
             if data is None and self._applied_number == self._desired_number:
                 return

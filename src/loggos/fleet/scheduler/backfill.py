@@ -32,7 +32,9 @@ class BackfillReservation:
     """The reservation for the first job that does not fit."""
 
     def __init__(self, job: str, tasks: int, start_s: float, shadows: dict[int, FreeResources]) -> None:
-        self.job, self.tasks, self.start_s = job, tasks, start_s
+        self.job = job
+        self.tasks = tasks
+        self.start_s = start_s
         self.shadows = shadows  # node number → what will be free at the start, after the reserved tasks
 
     def admits(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> bool:
@@ -60,10 +62,11 @@ def expected_ends(fleet: Fleet, now_s: float) -> list[TaskEnd]:
 
 def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFilter | None) -> BackfillReservation | None:
     """Return the earliest reservation for the job's next tasks, or None if the expected ends do not free enough."""
-    wanted, shape = state.batch_size(), state.shape
-    bins = [node_state for node_state in fleet.nodes() if shape.may_use(node_state.node)]
-    shadows = {node_state.number: node_state.free for node_state in bins}
-    fits = {node_state.number: fitting_slots(node_state, node_state.free, shape, wanted, accept) for node_state in bins}
+    wanted = state.batch_size()
+    shape = state.shape
+    nodes = [node_state for node_state in fleet.nodes() if shape.may_use(node_state.node)]
+    shadows = {node_state.number: node_state.free for node_state in nodes}
+    fits = {node_state.number: fitting_slots(node_state, node_state.free, shape, wanted, accept) for node_state in nodes}
     slot_count = sum(len(slots) for slots in fits.values())
     for at_s, group in groupby(ending, key=lambda end: end.at_s):
         touched: dict[int, None] = {}

@@ -37,7 +37,9 @@ class CandidateHeap:
     """The nodes that fit one shape, ordered by one score."""
 
     def __init__(self, fleet: Fleet, shape: TaskShape, score: Score) -> None:
-        self.fleet, self.shape, self.score = fleet, shape, score
+        self.fleet = fleet
+        self.shape = shape
+        self.score = score
         self._heap: list[NodeChoice] = []
         self._cursor = -1
         self._epoch = -1
@@ -50,12 +52,13 @@ class CandidateHeap:
     def ranked(self, count: int, accept: NodeFilter | None = None) -> list[tuple[NodeState, NodeChoice]]:
         """Return up to `count` placements on different nodes that `accept` allows, lowest cost first."""
         self._refresh()
-        heap, bins = self._heap, self.fleet.node_states
+        heap = self._heap
+        nodes = self.fleet.node_states
         found: list[tuple[NodeState, NodeChoice]] = []
         popped: list[NodeChoice] = []
         while heap and len(found) < count:
             choice = heap[0]
-            node_state = bins[choice.number]
+            node_state = nodes[choice.number]
             if node_state is None or node_state.version != choice.version:
                 heapq.heappop(heap)
                 continue
@@ -88,7 +91,8 @@ class CandidateHeap:
                 choice = self._score_node(node_state) if node_state is not None else None
                 if choice is not None:
                     heapq.heappush(self._heap, choice)
-        self._cursor, self._epoch = fleet.cursor, fleet.epoch
+        self._cursor = fleet.cursor
+        self._epoch = fleet.epoch
 
     def _score_all_nodes(self) -> list[NodeChoice]:
         """Score all open nodes. Nodes of the same kind with the same free resources are scored only once."""

@@ -22,14 +22,14 @@ def explain_pending(
     fleet: Fleet, topology: Topology, state: JobState, reservation: BackfillReservation | None = None
 ) -> PendingReason:
     """Return why no node can start the job's next task."""
-    bins = list(fleet.nodes())
-    if not bins:
+    nodes = list(fleet.nodes())
+    if not nodes:
         return PendingReason("no node has joined", remedy="Add a node.")
     failed: dict[str, int] = {}
     only: dict[str, int] = {}
     nearest: dict[str, tuple[int, str]] = {}
     fitting = 0
-    for node_state in bins:
+    for node_state in nodes:
         tests = failed_filters(fleet, topology, state, node_state)
         fitting += not tests
         for test, short in tests.items():
@@ -44,16 +44,18 @@ def explain_pending(
     wanted = state.batch_size()
     what = f"{wanted} tasks at once" if wanted > 1 else "a task"
     if fitting and wanted > 1:
-        summary, remedy = f"{fitting} of {len(bins)} nodes fit one task, but together not {what}", _remedy(failures)
+        summary = f"{fitting} of {len(nodes)} nodes fit one task, but together not {what}"
+        remedy = _remedy(failures)
     elif fitting:
         held = f"reserved for {reservation.job}" if reservation is not None else "held back in this round"
         summary, remedy = (
-            f"{fitting} of {len(bins)} nodes fit {what}, but the capacity is {held}",
+            f"{fitting} of {len(nodes)} nodes fit {what}, but the capacity is {held}",
             "A shorter run time would allow backfilling it.",
         )
     else:
-        summary, remedy = f"none of {len(bins)} nodes fits {what}", _remedy(failures)
-    return PendingReason(summary, len(bins), failures, remedy)
+        summary = f"none of {len(nodes)} nodes fits {what}"
+        remedy = _remedy(failures)
+    return PendingReason(summary, len(nodes), failures, remedy)
 
 
 def explain_quota(state: JobState, share: QueueShare) -> PendingReason:
@@ -72,7 +74,9 @@ def explain_quota(state: JobState, share: QueueShare) -> PendingReason:
 
 def failed_filters(fleet: Fleet, topology: Topology, state: JobState, node_state: NodeState) -> dict[str, int]:
     """Return the filters that a node fails for the job's next task, each with the missing amount or else 0."""
-    node, shape, free = node_state.node, state.shape, node_state.free
+    node = node_state.node
+    shape = state.shape
+    free = node_state.free
     tests: dict[str, int] = {}
     if not node.open:
         tests["open to new tasks"] = 0

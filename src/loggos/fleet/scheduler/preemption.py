@@ -48,11 +48,13 @@ class EvictableNodes:
     """
 
     def __init__(self, fleet: Fleet, shape: TaskShape, priority: int) -> None:
-        self.fleet, self.shape, self.priority = fleet, shape, priority
+        self.fleet = fleet
+        self.shape = shape
+        self.priority = priority
         self._eligible: dict[int, None] = {}
         self._cursor = -1
 
-    def bins(self) -> list[NodeState]:
+    def nodes(self) -> list[NodeState]:
         """Return the nodes, ordered by number."""
         changed = self.fleet.changes_since(self._cursor)
         if changed is None:

@@ -80,7 +80,8 @@ class JobOrder:
     """The order in which jobs are served in one round: by priority, queue and submission. `first` leads its priority."""
 
     def __init__(self, fleet: Fleet, first: JobState | None) -> None:
-        self.fleet, self.first = fleet, first
+        self.fleet = fleet
+        self.first = first
         self._bands: dict[int, dict[str, deque[JobState]]] = {}
         self._priorities: list[int] = []  # the priorities in `_bands`, negated so that the highest is first
         self._known: dict[str, None] = {}
@@ -141,8 +142,12 @@ class SchedulingRound:
     def __init__(
         self, fleet: Fleet, topology: Topology, policy: SchedulingPolicy, score: Score, cache: SchedulerCache, now_s: float
     ) -> None:
-        self.fleet, self.topology, self.policy, self.score = fleet, topology, policy, score
-        self.cache, self.now_s = cache, now_s
+        self.fleet = fleet
+        self.topology = topology
+        self.policy = policy
+        self.score = score
+        self.cache = cache
+        self.now_s = now_s
         previous = cache.reservation
         self.reservation: BackfillReservation | None = None
         holder = fleet.waiting.get(previous.job) if previous is not None else None
@@ -162,7 +167,8 @@ class SchedulingRound:
                 self.order.served(state)
             else:
                 self.order.block(state)
-        self.cache.reservation, self.cache.explained = self.reservation, self._explained
+        self.cache.reservation = self.reservation
+        self.cache.explained = self._explained
         return SchedulingPlan(tuple(self.decisions), tuple(self.pending), self.reserved)
 
     def _schedule(self, state: JobState) -> bool:
@@ -207,10 +213,12 @@ class SchedulingRound:
 
     def _accept(self, state: JobState) -> NodeFilter | None:
         """Return the filter for the job's topology rules and another job's reservation, or None if there are none."""
-        topology, reservation = self.topology.accept(state), self.reservation
+        topology = self.topology.accept(state)
+        reservation = self.reservation
         if reservation is None or reservation.job == state.job.name:
             return topology
-        shape, end_s = state.shape, self._end_s(state)
+        shape = state.shape
+        end_s = self._end_s(state)
 
         def accepted(node_state: NodeState, devices: Devices) -> bool:
             return reservation.admits(node_state.number, shape, devices, end_s) and (
@@ -229,7 +237,7 @@ class SchedulingRound:
         if below >= state.job.priority or not self.budget:
             return False
         accept = self._accept(state)
-        where = self.cache.evictable(state.shape, state.job.priority).bins()
+        where = self.cache.evictable(state.shape, state.job.priority).nodes()
         chosen = select_victims(self.fleet, state, accept, self.budget, where)
         if chosen is None:
             return False

@@ -133,7 +133,8 @@ class Constraint:
             return False
         if self.test in (Match.IS, Match.ONE_OF):
             return value in self.values
-        number, bound = as_number(value), as_number(self.values[0])
+        number = as_number(value)
+        bound = as_number(self.values[0])
         assert bound is not None, "checked when made"
         return number is not None and (number >= bound if self.test is Match.AT_LEAST else number <= bound)
 

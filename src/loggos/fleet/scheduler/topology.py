@@ -62,12 +62,12 @@ class Topology:
         return min((counts.get(name, 0) for name in self._usable(state, rule.key)), default=0)
 
     def _usable(self, state: JobState, key: str) -> Sequence[str]:
-        place = (state.shape.number, key)
-        seen, domains = self._domains.get(place, (-1, ()))
+        cache_key = (state.shape.number, key)
+        seen, domains = self._domains.get(cache_key, (-1, ()))
         if seen != self.fleet.nodes_seen:
             usable = [domain(node_state, key) for node_state in self.fleet.nodes() if state.shape.may_use(node_state.node)]
             domains = list(dict.fromkeys(name for name in usable if name is not None))
-            self._domains[place] = (self.fleet.nodes_seen, domains)
+            self._domains[cache_key] = (self.fleet.nodes_seen, domains)
         return domains
 
 

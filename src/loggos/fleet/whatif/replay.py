@@ -133,17 +133,19 @@ def _with_departures(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) 
     ends: list[tuple[float, int]] = []
     waits: list[float] = []
     samples = [sampler.sample(scheduler.now_s)]
-    first_s, last_s = samples[0].at, trace.pods[arrivals[-1]].created_s
-    come, peak = 0, 0.0
-    while come < len(arrivals) or ends:
-        next_s = trace.pods[arrivals[come]].created_s if come < len(arrivals) else ends[0][0]
+    first_s = samples[0].at
+    last_s = trace.pods[arrivals[-1]].created_s
+    arrived = 0
+    peak = 0.0
+    while arrived < len(arrivals) or ends:
+        next_s = trace.pods[arrivals[arrived]].created_s if arrived < len(arrivals) else ends[0][0]
         now_s = min(next_s, ends[0][0]) if ends else next_s
         events: list[Event] = []
         while ends and ends[0][0] <= now_s:
             events.append(TaskEnded(TaskId(trace.pods[heapq.heappop(ends)[1]].job.name, 0)))
-        while come < len(arrivals) and trace.pods[arrivals[come]].created_s <= now_s:
-            events.append(JobSubmitted(trace.pods[arrivals[come]].job))
-            come += 1
+        while arrived < len(arrivals) and trace.pods[arrivals[arrived]].created_s <= now_s:
+            events.append(JobSubmitted(trace.pods[arrivals[arrived]].job))
+            arrived += 1
         for placed in scheduler.step(events, now_s).placed:
             pod = trace.pods[numbers[placed.task.job]]
             waits.append(now_s - pod.created_s)
@@ -172,7 +174,7 @@ def _mean(samples: Sequence[UsageSample], end_s: float) -> UsageSample:
     total = sum(spans)
     if not total:
         return samples[-1]
-    means = [sum(sample[place] * span for sample, span in zip(samples, spans, strict=True)) / total for place in range(1, 5)]
+    means = [sum(sample[index] * span for sample, span in zip(samples, spans, strict=True)) / total for index in range(1, 5)]
     return UsageSample(end_s, means[0], means[1], means[2], means[3], 0)
 
 

@@ -89,7 +89,8 @@ def html(trace: Trace, outcomes: Sequence[ReplayOutcome]) -> str:
 
 
 def _tiles(best: Sequence[ReplayOutcome]) -> str:
-    first, last = best[0], best[-1]
+    first = best[0]
+    last = best[-1]
     tiles = [(first.policy, "is best here"), (f"{first.gpus:,}", "GPUs"), (f"{first.gpus_asked:,.1f}", "GPUs requested in total")]
     if not first.departures:
         tiles.append((f"{first.gpus_unallocated:,.1f}", "left unallocated"))

@@ -49,7 +49,10 @@ class TraceRow:
     """One CSV row, with its file and line for error messages."""
 
     def __init__(self, path: Path, line: int, cells: Mapping[str, str], marks: NumberFormat) -> None:
-        self.path, self.line, self.cells, self._marks = path, line, cells, marks
+        self.path = path
+        self.line = line
+        self.cells = cells
+        self._marks = marks
 
     def error(self, what: str) -> InputError:
         """Return an InputError that names this row's file and line."""
@@ -84,7 +87,8 @@ def read_trace(directory: Path) -> Trace:
     """Read the trace in `directory`. Raises InputError unless it has exactly one file of each kind and all rows are valid."""
     if not directory.is_dir():
         raise InputError(f"{directory} is not a directory: pass the directory with the trace's CSV files")
-    nodes, pods = None, None
+    nodes = None
+    pods = None
     for path in sorted(directory.glob("*.csv")):
         header = header_of(path)
         if all(column in header for column in NODE_COLUMNS):
@@ -136,7 +140,8 @@ def read_nodes(path: Path) -> list[Node]:
     """Read a file of nodes. Raises InputError for an invalid row, a duplicate name or an empty file."""
     nodes: dict[str, Node] = {}
     for row in rows(path):
-        name, model = row.name("sn"), row.text(MODEL)
+        name = row.name("sn")
+        model = row.text(MODEL)
         if name in nodes:
             raise row.error(f"node {name} is listed twice")
         amounts = {"cpu_milli": row.whole("cpu_milli"), "memory_mib": row.whole("memory_mib")}
@@ -164,10 +169,12 @@ def read_pods(path: Path) -> list[Pod]:
 
 def read_pod(row: TraceRow, name: str) -> Pod:
     """Convert one row to a pod. Raises InputError if it is invalid."""
-    gpus, milli = row.whole("num_gpu"), row.whole("gpu_milli")
+    gpus = row.whole("num_gpu")
+    milli = row.whole("gpu_milli")
     if gpus and not milli:
         raise row.error(f"{gpus} GPUs of 0 milli; gpu_milli must be 1 to 1,000 unless num_gpu is 0")
-    created_s, ended_s = row.time_s("creation_time") or 0.0, row.time_s("deletion_time")
+    created_s = row.time_s("creation_time") or 0.0
+    ended_s = row.time_s("deletion_time")
     begun_s = row.time_s("scheduled_time")
     if ended_s is not None and ended_s < max(created_s, begun_s or 0.0):
         raise row.error(f"pod {name} ended at {ended_s:g} s, before it began")
