@@ -74,3 +74,12 @@ def test_sources_of_every_kind() -> None:
 def test_a_pool_refuses_what_it_cannot_use(arguments: dict[str, object], said: str) -> None:
     with pytest.raises(ConfigError, match=said):
         Pool(["a:1"], **arguments)  # type: ignore[arg-type]
+
+
+def test_endpoints_that_the_policy_rejects_leave_the_pool_as_it_was() -> None:
+    pool = Pool(["a:1"], "maglev", options={"size": 2})
+    with pytest.raises(ConfigError, match="do not fit"):
+        pool.replace(["b:1", "c:1", "d:1"])
+    with pool.lease() as endpoint:
+        assert endpoint.name == "a:1"
+    assert pool.endpoints() == (Endpoint("a:1"),)

@@ -82,10 +82,10 @@ class PoolCore:
     def replace(self, endpoints: Sequence[Endpoint]) -> None:
         """Replace the endpoints, keeping the state of those that remain."""
         with self._lock:
+            self._balancer.update(endpoints, self.clock())  # first, because the policy may reject the endpoints
             self._endpoints = tuple(endpoints)
             self._by_name = {endpoint.name: endpoint for endpoint in endpoints}
             self._counters = {name: self._counters.get(name) or EndpointCounters() for name in self._by_name}
-            self._balancer.update(self._endpoints, self.clock())
 
     def members(self) -> tuple[Endpoint, ...]:
         """Return all endpoints."""
