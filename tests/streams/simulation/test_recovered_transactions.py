@@ -21,7 +21,7 @@ def mark_recovered(scene):
 
 
 def append(scene, records):
-    scene.replica(1).write(bytearray(records), lambda told: None)
+    scene.replica(1).append_internal(bytearray(records), lambda told: None)
 
 
 def test_an_unknown_transaction_from_before_the_recovery_is_aborted():
@@ -47,7 +47,7 @@ def test_the_commit_of_one_transaction_does_not_commit_the_next():
 
     async def scenario():
         mark_recovered(scene)
-        ask, identity = scene.brokers[1].context.ask, ProducerIdentity(OLD, 0)
+        ask, identity = scene.brokers[1].context.propose, ProducerIdentity(OLD, 0)
         await ask(InitProducer("x", 600_000, OLD))
         await ask(AddToTxn("x", identity, (scene.key,)))
         append(scene, batch(OLD, 0, 0, TRANSACTIONAL))
