@@ -35,7 +35,7 @@ topic's own value overrides a broker's, which overrides the one for all brokers.
 
 def render() -> str:
     tree = working_tree()
-    nested = {field.encode_name: field.type for field in msgspec.structs.fields(NodeConfig) if _is_section(field)}
+    nested = {field.name: field.type for field in msgspec.structs.fields(NodeConfig) if _is_section(field)}
     classes = {"Top-level keys": NodeConfig, **{code(f"[{name}]"): kind for name, kind in {**nested, **sections()}.items()}}
     titles = [*classes, "Topic settings", "Broker settings"]
     blocks = [INTRODUCTION, " · ".join(link(title, title) for title in titles)]
@@ -56,7 +56,7 @@ def _key_rows(tree: SourceTree, kind: type[msgspec.Struct]) -> Iterator[tuple[st
             continue
         docstring = source.members[field.name].docstring
         assert docstring is not None, f"{kind.__name__}.{field.name} has no description: add a docstring below the field"
-        yield code(field.encode_name), _type_name(inspect.type_info(field.type)), _default(field), escaped(docstring.value)
+        yield code(field.name), _type_name(inspect.type_info(field.type)), _default(field), escaped(docstring.value)
 
 
 def _default(field: msgspec.structs.FieldInfo) -> str:
