@@ -54,22 +54,31 @@ class Node:
         components: Components,
         limits: ConnectionLimits = ConnectionLimits(),
     ) -> None:
-        self.config, self.env, self.log = config, env, log
+        self.config = config
+        self.env = env
+        self.log = log
         machines = lambda: [service.machine for service in self.services if service.machine is not None]
         self.member = components.member_type(config, env, machines, log, fatal, components.member, limits.peer_handshakes)
         self.members = MembersStateMachine()
-        member = self.member
-        others = member.client_addresses, member.mesh.is_process_down
-        context = ServiceContext(config, env, log, member.metrics, limits, self.members, *others, lambda: self.crash_loop)
+        context = ServiceContext(
+            config,
+            env,
+            log,
+            self.member.metrics,
+            limits,
+            self.members,
+            self.member.client_addresses,
+            self.member.mesh.is_process_down,
+            lambda: self.crash_loop,
+        )
         self.coordination = CoordinationNodeService(context, components.machine(), components.service, components.listener)
         data_services = [kind(context) for kind in components.services]
         members = MembersNodeService(context)
         self.services: list[NodeService] = [self.coordination, members, *data_services]
         served = [service for service in data_services if service.NAME in config.services]
         if served:
-            from loggos.app.data_process_supervisor import (
-                DataProcessService,  # imported late, so that a node without one starts faster
-            )
+            # Imported late, so that a node without a data process starts faster.
+            from loggos.app.data_process_supervisor import DataProcessService
 
             self.services.append(DataProcessService(context, served, members))
 

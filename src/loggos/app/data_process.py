@@ -41,7 +41,7 @@ class DataProcessArguments(msgspec.Struct, frozen=True):
     """The arguments of the data process. `services` names classes as "module:name"."""
 
     config: NodeConfig
-    life: int
+    life: int  # the incarnation number; the name is a key of the encoded arguments
     log_path: str
     services: list[str]
 
@@ -66,23 +66,27 @@ class DataProcess:
     """One incarnation of the data process."""
 
     def __init__(self, env: Environment, arguments: DataProcessArguments) -> None:
-        self._env, self._arguments = env, arguments
+        self._env = env
+        self._arguments = arguments
         self._failed: asyncio.Future[None] = env.loop.create_future()
 
     async def run(self) -> None:
         """Serve until the task is cancelled or the connection to the log fails fatally."""
-        config, services = self._arguments.config, [_service(name) for name in self._arguments.services]
-        members, machines = MembersStateMachine(), [service.MACHINE() for service in services]
+        config = self._arguments.config
+        services = [_service(name) for name in self._arguments.services]
+        members = MembersStateMachine()
+        machines = [service.MACHINE() for service in services]
         log = self._make_log([members, *machines])
         directory = await directory_id(self._env)
-        place = None if config.place == Location() else config.place
+        location = None if config.place == Location() else config.place
         registration = RegistrationManager(
-            self._env, log, members, config.node, KIND, self._arguments.life, directory=directory, location=place
+            self._env, log, members, config.node, KIND, self._arguments.life, directory=directory, location=location
         )
         locks = LockBinder(log)
         await log.start()
         limits = self._connection_limits(services)
-        addresses, shutdown = list[Address](), AsyncExitStack()
+        addresses: list[Address] = []
+        shutdown = AsyncExitStack()
         metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
         for service, machine in zip(services, machines, strict=True):
             section = msgspec.convert(config.services[service.NAME], service.SECTION)

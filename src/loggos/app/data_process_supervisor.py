@@ -33,7 +33,8 @@ class MetricsReceiver(BaseLogListener):
     """Receives the metrics that this node's data process reports."""
 
     def __init__(self, context: ServiceContext, replica: Replica) -> None:
-        self._node, self._clock = context.config.node, context.env.clock
+        self._node = context.config.node
+        self._clock = context.env.clock
         self._metrics: tuple[Metric, ...] = ()
         self._received_s = 0.0
         replica.subscribe(MEMBERS, self)
@@ -52,7 +53,9 @@ class DataProcessService(NodeService):
     """Runs the node's data process. `served` are the data services in the node's configuration."""
 
     def __init__(self, context: ServiceContext, served: Sequence[DataService], members: MembersNodeService) -> None:
-        self._context, self._served, self._members = context, served, members
+        self._context = context
+        self._served = served
+        self._members = members
         self._path = os.path.join(context.config.data, SOCKET)
 
     def attach(self, replica: Replica) -> None:

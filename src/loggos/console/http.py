@@ -124,9 +124,11 @@ class ConsoleServer:
         on_refused: Callable[[], None] = lambda: None,
         origins: OriginCheck | None = None,
     ) -> None:
-        self.pages, self.origins = dict(pages), origins
+        self.pages = dict(pages)
+        self.origins = origins
         self.open: dict[_Connection, None] = {}  # the oldest first
-        self._connections_max, self._on_refused = connections_max, on_refused
+        self._connections_max = connections_max
+        self._on_refused = on_refused
         self._server: Server | None = None
 
     async def listen(self, network: Network, host: str, port: int) -> int:

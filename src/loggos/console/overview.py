@@ -20,11 +20,12 @@ PAGES: Final = (
 
 def render_overview(status: Mapping[str, Any], serves: bool) -> str:
     """Return the front page as HTML, for a node with this `/status`."""
-    number, cell = str(status["node"]), str(status["cell"])
+    number = str(status["node"])
+    cluster = str(status["cell"])
     state = "serving" if serves else "not serving: waiting for a connection to a leader"
     release = f"Loggos {status['version']}; " if "version" in status else ""
     body = [
-        f"<h1>Node {escape(number)} of {escape(cell)}</h1><p class='soft'>{escape(release)}{state}</p>",
+        f"<h1>Node {escape(number)} of {escape(cluster)}</h1><p class='soft'>{escape(release)}{state}</p>",
         _alerts(status),
         "<div class='tiles'>",
         *(_tile(status[key], name) for key, name in TILES if key in status),
@@ -34,7 +35,7 @@ def render_overview(status: Mapping[str, Any], serves: bool) -> str:
         *(f"<dt><a href='{path}'>{path}</a></dt><dd>{what}</dd>" for path, what in PAGES),
         "</dl>",
     ]
-    return page(f"node {number} of {cell}", "".join(body), REFRESH_S)
+    return page(f"node {number} of {cluster}", "".join(body), REFRESH_S)
 
 
 TILES: Final = (("role", "role"), ("znodes", "znodes"), ("sessions", "sessions"), ("index", "operations applied"))

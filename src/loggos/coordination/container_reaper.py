@@ -26,7 +26,9 @@ class ContainerReaper:
     """Finds empty containers and proposes their deletion while this node is the leader."""
 
     def __init__(self, log: Log, machine: CoordinationStateMachine, check_ms: int = CONTAINER_CHECK_MS) -> None:
-        self._log, self._machine, self._check_ms = log, machine, check_ms
+        self._log = log
+        self._machine = machine
+        self._check_ms = check_ms
         self._seen: dict[bytes, int] = {}  # path -> pzxid of the containers that were empty in the last scan
         self._due: deque[ReapItem] = deque()
         self._next_scan_ms: int | None = None  # None while this node is not the leader

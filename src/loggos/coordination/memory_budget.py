@@ -53,7 +53,9 @@ class ClientMemoryBudget:
         self, clock: Clock, bytes_max: int = CLIENTS_HELD_BYTES_MAX, pause_bytes: int = CLIENTS_HELD_PAUSE_BYTES
     ) -> None:
         assert 0 < pause_bytes <= bytes_max, (pause_bytes, bytes_max)
-        self._clock, self._bytes_max, self._pause_bytes = clock, bytes_max, pause_bytes
+        self._clock = clock
+        self._bytes_max = bytes_max
+        self._pause_bytes = pause_bytes
         self._accounts: dict[BudgetedConnection, _Account] = {}
         self._throttled: dict[BudgetedConnection, None] = {}
         self._next_check_s = 0.0

@@ -100,7 +100,8 @@ class TreeOperations:
             raise OperationRejection(codec.NO_CHILDREN_FOR_EPHEMERALS)
         names_max = LISTING_BYTES_MAX if run.stamps.level >= LARGE_PARENTS_LEVEL else LISTING_BYTES_MAX_BEFORE_LEVEL_4
         held = parent.children.listing_bytes if parent.children else 0
-        if held + len(path) + _LISTING_OVERHEAD_BYTES > names_max and listing_bytes_with(parent, path) > names_max:
+        is_near_limit = held + len(path) + _LISTING_OVERHEAD_BYTES > names_max  # a cheap upper bound, to skip the exact size
+        if is_near_limit and listing_bytes_with(parent, path) > names_max:
             what = f"a listing of a node's children takes at most {names_max + _LISTING_OVERHEAD_BYTES:,} bytes"
             above = parent_path.decode("utf-8", "replace")
             raise OperationRejection(codec.QUOTA_EXCEEDED, f"{what}, and {above} is full: use several parents")

@@ -182,7 +182,11 @@ class CoordinationService:
         node: NodeId,
         options: ServiceOptions | None = None,
     ) -> None:
-        self.log, self.machine, self.clock, self.entropy, self.node = log, machine, clock, entropy, node
+        self.log = log
+        self.machine = machine
+        self.clock = clock
+        self.entropy = entropy
+        self.node = node
         self.options = options or ServiceOptions()
         self._spawner = spawner
         self.index = log.index

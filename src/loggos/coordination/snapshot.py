@@ -103,11 +103,14 @@ class StateWalk(ABC):
     """One copy-on-write walk over the state as it is when the walk is created."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int) -> None:
-        self._tree, self._sessions, self._slice_items = tree, sessions, slice_items
+        self._tree = tree
+        self._sessions = sessions
+        self._slice_items = slice_items
         tree.epoch += 1
         sessions.epoch = tree.epoch
         self._epoch = tree.epoch
-        self._nodes, self._session_ids = len(tree.nodes), list(sessions)
+        self._nodes = len(tree.nodes)
+        self._session_ids = list(sessions)
         self._bytes = 0  # encoded in the current slice
         self._nodes_done = self._sessions_done = 0
         tree.copy_on_write = self.save_node
@@ -289,7 +292,8 @@ class _RestoreState:
     """The state that has been rebuilt from the records so far."""
 
     def __init__(self, acls: AclTable) -> None:
-        self.tree, self.sessions = Tree(), SessionTable()
+        self.tree = Tree()
+        self.sessions = SessionTable()
         self.is_begun = self.is_ended = False
         self._acls = acls
 

@@ -170,7 +170,10 @@ class CoordinationStateMachine:
                 return plain
         session = self.sessions.get(session_id)
         outcome = Outcome([], session_id, generation, first_sequence)
-        at, last, duplicates = _REQUESTS_BYTES, first_sequence + count - 1, 0
+        at = _REQUESTS_BYTES
+        last = first_sequence + count - 1
+        duplicates = 0
+        # Usually the command directly follows the last one of the session's current connection, and needs no further checks.
         if session is None or generation != session.generation or first_sequence != session.sequence + 1 or not count:
             if session is None or not self._check_sequence(session, outcome):
                 outcome.refused = outcome.refused or SESSION_EXPIRED

@@ -50,7 +50,8 @@ class _SubtreeWalk:
     __slots__ = ("_data_bytes", "_nodes", "_path_bytes", "_to_visit", "on_done", "is_wanted")
 
     def __init__(self, path: bytes, on_done: Callable[[SubtreeSize], None], is_wanted: Callable[[], bool]) -> None:
-        self.on_done, self.is_wanted = on_done, is_wanted
+        self.on_done = on_done
+        self.is_wanted = is_wanted
         self._to_visit = [path]
         self._nodes = self._path_bytes = self._data_bytes = 0
 
@@ -74,7 +75,8 @@ class SubtreeCounter:
     """Runs the subtree counts of one node."""
 
     def __init__(self, machine: TreeView, slice_nodes: int = CENSUS_SLICE_NODES) -> None:
-        self._machine, self._slice_nodes = machine, slice_nodes
+        self._machine = machine
+        self._slice_nodes = slice_nodes
         self._walks: deque[_SubtreeWalk] = deque()
         # For large subtrees, by path: the last result, and the loop time until which it is fresh.
         self._cache: dict[bytes, tuple[SubtreeSize, float]] = {}

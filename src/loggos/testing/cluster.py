@@ -86,7 +86,8 @@ class Cluster:
 
     def __init__(self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False) -> None:
         self._owner = os.getpid()
-        self._server, self._connection = server, server.connect()
+        self._server = server
+        self._connection = server.connect()
         self._connection.settimeout(TESTING_START_TIMEOUT_MS / 1000)
         self._answers = self._connection.makefile("r", encoding="utf-8")
         self._lock = threading.Lock()

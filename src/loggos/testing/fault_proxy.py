@@ -39,7 +39,8 @@ class FaultProxy(asyncio.Protocol):
     """Wraps the protocol of one connection. During a partition, it queues the events of both directions in order."""
 
     def __init__(self, switch: PartitionSwitch, inner: asyncio.Protocol | asyncio.BufferedProtocol) -> None:
-        self._switch, self._inner = switch, inner
+        self._switch = switch
+        self._inner = inner
         self._waiting: list[Callable[[], object]] = []
         self.held_bytes = 0  # written by the node during the partition
 
@@ -103,7 +104,8 @@ class ProxyTransport:
     """The transport that the node sees. Writes go through the proxy, and everything else goes to the real transport."""
 
     def __init__(self, proxy: FaultProxy, far: asyncio.Transport) -> None:
-        self._proxy, self._far = proxy, far
+        self._proxy = proxy
+        self._far = far
 
     def write(self, data: bytes) -> None:
         self.writelines([data])
@@ -128,7 +130,8 @@ class PartitionableNetwork(HostNetwork):
 
     def __init__(self, loop: asyncio.AbstractEventLoop, switch: PartitionSwitch, peer_port: int) -> None:
         super().__init__(loop)
-        self._switch, self._peer_port = switch, peer_port
+        self._switch = switch
+        self._peer_port = peer_port
 
     def _through_proxy(self, factory: ProtocolFactory) -> ProtocolFactory:
         return lambda: FaultProxy(self._switch, cast("asyncio.Protocol | asyncio.BufferedProtocol", factory()))

@@ -15,10 +15,11 @@ from loggos.host.environment import HostEnvironment
 
 
 class InProcessChild:
-    """An `interfaces.Child` that is a task."""
+    """An `interfaces.ChildProcess` that is a task."""
 
     def __init__(self, env: HostEnvironment, task: asyncio.Task[None]) -> None:
-        self._env, self._task = env, task
+        self._env = env
+        self._task = task
 
     async def wait(self) -> str:
         await asyncio.wait([self._task])
@@ -32,10 +33,11 @@ class InProcessChild:
 
 
 class InProcessChildren:
-    """An `interfaces.Children` that starts tasks. `make_env` creates a child's environment for its directory."""
+    """An `interfaces.ProcessLauncher` that starts tasks. `make_env` creates a child's environment for its directory."""
 
     def __init__(self, root: Path, make_env: Callable[[Path], HostEnvironment]) -> None:
-        self._root, self._make_env = root, make_env
+        self._root = root
+        self._make_env = make_env
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> InProcessChild:
         env = self._make_env(self._root / directory)

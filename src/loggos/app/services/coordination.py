@@ -61,8 +61,10 @@ class CoordinationNodeService(NodeService):
         service: type[CoordinationService],
         listener: type[ZooKeeperServer],
     ) -> None:
-        self._context, self.machine = context, machine
-        self._service_type, self._listener_type = service, listener
+        self._context = context
+        self.machine = machine
+        self._service_type = service
+        self._listener_type = listener
         self.service: CoordinationService | None = None
         self.listener: ZooKeeperServer | None = None
         self.port = context.config.ports.zookeeper

@@ -29,7 +29,8 @@ class ConnectionStats:
     )
 
     def __init__(self, clock: Clock, counters: Counters) -> None:
-        self._clock, self._counters = clock, counters
+        self._clock = clock
+        self._counters = counters
         self.received = self.last_opcode = self.last_xid = self._connects = 0
         self.last_s = self.total_s = self.max_s = 0.0
         self._min_s = _NEVER_S

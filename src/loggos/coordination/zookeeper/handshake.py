@@ -48,7 +48,8 @@ class Handshake:
     __slots__ = ("_connection", "_has_foreign_history", "_read_only", "_reader", "_service", "nonce")
 
     def __init__(self, connection: ManagedConnection) -> None:
-        self._connection, self._service = connection, connection.service
+        self._connection = connection
+        self._service = connection.service
         self._read_only: bool | None = None
         self._reader: ReadOnlySession | None = None
         self._has_foreign_history = False  # the client has seen a zxid that this cluster never issued

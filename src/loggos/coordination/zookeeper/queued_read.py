@@ -9,7 +9,11 @@ class QueuedRead:
     __slots__ = ("after", "arrived_s", "done", "failed", "frame", "opcode", "reply", "xid")
 
     def __init__(self, after: int, opcode: int, xid: int, frame: bytes, arrived_s: float, done: bool) -> None:
-        self.after, self.opcode, self.xid, self.frame, self.arrived_s = after, opcode, xid, frame, arrived_s
+        self.after = after
+        self.opcode = opcode
+        self.xid = xid
+        self.frame = frame
+        self.arrived_s = arrived_s
         self.done = done  # False while a sync waits for its barrier or a subtree count is running
         self.failed = False
         self.reply: bytes | None = None  # the result of a subtree count

@@ -46,8 +46,10 @@ class ReadOnlySession:
         """Send the connect reply. A client keeps a session that the node knows; any other gets a negative id, which no session
         has.
         """
-        self._connection, service = connection, connection.service
-        machine, options = service.machine, service.options
+        self._connection = connection
+        service = connection.service
+        machine = service.machine
+        options = service.options
         known = machine.sessions.get(SessionId(request.session))
         if known is not None and machine.password_matches(known, request.password):
             connection.session, password = known.id, known.password

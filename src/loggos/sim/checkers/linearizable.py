@@ -105,7 +105,9 @@ class _Event:
 
 class _Search(Generic[S]):
     def __init__(self, model: Model[S], calls: Sequence[Call], steps_max: int) -> None:
-        self.model, self.calls, self.steps_max = model, calls, steps_max
+        self.model = model
+        self.calls = calls
+        self.steps_max = steps_max
         self.head = _linked(calls)
         self.required = sum(call.returned_at is not None for call in calls)
         self.steps = 0

@@ -77,7 +77,10 @@ class PersistentWatch:
     """A persistent watch, with the changes that it must report and the number that it has delivered."""
 
     def __init__(self, path: str, recursive: bool, due: list[WatchChange]) -> None:
-        self.path, self.recursive, self.due, self.delivered = path, recursive, due, 0
+        self.path = path
+        self.recursive = recursive
+        self.due = due
+        self.delivered = 0
 
     def next(self) -> WatchChange | None:
         """Return the next change to report, or None."""
@@ -94,7 +97,9 @@ class ConnectionWatches:
     """Replays what one connection received, and tracks its watches."""
 
     def __init__(self, name: tuple[int, int], changes: ChangeIndex, violations: list[Violation]) -> None:
-        self.name, self.changes, self.violations = name, changes, violations
+        self.name = name
+        self.changes = changes
+        self.violations = violations
         self.one_shot: dict[tuple[str, tuple[str, ...]], int] = {}  # (path, kinds) -> index at registration
         self.persistent: list[PersistentWatch] = []
 

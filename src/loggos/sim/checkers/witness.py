@@ -116,7 +116,8 @@ class _Matcher:
     """Tests whether a state of a znode is consistent with a read's reply."""
 
     def __init__(self, operation: Operation, reply: Reply, ignore_stat: bool) -> None:
-        self.kind, self.reply = operation.request.kind, reply
+        self.kind = operation.request.kind
+        self.reply = reply
         self.stat = None if ignore_stat else reply.stat
 
     def matches(self, node: Node | None) -> bool:
@@ -171,7 +172,8 @@ class WitnessChecker:
     """One run of the witness check. Each `check_` method appends to `violations`."""
 
     def __init__(self, history: History, rules: WitnessRules) -> None:
-        self.history, self.rules = history, rules
+        self.history = history
+        self.rules = rules
         self.violations: list[Violation] = []
         self.timeline = Timeline(history.log, rules.existing)
         self.entries: dict[tuple[int, int], tuple[Applied, Result]] = {}

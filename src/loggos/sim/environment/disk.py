@@ -72,7 +72,11 @@ class DiskDevice:
     """One host's disk: its contents, its faults and its queues of operations."""
 
     def __init__(self, host: str, loop: SimLoop, trace: Trace, rng: RandomStream, context: Context) -> None:
-        self.host, self.loop, self.trace, self.rng, self.context = host, loop, trace, rng, context
+        self.host = host
+        self.loop = loop
+        self.trace = trace
+        self.rng = rng
+        self.context = context
         self.faults = DiskFaults()
         self.is_copy_on_write = False  # overwrites need free space too, and may partly fail (btrfs, ZFS)
         self.volume_bytes = 1 << 40  # the reported capacity; free space is limited by `faults.quota_bytes`
@@ -255,7 +259,8 @@ class SimFile:
     """The simulated `interfaces.File`."""
 
     def __init__(self, disk: SimDisk, path: str, node: FileNode) -> None:
-        self.path, self.keep_cached = path, True
+        self.path = path
+        self.keep_cached = True
         self._disk = disk
         self._node = node
         self._device = disk.device

@@ -76,7 +76,8 @@ class SimProcessEnvironment:
 
 class _IncarnationNetwork:
     def __init__(self, network: SimNetwork, incarnation: ProcessIncarnation) -> None:
-        self._network, self._incarnation = network, incarnation
+        self._network = network
+        self._incarnation = incarnation
 
     async def listen(self, host: str, port: int, factory: ProtocolFactory) -> SimServer:
         if self._incarnation.dead:
@@ -100,7 +101,8 @@ class _IncarnationNetwork:
 
 class _IncarnationSpawner:
     def __init__(self, env: SimEnvironment, incarnation: ProcessIncarnation) -> None:
-        self._env, self._incarnation = env, incarnation
+        self._env = env
+        self._incarnation = incarnation
         self._tasks: dict[asyncio.Task[None], None] = {}  # the loop holds its tasks weakly
 
     def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
@@ -117,7 +119,7 @@ class _IncarnationSpawner:
 
 
 class SimChild:
-    """A simulated child process (`interfaces.Child`), which can be faulted separately. Its network name is "HOST/DIRECTORY"."""
+    """A simulated child process (`interfaces.ChildProcess`) with its own faults. Its network name is "HOST/DIRECTORY"."""
 
     def __init__(self, host: SimHost, parent: ProcessIncarnation, directory: str) -> None:
         env = host.env
@@ -125,7 +127,8 @@ class SimChild:
         self.incarnation = ProcessIncarnation(
             host.name, f"{host.name}/{directory}", env.next_incarnation(), host.clock, self._failed
         )
-        self._host, self._directory = host, directory
+        self._host = host
+        self._directory = directory
         self._process_env = SimProcessEnvironment(host, self.incarnation, directory)
         self._over = asyncio.Event()
         self._how = ""
@@ -188,10 +191,12 @@ class SimChild:
 
 
 class SimChildren:
-    """The `interfaces.Children` of one incarnation."""
+    """The `interfaces.ProcessLauncher` of one incarnation."""
 
     def __init__(self, host: SimHost, parent: ProcessIncarnation, root: str) -> None:
-        self._host, self._parent, self._root = host, parent, root
+        self._host = host
+        self._parent = parent
+        self._root = root
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> SimChild:
         whole = f"{self._root}/{directory}" if self._root else directory
@@ -207,7 +212,9 @@ class SimHost:
     """One simulated host: an address, a disk, clocks, at most one main process, and that process's children by directory."""
 
     def __init__(self, env: SimEnvironment, name: str, address: str) -> None:
-        self.env, self.name, self.address = env, name, address
+        self.env = env
+        self.name = name
+        self.address = address
         self.rng = env.rng(f"host/{name}")
         self.device = DiskDevice(name, env.loop, env.trace, env.rng(f"disk/{name}"), env.context)
         self.clock = HostClock(env.loop.time, EPOCH_MS)

@@ -42,7 +42,10 @@ class Interposition:
     _collect_at_blocks = 0  # the number of allocated memory blocks at which the next full collection runs
 
     def __init__(self, loop: SimLoop, rng: RandomStream, clock: HostClock, adopt: Sequence[str]) -> None:
-        self._loop, self._rng, self._clock, self._adopt = loop, rng, clock, tuple(adopt)
+        self._loop = loop
+        self._rng = rng
+        self._clock = clock
+        self._adopt = tuple(adopt)
         self._saved: list[tuple[Any, str, Any]] = []
         self._random_state: Any = None
         self._had_gc = False

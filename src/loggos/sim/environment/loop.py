@@ -64,7 +64,11 @@ class SimHandle(asyncio.TimerHandle):
     ) -> None:
         if context is None:
             context = copy_context()
-        self._when, self._callback, self._args, self._loop, self._context = when, callback, args, loop, context
+        self._when = when
+        self._callback = callback
+        self._args = args
+        self._loop = loop
+        self._context = context
         self._scheduled = self._cancelled = False
         self._source_traceback = self._repr = None
         self.incarnation: ProcessIncarnation | None = context.get(current_incarnation)

@@ -259,7 +259,10 @@ class Nemesis:
         recovery: HostRecovery,
         restart_after_s: float = 1.0,
     ) -> None:
-        self.env, self.voters, self.schedule, self.recovery = env, list(voters), schedule, recovery
+        self.env = env
+        self.voters = list(voters)
+        self.schedule = schedule
+        self.recovery = recovery
         self.restart_after_s = restart_after_s
         self.damaged: dict[str, bool] = {}  # by damaged host: whether it has restarted since, and so could detect it
         self.spared: dict[str, None] = {}  # hosts that get no other fault while their disk loses or misdirects writes
@@ -495,9 +498,9 @@ class Nemesis:
         network, gap = self.env.network, args["gap_s"]
         links = args["links"]
         for position, (source, target) in enumerate(links):
-            place = len(links) + args["mend"].index(position)
+            restore_at = len(links) + args["mend"].index(position)
             self._later(position * gap, lambda source=source, target=target: network.cut(source, target))  # type: ignore[misc]
-            self._later(place * gap + gap / 2, lambda source=source, target=target: network.restore_link(source, target))  # type: ignore[misc]
+            self._later(restore_at * gap + gap / 2, lambda source=source, target=target: network.restore_link(source, target))  # type: ignore[misc]
         if links:
             self.env.trace.fault(self.env.loop.time(), "network", "swizzle", f"{len(links)} links")
 

@@ -138,7 +138,10 @@ class SimNetwork:
     """The network between all hosts. Methods refer to hosts by name, and a host must be added with `add_host` first."""
 
     def __init__(self, loop: SimLoop, trace: Trace, rng: RandomStream, context: Context) -> None:
-        self.loop, self.trace, self.rng, self.context = loop, trace, rng, context
+        self.loop = loop
+        self.trace = trace
+        self.rng = rng
+        self.context = context
         self.model = TcpModel()
         self.default = LinkLatency(0.0002, 0.0002)
         self.links: dict[tuple[str, str], Link] = {}
@@ -423,15 +426,21 @@ class _ConnectAttempt:
     """One TCP handshake: the SYN and the SYN-ACK, with their losses and retries."""
 
     def __init__(self, network: SimNetwork, incarnation: ProcessIncarnation, context: Context, target: str, port: int) -> None:
-        self.network, self.incarnation, self.context, self.target, self.port = network, incarnation, context, target, port
+        self.network = network
+        self.incarnation = incarnation
+        self.context = context
+        self.target = target
+        self.port = port
         self.result: asyncio.Future[SimTransport] = network.loop.create_future()
         self._deadline = network.loop.time() + network.model.connect_timeout_s
         self._retry_s = network.model.connect_retry_s
-        source, there = incarnation.host, target
+        source = incarnation.host
+        there = target
         listener = network.listener(target, port)
         if target == incarnation.host and listener is not None:
             source, there = incarnation.process, listener.incarnation.process
-        self._there, self._back = network.link_between(source, there), network.link_between(there, source)
+        self._there = network.link_between(source, there)
+        self._back = network.link_between(there, source)
         self._send_syn()
 
     def _later(self, delay: float, step: Any, *args: Any) -> None:

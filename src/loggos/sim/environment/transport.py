@@ -32,7 +32,10 @@ class Wire:
     """One direction of a connection. `unsent` is queued at the sender, and `flight` is in flight, with arrival times."""
 
     def __init__(self, network: SimNetwork, source: SimTransport, target: SimTransport, link: Link) -> None:
-        self.network, self.source, self.target, self.link = network, source, target, link
+        self.network = network
+        self.source = source
+        self.target = target
+        self.link = link
         self.unsent: deque[bytes | None] = deque()
         self.unsent_bytes = 0
         self.flight: deque[tuple[float, bytes | None]] = deque()
@@ -191,8 +194,11 @@ class SimTransport(asyncio.Transport):
         self, network: SimNetwork, incarnation: ProcessIncarnation, context: Context, local: Address, remote: Address
     ) -> None:
         super().__init__({"sockname": local, "peername": remote})
-        self.network, self.incarnation, self.context = network, incarnation, context
-        self.local, self.remote = local, remote
+        self.network = network
+        self.incarnation = incarnation
+        self.context = context
+        self.local = local
+        self.remote = remote
         self.out: Wire
         self.into: Wire
         self.gone = False
@@ -206,7 +212,8 @@ class SimTransport(asyncio.Transport):
         self._end_seen: str = ""  # "eof" or "reset" if one has arrived
         self._wrote_eof = False
         self._paused_writing = False
-        self._low, self._high = 16 << 10, 64 << 10
+        self._low = 16 << 10
+        self._high = 64 << 10
 
     # --- asyncio's interface ---
 

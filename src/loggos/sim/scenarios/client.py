@@ -153,9 +153,14 @@ class SimClient:
         spawner: Spawner,
     ) -> None:
         self._spawn = spawner.spawn
-        self.process, self.servers, self.timeout_ms = process, servers, timeout_ms
-        self._history, self._now, self.now = history, now, now
-        self.session, self._password = 0, bytes(16)
+        self.process = process
+        self.servers = servers
+        self.timeout_ms = timeout_ms
+        self._history = history
+        self._now = now
+        self.now = now
+        self.session = 0
+        self._password = bytes(16)
         self._xid = 0
         self._seen_zxid = 0
         self._connections = 0

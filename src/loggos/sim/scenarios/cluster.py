@@ -61,7 +61,8 @@ class SimCluster:
     """The nodes n1, n2, … of one cluster. It implements the nemesis's `HostRecovery`."""
 
     def __init__(self, env: SimEnvironment, nodes: int, components: Components, recorder: LogRecorder) -> None:
-        self.env, self.recorder = env, recorder
+        self.env = env
+        self.recorder = recorder
         components = with_probes(components, env.probe)
         self.violations: list[Violation] = []
         engine = components.member.engine

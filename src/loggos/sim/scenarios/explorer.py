@@ -77,7 +77,9 @@ class Explorer:
 
     def __init__(self, processes: ProcessRunner, jobs: int, once: bool = False) -> None:
         assert jobs >= 1, jobs
-        self.processes, self.jobs, self.once = processes, jobs, once
+        self.processes = processes
+        self.jobs = jobs
+        self.once = once
         self._source = source_fingerprint()  # detects changes of the source code during the exploration
 
     def findings(self, tasks: Sequence[SeedTask]) -> Iterator[SeedResult]:

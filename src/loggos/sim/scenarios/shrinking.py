@@ -33,7 +33,8 @@ class Shrinker:
     """Shrinks the schedules of failed seeds, with about `runs_max` attempts each."""
 
     def __init__(self, processes: ProcessRunner, runs_max: int = SIM_SHRINK_RUNS_MAX) -> None:
-        self.processes, self.runs_max = processes, runs_max
+        self.processes = processes
+        self.runs_max = runs_max
 
     def shrink(self, finding: SeedResult) -> ShrinkResult | None:
         """Return the smallest failing schedule found, or None if the seed has no schedule or no violation that can be shrunk."""
@@ -49,7 +50,9 @@ class Shrinker:
 
 class _ShrinkAttempts:
     def __init__(self, processes: ProcessRunner, task: SeedTask, rule: str) -> None:
-        self._processes, self._task, self._rule = processes, task, rule
+        self._processes = processes
+        self._task = task
+        self._rule = rule
         self.runs = 0
 
     def fails(self, schedule: FaultSchedule) -> bool:

@@ -52,7 +52,11 @@ class WorkloadClient:
         reads_only: bool = False,
     ) -> None:
         self._shares = _READS if reads_only else _SHARES
-        self.client, self._rng, self._mix, self._stopping, self._is_quiet = client, rng, mix, stopping, is_quiet
+        self.client = client
+        self._rng = rng
+        self._mix = mix
+        self._stopping = stopping
+        self._is_quiet = is_quiet
         self._moved = False
         self._written = 0
         self._versions: dict[str, int] = {}
