@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from hypothesis import given
 from hypothesis import strategies as st
+from prometheus_client import parser
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from loggos.node.metrics import BUCKETS, Histogram, Metrics
+from loggos.node.metric_specs import MetricSpec
+from loggos.node.metrics import BUCKETS, Histogram, Metrics, label_key
 
 
 def families(metrics: Metrics) -> dict[str, dict[str, float]]:
@@ -35,6 +37,15 @@ def test_everything_is_rendered_and_parses() -> None:
     assert fdatasync["loggos_fdatasync_seconds_bucket0.004096"] == 1
     assert fdatasync["loggos_fdatasync_seconds_sum"] == 1000.003
     assert read["loggos_loop_turn_seconds"]["loggos_loop_turn_seconds_bucket0.000512"] == 1
+
+
+def test_label_values_and_help_are_escaped_in_both_formats() -> None:
+    metrics, odd = Metrics(), 'a "b",\\n\n{é}'
+    metrics.add([MetricSpec("counter", "loggos_x_total", odd, dict, ("topic", "group"))], lambda: {label_key("t", odd): 2})
+    for parse, as_text in ((text_string_to_metric_families, False), (parser.text_string_to_metric_families, True)):
+        (family,) = [family for family in parse(metrics.render(as_text=as_text).decode()) if family.name == "loggos_x"]
+        assert (family.type, family.documentation) == ("counter", odd)
+        assert [(sample.labels, sample.value) for sample in family.samples] == [({"topic": "t", "group": odd}, 2)]
 
 
 def test_gauges_are_read_when_asked() -> None:

@@ -8,6 +8,7 @@ HTTP.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
@@ -15,8 +16,9 @@ import msgspec
 from loggos.node.metric_specs import EVENT_COUNTERS, MetricSpec, Source
 
 BUCKETS: Final = 28  # upper bounds 1 us, 2 us, 4 us … about 67 s, and infinity
+_BOUNDS: Final = (*[repr((1 << bucket) / 1e6) for bucket in range(BUCKETS - 1)], "+Inf")
 # A histogram with a label has a set of series per label value, so it exports only the bounds from 128 us to about 34 s.
-_LABELLED_BUCKETS: Final = range(7, 26)
+_LABELLED_BUCKETS: Final = (*range(7, 26), BUCKETS - 1)
 _SEPARATOR: Final = ","
 
 
@@ -105,10 +107,10 @@ class MetricSet:
 
 
 def _metric(spec: MetricSpec[Any], reading: Any) -> Metric:
-    series = dict(reading) if spec.labels else {"": reading}
-    label = label_key(*spec.labels)
+    label = label_key(*spec.labels) if spec.labels else ""
     if spec.kind != "histogram":
-        return Metric(spec.kind, spec.name, spec.help, {key: float(value) for key, value in series.items()}, label)
+        return Metric(spec.kind, spec.name, spec.help, dict(reading) if label else {"": float(reading)}, label)
+    series = reading if label else {"": reading}
     counts: list[int] = []
     for histogram in series.values():
         counts += histogram.counts
@@ -132,21 +134,21 @@ class Metrics(MetricSet):
         assert name in EVENT_COUNTERS, name
         self.counters[name] = self.counters.get(name, 0) + by
 
-    def collect(self) -> Iterator[Any]:
-        """Yield the metric families. This makes the object a collector for prometheus_client."""
-        yield from map(_family, self.read())
-        yield from map(_family, self.child_metrics())
-
     def render(self, *others: Any, as_text: bool = False) -> bytes:
-        """Return these metrics and those of the other collectors as OpenMetrics, or in Prometheus's text format."""
+        """Return these metrics and those of other prometheus_client collectors as OpenMetrics, or in Prometheus's text format.
+
+        The node's own metrics are formatted here: this runs on the event loop of the replicated log, and with thousands of
+        series prometheus_client would block it for longer than a heartbeat interval.
+        """
         from prometheus_client import CollectorRegistry, exposition
         from prometheus_client.openmetrics import exposition as openmetrics
 
+        lines = [line for metric in (*self.read(), *self.child_metrics()) for line in _lines(metric, as_text)]
         registry = CollectorRegistry(auto_describe=False)
-        for collector in (self, *others):
+        for collector in others:
             registry.register(collector)
-        text: bytes = exposition.generate_latest(registry) if as_text else openmetrics.generate_latest(registry)
-        return text
+        rest: bytes = exposition.generate_latest(registry) if as_text else openmetrics.generate_latest(registry)
+        return "".join(lines).encode() + rest  # in OpenMetrics, `rest` ends with "# EOF"
 
 
 def _event_spec(key: str) -> MetricSpec[Metrics]:
@@ -175,23 +177,28 @@ LATENCY_METRICS: Final[tuple[MetricSpec[Metrics], ...]] = (
 )
 
 
-def _family(metric: Metric) -> Any:
-    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
-
+def _lines(metric: Metric, as_text: bool) -> Iterator[str]:
+    """Yield the exposition of one family. OpenMetrics names a counter's family without `_total`, and escapes quotes in help."""
+    name = metric.name
+    family = name if as_text else name.removesuffix("_total")
+    help_text = _escape(metric.help)
+    if as_text:
+        help_text = help_text.replace('\\"', '"')
+    yield f"# HELP {family} {help_text}\n# TYPE {family} {metric.kind}\n"
     labels = metric.label.split(_SEPARATOR) if metric.label else []
-    kinds = {"counter": CounterMetricFamily, "gauge": GaugeMetricFamily, "histogram": HistogramMetricFamily}
-    family: Any = kinds[metric.kind](metric.name, metric.help, labels=labels)
     for number, (key, value) in enumerate(metric.values.items()):
-        label_values = key.split(_SEPARATOR, len(labels) - 1) if labels else []
+        label_values = _escape(key).split(_SEPARATOR, len(labels) - 1) if labels else []
+        pairs = ",".join([f'{label}="{text}"' for label, text in zip(labels, label_values, strict=True)])
+        selector = f"{{{pairs}}}" if pairs else ""
         if metric.kind == "histogram":
-            counts = metric.counts[number * BUCKETS : (number + 1) * BUCKETS]
-            family.add_metric(label_values, _buckets(counts, _LABELLED_BUCKETS if labels else range(BUCKETS - 1)), value)
+            counts = list(accumulate(metric.counts[number * BUCKETS : (number + 1) * BUCKETS]))
+            before_bound = f"{pairs}," if pairs else ""
+            for bucket in _LABELLED_BUCKETS if labels else range(BUCKETS):
+                yield f'{name}_bucket{{{before_bound}le="{_BOUNDS[bucket]}"}} {counts[bucket]}.0\n'
+            yield f"{name}_count{selector} {counts[-1]}.0\n{name}_sum{selector} {value}\n"
         else:
-            family.add_metric(label_values, value)
-    return family
+            yield f"{name}{selector} {value}\n"
 
 
-def _buckets(counts: Sequence[int], exported: range) -> list[tuple[str, float]]:
-    """Return the upper bounds with their cumulative counts."""
-    finite = [(repr((1 << bucket) / 1e6), float(sum(counts[: bucket + 1]))) for bucket in exported]
-    return [*finite, ("+Inf", float(sum(counts)))]
+def _escape(text: str) -> str:
+    return text.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')
