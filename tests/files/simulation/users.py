@@ -20,7 +20,7 @@ class User:
     """`known`: by path, what may be there; None for nothing. `appended`: to the shared file, with the answers."""
 
     def __init__(self, run, client, number):
-        self.run, self.client, self.home, self.draws = run, client, f"/u{number}", run.world.draws(f"user {number}")
+        self.run, self.client, self.home, self.draws = run, client, f"/u{number}", run.world.rng(f"user {number}")
         self.known, self.appended, self.snapshots = {}, {}, []
         self.count, self.served_s, self.has_ended = 0, 0.0, False
 
