@@ -19,7 +19,7 @@ _PERCENT_UNITS = ("%", "percent", "pct")
 _PERCENT_WORDS = {"percent", "percentage", "pct"}
 _SHARE_WORDS = {"utilization", "utilisation", "util", "occupancy", "cpu"}  # usually in per cent
 _FRACTION_WORDS = {"ratio", "fraction"}
-_AMOUNT_WORDS = {  # a name with one of these counts something, even if it also says "cpu"
+_AMOUNT_WORDS = {  # a name with one of these counts something, even if it also contains "cpu"
     "cores", "millicores", "seconds", "time", "load", "count", "total", "credit", "credits", "requests", "req", "rps", "bytes",
     "temp", "temperature", "mhz",
 }  # fmt: skip

@@ -260,10 +260,10 @@ def _offered_load(arrival_per_s: float, service_s: float) -> float:
 
 def _check_stable(load: float, servers: int) -> None:
     if load >= servers:
-        who = "1 server" if servers == 1 else f"{servers} servers"
+        subject = "1 server" if servers == 1 else f"{servers} servers"
         verb = "never catches up" if servers == 1 else "never catch up"
         needed = math.floor(load) + 1
-        raise InputError(f"{who} at {load / servers:.4g} utilisation {verb}: at least {needed} are needed")
+        raise InputError(f"{subject} at {load / servers:.4g} utilisation {verb}: at least {needed} are needed")
 
 
 def _erlang_c(blocked: float, utilisation: float) -> float:

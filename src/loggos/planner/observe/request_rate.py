@@ -134,7 +134,7 @@ def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
                 f"if it is per minute, use --csv 'unit={series.name}:1/min'",
             )
             return series
-    assert seconds is not None, "what is no rate was told apart before"
+    assert seconds is not None, "the caller rejects units that are not rates"
     if seconds == 1.0:
         return Series(series.name, "1/s", series.times_s, series.values, series.labels, series.source)
     unit = series.unit or next((f"1/{time}" for time, length in _PER.items() if length == seconds), "")

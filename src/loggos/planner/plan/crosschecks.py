@@ -55,8 +55,8 @@ def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
     left = min(survivors(best.nodes, intent.site, case) for case in loss_cases(intent.survive))
     allowed = utilisation_before_loss(best.nodes, best.nodes - left, intent.utilisation_max)
     busy = best.utilisation.value
-    words = f"to stay at {intent.utilisation_max:g} after losing {best.nodes - left} of {best.nodes} nodes, utilisation may be"
-    yield CrossCheck("headroom for losses", busy <= allowed + 1e-9, f"{words} {allowed:.3f}; the plan's is {busy:.3f}")
+    text = f"to stay at {intent.utilisation_max:g} after losing {best.nodes - left} of {best.nodes} nodes, utilisation may be"
+    yield CrossCheck("headroom for losses", busy <= allowed + 1e-9, f"{text} {allowed:.3f}; the plan's is {busy:.3f}")
 
 
 def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
@@ -67,11 +67,11 @@ def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
     offered = middle_scenario(plan).per_s * estimate(service.mean_ms).value / 1000 / best.kind.speed
     cores = offered + STAFFING_QUALITY * sqrt(offered)
     have = best.alive * best.kind.cores
-    words = (
+    text = (
         f"{format_number(offered)} cores are busy at all times; with one queue for all,"
         f" {format_number(cores)} would be enough; {have} are left"
     )
-    yield CrossCheck("square-root staffing", have >= cores, f"{words} after losses. The rest covers per-node queues and headroom")
+    yield CrossCheck("square-root staffing", have >= cores, f"{text} after losses. The rest covers per-node queues and headroom")
 
 
 def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
@@ -81,12 +81,12 @@ def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
     flow, best = middle_scenario(plan), plan.chosen
     recommended = sizing_rules.kafka_cluster(flow.produce_mb_per_s, flow.consume_mb_per_s, plan.groups["streams"].total)
     have, memory = best.nodes * best.kind.cores, best.nodes * best.kind.memory_gb
-    words = (
+    text = (
         f"{format_number(recommended.write_equivalent)} MB/s of write equivalents need"
         f" {recommended.cores} cores and {recommended.memory_gib} GiB"
     )
     agrees = have >= recommended.cores and memory >= recommended.memory_gib
-    yield CrossCheck("Kafka cluster (Google)", agrees, f"{words}; the plan has {have} cores and {format_number(memory)} GB")
+    yield CrossCheck("Kafka cluster (Google)", agrees, f"{text}; the plan has {have} cores and {format_number(memory)} GB")
 
 
 def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
@@ -96,8 +96,8 @@ def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
         return
     high = plan.expected.scenarios[-1]
     least = sizing_rules.partitions(high.produce_mb_per_s, streams.partition_produce_mb_per_s, streams.partition_consume_mb_per_s)
-    words = f"max(t/p, t/c) for {format_number(high.produce_mb_per_s)} MB/s gives {least}; the plan has {plan.partitions.total}"
-    yield CrossCheck("partitions (Confluent)", plan.partitions.total >= least, words)
+    text = f"max(t/p, t/c) for {format_number(high.produce_mb_per_s)} MB/s gives {least}; the plan has {plan.partitions.total}"
+    yield CrossCheck("partitions (Confluent)", plan.partitions.total >= least, text)
 
 
 def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
@@ -107,14 +107,14 @@ def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
     best = plan.chosen
     recommended = sizing_rules.redpanda_memory_gb(plan.partitions.total, plan.partitions.replication)
     have = best.nodes * best.kind.memory_gb
-    words = (
+    text = (
         f"{plan.partitions.total:,} partitions of {plan.partitions.replication} replicas at 2 MB"
         f" need {format_number(recommended)} GB"
     )
-    yield CrossCheck("partition memory (Redpanda)", have >= recommended, f"{words}; the plan has {format_number(have)} GB")
+    yield CrossCheck("partition memory (Redpanda)", have >= recommended, f"{text}; the plan has {format_number(have)} GB")
     least = sizing_rules.redpanda_core_memory_gb(best.kind.cores)
-    words = f"2 GB per core need {least:g} GB per node; {best.kind.name} has {best.kind.memory_gb:g}"
-    yield CrossCheck("memory per core (Redpanda)", best.kind.memory_gb >= least, words)
+    text = f"2 GB per core need {least:g} GB per node; {best.kind.name} has {best.kind.memory_gb:g}"
+    yield CrossCheck("memory per core (Redpanda)", best.kind.memory_gb >= least, text)
 
 
 def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
@@ -125,11 +125,11 @@ def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
     size_gb = middle_scenario(plan).data_gb
     raw_tb = size_gb * replication / 1000
     least = sizing_rules.datanodes(raw_tb)
-    words = f"{format_number(raw_tb)} TB with all replicas need at least {least} at 100 TB each; the plan has {best.nodes}"
-    yield CrossCheck("node density (HDFS)", best.nodes >= least, words)
+    text = f"{format_number(raw_tb)} TB with all replicas need at least {least} at 100 TB each; the plan has {best.nodes}"
+    yield CrossCheck("node density (HDFS)", best.nodes >= least, text)
     heap = sizing_rules.namenode_heap_gb(sizing_rules.hdfs_blocks(size_gb * 1000, 128, 1))
-    words = f"as files of 128 MB blocks, the namespace would take {format_number(heap)} GB of a NameNode's heap"
-    yield CrossCheck("names in memory (HDFS)", best.kind.memory_gb * plan.intent.utilisation_max >= heap, words)
+    text = f"as files of 128 MB blocks, the namespace would take {format_number(heap)} GB of a NameNode's heap"
+    yield CrossCheck("names in memory (HDFS)", best.kind.memory_gb * plan.intent.utilisation_max >= heap, text)
 
 
 def check_voters(plan: Plan) -> Iterator[CrossCheck]:
@@ -141,10 +141,10 @@ def check_voters(plan: Plan) -> Iterator[CrossCheck]:
     lost = group.total - min(survivors(group.total, plan.intent.site, case) for case in loss_cases(survive))
     if lost <= 3:
         servers = sizing_rules.zookeeper_ensemble(lost)
-        words = f"an ensemble of {servers} survives the loss of {lost}; the plan has {group.total} voters"
-        yield CrossCheck("ensemble (ZooKeeper)", group.total >= servers or lost == 0, words)
+        text = f"an ensemble of {servers} survives the loss of {lost}; the plan has {group.total} voters"
+        yield CrossCheck("ensemble (ZooKeeper)", group.total >= servers or lost == 0, text)
     member = sizing_rules.etcd_member(heavy=False)
     fits = best.kind.cores >= member.cores[0] and best.kind.memory_gb >= member.memory_gb[0]
-    words = f"a member should have {member.cores[0]} to {member.cores[1]} cores, {member.memory_gb[0]} GB, and a disk with an"
-    words += f" 8 KB fdatasync below {member.fsync_ms_max:g} ms; {best.kind.name} has {best.kind.cores} cores and"
-    yield CrossCheck("hardware of voters (etcd)", fits, f"{words} {best.kind.memory_gb:g} GB; measure its fdatasync")
+    text = f"a member should have {member.cores[0]} to {member.cores[1]} cores, {member.memory_gb[0]} GB, and a disk with an"
+    text += f" 8 KB fdatasync below {member.fsync_ms_max:g} ms; {best.kind.name} has {best.kind.cores} cores and"
+    yield CrossCheck("hardware of voters (etcd)", fits, f"{text} {best.kind.memory_gb:g} GB; measure its fdatasync")

@@ -271,8 +271,8 @@ def demand_problems(demand: Demand) -> list[Problem]:
     if len(points.n) != len(points.per_s):
         return [(("demand", "points"), f"demand.points has {len(points.n)} n and {len(points.per_s)} per_s: give one for each")]
     if len(set(points.n)) < 6:
-        words = f"demand.points has {len(set(points.n))} different n: three parameters and their intervals need 6 or more"
-        return [(("demand", "points", "n"), f"{words}: measure more loads, past the knee")]
+        text = f"demand.points has {len(set(points.n))} different n: three parameters and their intervals need 6 or more"
+        return [(("demand", "points", "n"), f"{text}: measure more loads, past the knee")]
     return []
 
 
@@ -281,8 +281,8 @@ def replica_problems(intent: Intent) -> list[Problem]:
     found: list[Problem] = []
     for key, kept in (("data", intent.data), ("streams", intent.streams)):
         if kept is not None and kept.in_sync_min > kept.replication:
-            words = f"{key}.in_sync_min is {kept.in_sync_min} of {kept.replication} replicas: nothing could ever be written"
-            found.append(((key, "in_sync_min"), f"{words}: at most {kept.replication}"))
+            text = f"{key}.in_sync_min is {kept.in_sync_min} of {kept.replication} replicas: nothing could ever be written"
+            found.append(((key, "in_sync_min"), f"{text}: at most {kept.replication}"))
     return found
 
 
@@ -290,15 +290,15 @@ def site_problems(intent: Intent) -> list[Problem]:
     """Check that at least one zone remains after the tolerated failures."""
     found: list[Problem] = []
     if intent.survive.zones >= intent.zones:
-        words = f"survive.zones is {intent.survive.zones}, and the site has {intent.zones} in all: nothing would be left"
-        found.append((("survive", "zones"), f"{words}: add zones or tolerate fewer losses"))
+        text = f"survive.zones is {intent.survive.zones}, and the site has {intent.zones} in all: nothing would be left"
+        found.append((("survive", "zones"), f"{text}: add zones or tolerate fewer losses"))
     if intent.survive.regions >= intent.site.regions:
-        words = f"survive.regions is {intent.survive.regions}, and site.regions is {intent.site.regions}: nothing would be left"
-        found.append((("survive", "regions"), f"{words}: add regions or tolerate fewer losses"))
+        text = f"survive.regions is {intent.survive.regions}, and site.regions is {intent.site.regions}: nothing would be left"
+        found.append((("survive", "regions"), f"{text}: add regions or tolerate fewer losses"))
     lost = intent.survive.zones + intent.survive.regions * intent.site.zones
     if intent.survive.together and lost >= intent.zones and not found:
-        words = f"{lost} of {intent.zones} zones would be lost together: nothing would be left"
-        found.append((("survive", "together"), f"{words}: add zones, or set together = false"))
+        text = f"{lost} of {intent.zones} zones would be lost together: nothing would be left"
+        found.append((("survive", "together"), f"{text}: add zones, or set together = false"))
     return found
 
 
@@ -310,6 +310,6 @@ def node_problems(intent: Intent) -> list[Problem]:
         if kind.name in names[:number]:
             found.append((("node", number, "name"), f"two node types are called {kind.name!r}: give each its own name"))
         if intent.demand.memory_base_gb >= kind.memory_gb * intent.utilisation_max:
-            words = f"{kind.name} has {kind.memory_gb:g} GB of memory, and an idle node needs"
-            found.append((("node", number, "memory_gb"), f"{words} {intent.demand.memory_base_gb:g} GB of it"))
+            text = f"{kind.name} has {kind.memory_gb:g} GB of memory, and an idle node needs"
+            found.append((("node", number, "memory_gb"), f"{text} {intent.demand.memory_base_gb:g} GB of it"))
     return found

@@ -339,8 +339,8 @@ def suggest_relaxations(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[
         tries.append((f"objective.latency_ms = {slower.latency_ms:g}", msgspec.structs.replace(intent, objective=slower)))
     suggestions: list[str] = []
     done: list[str] = []
-    for words, changed in tries:
-        knob = words.split(" ")[0]
+    for text, changed in tries:
+        knob = text.split(" ")[0]
         if knob in done:
             continue
         found, groups, _ = search_node_counts(changed, demand_forecast)
@@ -348,7 +348,7 @@ def suggest_relaxations(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[
         if any(one.scenario == demand_forecast.middle.name for one in needs):
             best = rank_options(changed, demand_forecast, needs, groups)[0]
             done.append(knob)
-            suggestions.append(f"{words} would give {best.nodes} × {best.kind.name}, {best.cost:,.0f} {intent.currency} a month")
+            suggestions.append(f"{text} would give {best.nodes} × {best.kind.name}, {best.cost:,.0f} {intent.currency} a month")
     return tuple(suggestions)
 
 

@@ -189,12 +189,12 @@ def count_nodes(
         why = f"enough nodes are up for {ceiling:.7g} of the time at most, but the objective is {intent.objective.availability:g}"
         return InfeasibleType(kind, scenario.name, f"{why}: add zones or more reliable ones, or relax the availability")
     if reached > total:
-        words = f"so that {alive} of them are up for {intent.objective.availability:g} of the time"
-        steps.append(Requirement("availability", reached, words))
+        text = f"so that {alive} of them are up for {intent.objective.availability:g} of the time"
+        steps.append(Requirement("availability", reached, text))
     model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
     if isinstance(model, capacity.ClusterUslModel) and reached > model.best_node_count():
-        words = f"{reached} nodes would be needed including spares, but more than {model.best_node_count()} serve less"
-        return InfeasibleType(kind, scenario.name, f"{words}, or were not measured: split the load over independent clusters")
+        text = f"{reached} nodes would be needed including spares, but more than {model.best_node_count()} serve less"
+        return InfeasibleType(kind, scenario.name, f"{text}, or were not measured: split the load over independent clusters")
     if kind.most is not None and reached > kind.most:
         return InfeasibleType(kind, scenario.name, f"{reached} nodes are needed, but only {kind.most} are available")
     up_share = availability(intent, reached, alive, groups)

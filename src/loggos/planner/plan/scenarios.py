@@ -80,8 +80,8 @@ def project_load(
     if intent.load.per_s is not None:
         today = scenario(intent, "today", "value", estimate(intent.load.per_s).value, 0.0)
     if is_grown:
-        words = describe_growth(intent).removeprefix("the stated load")
-        source = f"the measured peak of {measured_per_s:,.4g}{words}: more than the {source}"
+        text = describe_growth(intent).removeprefix("the stated load")
+        source = f"the measured peak of {measured_per_s:,.4g}{text}: more than the {source}"
     return ExpectedLoad(tuple(scenarios), today, load, source or describe_growth(intent), is_grown)
 
 

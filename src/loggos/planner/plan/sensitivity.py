@@ -32,8 +32,8 @@ def sensitivity(plan: Plan) -> list[SensitivityResult]:
         if any(one.scenario == demand_forecast.middle.name for one in needs):
             best = rank_options(intent, demand_forecast, needs, groups)[0]
             missed = unreached_scenarios(needs, [one for one in found if not isinstance(one, NodeCount)])
-            words = f"; no option serves the {', '.join(missed)} scenario" if missed else ""
-            changes.append(SensitivityResult(what, best.nodes, best.kind.name, best.cost, best.binding.binding.what + words))
+            text = f"; no option serves the {', '.join(missed)} scenario" if missed else ""
+            changes.append(SensitivityResult(what, best.nodes, best.kind.name, best.cost, best.binding.binding.what + text))
         else:
             reasons = [*why, *(one.why for one in found if not isinstance(one, NodeCount))]
             changes.append(SensitivityResult(what, None, "", 0.0, reasons[0] if reasons else "no plan"))

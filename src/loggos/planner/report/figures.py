@@ -67,12 +67,12 @@ def load_plot(
 ) -> Plot:
     """Plot the load over time. `path` is the running peak, `levels` marks capacities, and `moments` marks when they run out."""
     middle = plan.expected.load
-    words = f"The expected peak at the horizon is {format_interval(middle, 'requests/s')}."
+    text = f"The expected peak at the horizon is {format_interval(middle, 'requests/s')}."
     if outlook is None:
         low, high = [one.low for one in path], [one.high for one in path]
         band = [Line("expected", [(at, value) for at, value, _, _ in path], low, high, dashed=True)]
         label = "load over the months ahead"
-        return Plot(charts.line_chart(label, band, "months from now", "requests/s", levels, moments=moments), words)
+        return Plot(charts.line_chart(label, band, "months from now", "requests/s", levels, moments=moments), text)
     span = outlook.forecast[-1][0] - (outlook.history or outlook.forecast)[0][0]
     each, each_ahead = (rows_per_span(span / POINTS_MAX, rows) for rows in (outlook.history, outlook.forecast))
     lines = [Line("measured", downsample_max(outlook.history, each))] if outlook.history else []
@@ -80,10 +80,10 @@ def load_plot(
     lines.append(Line("forecast", ahead, [value for _, value in least], [value for _, value in most], dashed=True))
     if plan.expected.is_grown:
         lines.append(Line("with the stated growth", [(at, value) for at, value, _, _ in path], dashed=True))
-    words += f" Each measured point is the highest of {each} values." if each > 1 else ""
+    text += f" Each measured point is the highest of {each} values." if each > 1 else ""
     named = date_ticks(lines[0].points[0][0], ahead[-1][0])
     drawn = charts.line_chart("load over time", lines, "", "requests/s", levels, outlook.say, x_ticks=named, moments=moments)
-    return Plot(drawn, words)
+    return Plot(drawn, text)
 
 
 def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
@@ -152,28 +152,28 @@ def latency_plot(plan: Plan) -> Plot | None:
             lines += [Line(name, shown, dashed=nodes != best.nodes)] if shown else []
     if not lines:
         return None
-    words = (
+    text = (
         f"At {format_number(plan.expected.middle.per_s)} requests/s the {objective.words} is"
         f" {format_number(best.latency_ms.value)} ms, and"
     )
-    words += f" {format_number(best.after_loss_ms.value)} ms after failures; the objective is {objective.latency_ms:g} ms."
+    text += f" {format_number(best.after_loss_ms.value)} ms after failures; the objective is {objective.latency_ms:g} ms."
     levels = [ReferenceLine("objective", objective.latency_ms)]
-    return Plot(charts.line_chart("latency against load", lines, "requests/s", f"{objective.words}, ms", levels), words)
+    return Plot(charts.line_chart("latency against load", lines, "requests/s", f"{objective.words}, ms", levels), text)
 
 
 def cost_plot(plan: Plan) -> Plot:
     """Plot each option's monthly cost, split into required nodes and redundancy."""
     rows = [cost_bar(plan, option) for option in plan.options[:OPTIONS_SHOWN_MAX]]
     parts = ("serves the load", "redundancy")
-    words = "The monthly cost of each option, split into the nodes that serve the load and those added for redundancy."
-    return Plot(charts.stacked_bar_chart("cost of the options", parts, rows, f" {plan.intent.currency}"), words)
+    text = "The monthly cost of each option, split into the nodes that serve the load and those added for redundancy."
+    return Plot(charts.stacked_bar_chart("cost of the options", parts, rows, f" {plan.intent.currency}"), text)
 
 
 def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
     """Return the bar of one option in the cost plot."""
     price = option.kind.price_per_month
     alive = min(option.nodes, option.binding.alive)
-    note = "chosen" if option is plan.chosen else f"fails {', '.join(option.fails)}" if option.fails else ""
+    note = "(chosen)" if option is plan.chosen else f"(fails {', '.join(option.fails)})" if option.fails else ""
     return StackedBar(f"{option.nodes} × {option.kind.name}", (alive * price, (option.nodes - alive) * price), note)
 
 
@@ -188,8 +188,8 @@ def scaling_plot(plan: Plan) -> Plot | None:
     curve = Line("scalability law", [(load, usl.usl(load, alpha, beta, gamma)) for load in at])
     over = "concurrent requests" if law.over == "requests" else "nodes"
     best = usl.peak(alpha, beta, gamma)
-    words = f"gamma {format_number(gamma)}, alpha {alpha:.4g}, beta {beta:.4g}"
+    text = f"gamma {format_number(gamma)}, alpha {alpha:.4g}, beta {beta:.4g}"
     if isfinite(best.load):
-        words += f": the peak is {format_number(best.throughput_per_s)}/s at {format_number(best.load)} {over}"
+        text += f": the peak is {format_number(best.throughput_per_s)}/s at {format_number(best.load)} {over}"
     measured = list(zip(points.n, points.per_s, strict=True))
-    return Plot(charts.scatter_chart("scalability law", measured, [curve], over, "requests/s"), words + ".")
+    return Plot(charts.scatter_chart("scalability law", measured, [curve], over, "requests/s"), text + ".")

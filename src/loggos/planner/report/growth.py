@@ -132,11 +132,11 @@ def describe_schedule(plan: Plan, found: GrowthSchedule) -> str:
     (at, _), (end, most) = likely[0], likely[-1]
     then = max(nodes for when, nodes in likely if when == at)
     early = "" if first.earliest is None or first.earliest == at else f" ({format_time(first.earliest)} at the earliest)"
-    words = f"{begin}. From {format_time(at)} on{early} {then} are needed"
-    words += f", from {format_time(end)} on {most}" if most > then else ""
-    words += f"; {last.nodes} at the high end of the forecast" if last.nodes > most else ""
+    text = f"{begin}. From {format_time(at)} on{early} {then} are needed"
+    text += f", from {format_time(end)} on {most}" if most > then else ""
+    text += f"; {last.nodes} at the high end of the forecast" if last.nodes > most else ""
     days = plan.intent.lead_time_days
-    return f"{words}." + (f" An order takes {days:g} day{'s' if days != 1 else ''}: place it that much earlier." if days else "")
+    return f"{text}." + (f" An order takes {days:g} day{'s' if days != 1 else ''}: place it that much earlier." if days else "")
 
 
 def schedule_table(plan: Plan, found: GrowthSchedule) -> Table:

@@ -104,8 +104,8 @@ def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
             StackedBar(f"{where}, led from {layout.leader}", (layout.write_home_ms, far), f"survives a {layout.survives}")
         )
     parts = (f"from {needs.home_region}", "more from the worst region")
-    words = f"Voters in {' + '.join(needs.regions)}, and the network time of a write: consistency is paid in round trips."
-    return Plot(charts.stacked_bar_chart("network time of a write", parts, rows, " ms"), words)
+    text = f"Voters in {' + '.join(needs.regions)}, and the network time of a write in each layout."
+    return Plot(charts.stacked_bar_chart("network time of a write", parts, rows, " ms"), text)
 
 
 def state_table() -> Table:

@@ -77,8 +77,7 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
         ),
         (
             format_percent(best.utilisation.value),
-            f"utilisation at that peak, before failures [{format_percent(best.utilisation.low)},"
-            f" {format_percent(best.utilisation.high)}]",
+            f"peak utilisation [{format_percent(best.utilisation.low)}, {format_percent(best.utilisation.high)}]",
         ),
         (f"{best.availability:.6g}", f"availability, or {format_number(down)} minutes of downtime a year"),
     ]
@@ -187,7 +186,7 @@ def describe_regret(plan: Plan) -> str:
 
 def alternatives_table(plan: Plan) -> Table:
     """Return a table of the best options and the infeasible node types."""
-    columns = ("option", "fails in", "cost", "regret", "latency ms", "after failures", "utilisation", "headroom", "availability")
+    columns = ("option", "fails in", "cost", "regret", "latency ms", "degraded ms", "utilisation", "slack", "uptime")
     rows = []
     for option in plan.options[: figures.OPTIONS_SHOWN_MAX]:
         rows.append(
