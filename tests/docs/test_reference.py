@@ -1,0 +1,19 @@
+"""The generated pages of the reference agree with the code."""
+
+from __future__ import annotations
+
+import difflib
+from itertools import islice
+
+import pytest
+
+from tests.docs.generate import PAGES, REFERENCE
+from tests.docs.markdown import COMMAND
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_the_page_is_current(name: str) -> None:
+    stored = (REFERENCE / name).read_text(encoding="utf-8").splitlines()
+    changes = list(islice(difflib.unified_diff(stored, PAGES[name]().splitlines(), "stored", "generated", n=0, lineterm=""), 20))
+    if changes:
+        pytest.fail("\n".join([f"docs/reference/{name} is out of date: run `{COMMAND}`", *changes]), pytrace=False)
