@@ -131,5 +131,5 @@ def test_two_releases_agree_until_the_newer_one_uses_what_the_older_does_not_kno
         assert one.machine.digest() == other.machine.digest()
     new.machine.tables[0].put(NewAccount("b", 0, "me"))
     assert old.machine.digest() != new.machine.digest()
-    with pytest.raises(InternalError, match="run the release that made it"):
+    with pytest.raises(InternalError, match="run the release that wrote it"):
         run_steps(old.machine.restore_steps(list(new.machine.snapshot())))

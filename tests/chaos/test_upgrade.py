@@ -23,7 +23,9 @@ def ends_too_old(node: Node) -> None:
     node.start()
     assert node.wait_end() == 2
     said = [line for line in node.output.read_text().splitlines() if line.startswith("loggos: ")]
-    why = f"is of feature level {NEXT}, this release knows {format_levels(KNOWN_LEVELS)}: run the newer release that made it"
+    why = (
+        f"has feature level {NEXT}, but this release supports {format_levels(KNOWN_LEVELS)}: run the newer release that wrote it"
+    )
     assert len(said) == 1 and why in said[0], node.tail()
 
 

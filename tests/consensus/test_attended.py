@@ -136,7 +136,7 @@ def test_the_reply_survives_the_wire_and_says_yes_or_no(attended: bool) -> None:
     assert decode_message(encoded) == message
     assert encoded[-1] == attended and len(encoded) == 34
     for wrong in (2, 128, 255):
-        with pytest.raises(PeerError, match="neither yes nor no"):
+        with pytest.raises(PeerError, match="invalid boolean"):
             decode_message(encoded[:-1] + bytes((wrong,)))
     with pytest.raises(PeerError):
         decode_message(encoded[:-1])  # as peers of protocol 2 said it

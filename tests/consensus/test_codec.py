@@ -133,7 +133,7 @@ def test_a_flipped_byte_is_another_message_or_an_error(message: Message, data: s
 
 def test_a_count_is_not_believed_before_the_bytes_are_there() -> None:
     encoded = codec.encode_message(Accept(Ballot(257), (), Slot(0)))
-    with pytest.raises(PeerError, match="cannot hold"):
+    with pytest.raises(PeerError, match="too short for"):
         codec.decode_message(encoded[:-4] + b"\xff\xff\xff\xff")
 
 

@@ -63,13 +63,13 @@ def test_a_boolean_on_the_wire_is_0_or_1() -> None:
     for encoded, place in ((reply, 9), (heartbeat, 25)):
         assert encoded[place] == 1
         for value in (2, 255):
-            with pytest.raises(PeerError, match="neither yes nor no"):
+            with pytest.raises(PeerError, match="invalid boolean"):
                 codec.decode_message(encoded[:place] + bytes((value,)) + encoded[place + 1 :])
 
 
 def test_a_count_of_entries_that_cannot_be_there_is_refused_before_any_is_read() -> None:
     encoded = codec.encode_message(Accept(Ballot(257), (), Slot(0)))
-    with pytest.raises(PeerError, match="cannot hold"):
+    with pytest.raises(PeerError, match="too short for"):
         codec.decode_message(encoded[:-1] + b"\1")
 
 
@@ -463,7 +463,7 @@ def test_a_follower_asks_for_no_more_barriers_at_once_than_its_bound() -> None:
 
 
 def test_a_cut_header_of_an_entry_is_told_as_such() -> None:
-    with pytest.raises(PeerError, match="header is cut off"):
+    with pytest.raises(PeerError, match="truncated entry header"):
         codec.decode_entry(memoryview(bytes(codec.ENTRY_HEADER.size - 1)), 0)
 
 

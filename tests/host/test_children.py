@@ -112,7 +112,7 @@ def test_a_child_of_another_release_says_so() -> None:
 
 
 def test_a_program_that_is_not_there_is_named() -> None:
-    with pytest.raises(ConfigError, match=r"there is no program loggos\.host\.child:nothing to run"):
+    with pytest.raises(ConfigError, match=r"cannot load the program loggos\.host\.child:nothing"):
         load("loggos.host.child:nothing")
 
 

@@ -126,7 +126,7 @@ def test_a_joined_call_that_fails_spoils_the_file(tmp_path: Path) -> None:
         with pytest.raises(StorageError, match="log: as told"):
             await file.write_sync(0, [b"x"])
         calls.error = None
-        with pytest.raises(StorageError, match="none is believed"):
+        with pytest.raises(StorageError, match="cannot be trusted"):
             await file.write_sync(0, [b"x"])
 
     on_a_disk(tmp_path, calls, program)
@@ -200,7 +200,7 @@ def test_a_closed_disk_and_a_closed_file_refuse(tmp_path: Path) -> None:
         disk = HostDisk(tmp_path, asyncio.get_running_loop())
         one, other = await disk.open("one", create=True), await disk.open("other", create=True)
         await one.close()
-        with pytest.raises(StorageError, match="one: it is closed"):
+        with pytest.raises(StorageError, match="one: the file is closed"):
             await one.write_sync(0, [b"x"])
         await disk.finish()
         with pytest.raises(StorageError, match="other"):

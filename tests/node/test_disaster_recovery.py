@@ -144,6 +144,6 @@ def test_who_comes_back_with_the_old_data_is_a_stranger() -> None:
         host_of(cell, 1).device.root.entries = kept
         cell.start(1)
         await until(lambda: bool(cell.nodes[1].fatal))
-        assert "belongs to another cell" in str(cell.nodes[1].fatal[0])
+        assert "belongs to a different cluster" in str(cell.nodes[1].fatal[0])
 
     in_simulation(scenario)

@@ -67,7 +67,7 @@ def test_an_early_command_is_refused_alone_and_the_machine_opens_when_all_nodes_
             node = cell.nodes[number]
             await cell.propose(number, b"a=1")
             error = await attempt(cell, node)
-            assert error is not None and "machine 8 came with feature level 4, and level" in str(error)
+            assert error is not None and "machine 8 requires feature level 4, but level" in str(error)
             await cell.propose(number, b"a=1")
         await until(lambda: all(node.ledger.totals == {"a": 4} for node in cell.running()))
         assert not any(watcher.of("interrupted") for watcher in watchers.values())
@@ -130,7 +130,7 @@ def test_a_process_of_the_later_release_waits_until_its_machine_opens() -> None:
         cell.start(1)
         await cell.until_led()
         waiting = asyncio.ensure_future(connect_all(cell.nodes[1], Ledger(), Later()))
-        await until(lambda: cell.nodes[1].logged("following process connected"))
+        await until(lambda: cell.nodes[1].logged("subscriber connected"))
         await asyncio.sleep(2)
         assert not waiting.done()
         await cell.stop(3)

@@ -189,7 +189,7 @@ def test_a_release_that_does_not_come_up_is_not_counted_and_the_way_back_stays_o
         cell.start(3)
         await until(lambda: cell.nodes[3].fatal)
         if how == "refused":
-            assert "come to this one by those in between" in str(cell.nodes[3].fatal[0])
+            assert "upgrade through the releases in between" in str(cell.nodes[3].fatal[0])
         await cell.stop(3)
         await write(cell, "d")
         run_release(cell, ThisRegistry, 3)
@@ -270,7 +270,9 @@ def test_an_older_release_stops_where_the_new_rules_begin_and_loses_nothing() ->
         cell.start(3)
         await until(lambda: cell.nodes[3].fatal)
         error = cell.nodes[3].fatal[0]
-        assert isinstance(error, ConfigError) and f"of feature level {NEXT}, this release knows {NEWEST_LEVEL}: " in str(error)
+        assert isinstance(error, ConfigError) and f"feature level {NEXT}, but this release supports {NEWEST_LEVEL}: " in str(
+            error
+        )
         assert "b" not in totals(cell.nodes[3])
         run_release(cell, NextRegistry, 3)
         await restart(cell, 3)
@@ -371,10 +373,10 @@ def test_nodes_whose_releases_share_no_level_do_not_stop_each_other(seed: int) -
         await cell.propose(1, b"a=1")
         await until(lambda: all(totals(cell.nodes[number]) == {"a": 1} for number in (1, 2)))
         assert not cell.nodes[1].fatal and not cell.nodes[2].fatal
-        why = f"node 3 knows the feature levels {NEXT}, this node {NEWEST_LEVEL}: run releases that share one"
+        why = f"node 3 supports the feature levels {NEXT}, this node {NEWEST_LEVEL}: run releases with a level in common"
         # or it has met an entry before the others knew, and stopped by itself
         await until(lambda: cell.nodes[3].fatal or any(fields["why"] == why for fields in cell.nodes[1].logged("peer refused")))
-        assert all("come to this one by those in between" in str(error) for error in cell.nodes[3].fatal)
+        assert all("upgrade through the releases in between" in str(error) for error in cell.nodes[3].fatal)
 
     in_simulation(scenario, seed=seed)
 
@@ -433,7 +435,7 @@ def test_a_process_that_follows_the_log_stops_where_it_does_not_know_the_rules(i
         await cell.site.on(1, lambda: newer.propose(LEDGER, b"a=1"))
         await until(lambda: newer_copy.totals == {"a": 2} and newer.level == NEXT)
         if is_late:
-            with pytest.raises(ConfigError, match="does not take this process: what the cell applies is of feature level"):
+            with pytest.raises(ConfigError, match="rejected this process: the log of the control process has feature level"):
                 await connect(node, older_copy, name="older")
         await until(lambda: node.fatal)
         assert f"what the cell applies is of feature level {NEXT}" in str(node.fatal[0]) and older_copy.totals == {}
@@ -536,5 +538,7 @@ def test_a_cell_of_one_knows_what_it_knows() -> None:
 
 @pytest.mark.parametrize(("level", "knows"), [(4, "1 to 3"), (0, "1 to 3")])
 def test_the_refusal_names_what_it_is_about(level: int, knows: str) -> None:
-    with pytest.raises(ConfigError, match=f"the entry in slot 7 is of feature level {level}, this release knows {knows}: run"):
+    with pytest.raises(
+        ConfigError, match=f"the entry in slot 7 has feature level {level}, but this release supports {knows}: run"
+    ):
         check_level_known(level, range(1, 4), "the entry in slot 7")

@@ -117,6 +117,6 @@ def test_copies_are_what_the_cell_had_whatever_happens(seed: int) -> None:
         await cell.until_equal()
         await until(lambda: all(log.synced and log.index == cell.nodes[1].replica.index for log, _ in following))
         assert len(cells.states) > 50 and sum(checking.restores for _, checking in following) >= 3
-        assert not any(node.fatal or node.logged("log connection broken off") for node in cell.nodes.values())
+        assert not any(node.fatal or node.logged("log connection aborted") for node in cell.nodes.values())
 
     in_simulation(scenario, seed=seed)

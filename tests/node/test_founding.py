@@ -25,7 +25,7 @@ from tests.node.test_member import (
     writes,
 )
 
-MEND = "if a majority has lost its data for good: loggos recover, on a node that still has some"
+MEND = "if a majority has permanently lost its data, run `loggos recover` on a node that still has data"
 
 
 @pytest.mark.parametrize("seed", range(1, 9))
@@ -45,7 +45,7 @@ def test_a_wiped_node_among_strangers_finds_its_own_cell_and_hears_no_other(seed
         assert node.member is not None and 4 not in node.member.mesh.receiving
         assert founding(node) == founding(cell.nodes[1]) != founding(cell.nodes[4])
         await until(lambda: node.replica.status.role is not Role.LEARNER)
-        refusals = [fields for fields in cell.nodes[1].logged("peer refused") if "another cell" in fields["why"]]
+        refusals = [fields for fields in cell.nodes[1].logged("peer refused") if "a different cluster" in fields["why"]]
         assert len(refusals) == 1, "the stranger dials again and again, and is told of once"
 
     with SimEnvironment(seed) as world:
@@ -70,7 +70,7 @@ def test_nobody_begins_a_cell_over_a_node_that_lost_its_identity(how: str) -> No
         await asyncio.sleep(20)
         assert not any(node.runs for node in cell.nodes.values())
         assert cell.nodes[1].logged("first start waits for voters")[-1] == {"missing": [], "lost": [3], "mend": MEND}
-        why = "no majority of the 3 voters names one cell: none does"
+        why = "no majority of the 3 voters has the same cluster id: none does"
         assert cell.nodes[3].logged("first start waits for voters")[-1] == {"missing": [], "why": why, "mend": MEND}
         member = cell.nodes[3].member
         assert member is not None and member.mesh.hello.standing == BootstrapState.LOST
@@ -86,8 +86,8 @@ def test_a_cell_of_two_cannot_take_back_who_lost_its_identity_and_says_so() -> N
         identity_file(host_of(cell, 2)).data[20] ^= 1
         cell.start()
         await asyncio.sleep(20)
-        named = f"1 names {founding(cell.nodes[1]):x}"
-        why = f"no majority of the 2 voters names one cell: {named}"
+        named = f"node 1 has {founding(cell.nodes[1]):x}"
+        why = f"no majority of the 2 voters has the same cluster id: {named}"
         assert cell.nodes[2].logged("first start waits for voters")[-1] == {"missing": [], "why": why, "mend": MEND}
 
     in_simulation(scenario, voters=2)

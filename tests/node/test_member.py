@@ -330,7 +330,7 @@ def test_a_node_without_its_identity_goes_on_by_the_copy_in_its_journal(voters: 
         await writes(cell)
         for node in cell.nodes.values():
             assert (incarnation(node), founding(node)) == (1, before)
-            assert len(node.logged("identity mended")) == 3 and not node.logged("damaged data set aside")
+            assert len(node.logged("identity repaired")) == 3 and not node.logged("damaged data set aside")
 
     in_simulation(scenario, voters=voters)
 
@@ -363,7 +363,7 @@ def test_a_directory_of_another_cell_with_the_same_name_is_refused(strangers: in
         cell.start()
         await until(lambda: bool(cell.nodes[alone].fatal))
         error = cell.nodes[alone].fatal[0]
-        assert isinstance(error, ConfigError) and "belongs to another cell with the name 'kit'" in str(error)
+        assert isinstance(error, ConfigError) and "belongs to a different cluster named 'kit'" in str(error)
         await cell.stop(alone)
         await writes(cell)
         assert not any(node.fatal for node in cell.running())
@@ -529,7 +529,7 @@ def test_nodes_say_why_nobody_leads(gone: str) -> None:
         else:
             cell.start(3)
         await asyncio.sleep(30)
-        mend = "if a majority has lost its data for good: loggos recover, on a node that still has some"
+        mend = "if a majority has permanently lost its data, run `loggos recover` on a node that still has data"
         if gone == "damaged":
             assert cell.nodes[3].logged("no leader") == [{"missing": [], "lost": [1, 2], "mend": mend}]
             assert cell.nodes[1].logged("no leader") == [{"missing": [], "lost": [1], "mend": mend}]

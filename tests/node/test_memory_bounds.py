@@ -293,10 +293,10 @@ def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_a
             largest = max(largest, held_bytes(full.replica))
             assert len(full.replica.persister._pending) < 300
         assert 90_000 < largest < 130_000, largest
-        assert leader.replica.index >= 400 and full.runs and full.logged("waits for the disk")
+        assert leader.replica.index >= 400 and full.runs and full.logged("disk backlog full")
         site.hosts[full.number].device.faults.reset()
         await cell.until_equal()
-        await until(lambda: full.logged("takes entries again"))
+        await until(lambda: full.logged("disk backlog drained"))
 
     in_simulation(scenario)
 
@@ -328,7 +328,7 @@ def test_a_leader_below_the_reserve_makes_way_for_one_with_room() -> None:
             await cell.propose(node.number, b"%d=1" % node.number)
         await until(lambda: len(leader.ledger.totals) == 3)
         calm(cell)
-        await until(lambda: leader.logged("disk has room again"))
+        await until(lambda: leader.logged("disk space recovered"))
 
     in_simulation(scenario)
 

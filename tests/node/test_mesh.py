@@ -32,20 +32,26 @@ def said(kind: FrameType, body: bytes) -> bytes:
 BAD: dict[str, tuple[bytes, str]] = {
     "garbage": (b"GET / HTTP/1.1\r\n\r\n", "peer frame"),
     "no hello": (said(FrameType.MESSAGE, b"x"), "does not begin with a hello"),
-    "half a hello": (said(FrameType.HELLO, b"{"), "hello that cannot be read"),
+    "half a hello": (said(FrameType.HELLO, b"{"), "cannot decode the hello"),
     "another version": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, protocol=9))), "peer protocol 9"),
-    "another cell": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, cell="other"))), "of cell 'other'"),
+    "another cell": (
+        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, cell="other"))),
+        "belongs to cluster 'other'",
+    ),
     "a stranger": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=9))), "node 9 is not in"),
     "myself": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=1))), "node 1 is not in"),
     "other voters": (
         said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, voters=[1, 2]))),
-        "configure all nodes alike",
+        "configure the same voters on all nodes",
     ),
     "another cell of the same name": (
         said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, founding=99))),
-        "of another cell with the name 'kit'",
+        "a different cluster named 'kit'",
     ),
-    "an unknown standing": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, standing=7))), "unknown standing"),
+    "an unknown standing": (
+        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, standing=7))),
+        "unknown bootstrap state",
+    ),
     "a message that is none": (said(FrameType.HELLO, encode_hello(GOOD)) + said(FrameType.MESSAGE, b"\xff\xff"), ""),
     "no end of a hello": ((1 << 20).to_bytes(4) + bytes(PEER_HELLO_BYTES_MAX), "no hello in the first"),
     "an empty message": (said(FrameType.HELLO, encode_hello(GOOD)) + said(FrameType.MESSAGE, b""), ""),

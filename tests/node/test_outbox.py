@@ -144,7 +144,7 @@ def test_epochs_wrap() -> None:
 def test_a_single_command_larger_than_the_bound_is_taken_alone() -> None:
     outbox = Outbox(ME, 0, 100)
     outbox.put(7, b"x" * 500)
-    with pytest.raises(OverloadedError, match="508 bytes of node 1 wait"):
+    with pytest.raises(OverloadedError, match="node 1 has 508 bytes of pending proposals"):
         outbox.put(7, b"")
 
 

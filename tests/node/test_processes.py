@@ -67,7 +67,7 @@ def test_a_paused_process_holds_nobody_back_and_syncs_again(tmp_path: Path) -> N
             log, copy, _ = await connect(node)
             process.send_signal(signal.SIGSTOP)
             number = 0
-            while not node.logged("following process cut off"):
+            while not node.logged("subscriber disconnected"):
                 number += 1
                 assert number < 500, "it was never cut off"
                 log.propose(LEDGER, b"other=1" + b"." * 100_000)

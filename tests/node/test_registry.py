@@ -191,9 +191,9 @@ def test_a_machine_is_shut_and_hears_nothing_until_its_level_is_in_force() -> No
     assert made.active == {LEDGER} and made.inactive == {ECHO: OLDEST_LEVEL + 1}
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1"), stamps=Stamps(1, 1, OLDEST_LEVEL)))
     assert not machine.heard_by_all and made.inactive
-    with pytest.raises(NotReadyError, match="machine 8 came with feature level 4, and level 3 is in force"):
+    with pytest.raises(NotReadyError, match="machine 8 requires feature level 4, but level 3 is active"):
         made.check_active(ECHO)
-    with pytest.raises(NotReadyError, match="a command with an end came with feature level 4"):
+    with pytest.raises(NotReadyError, match="a command with a deadline requires feature level 4"):
         made.check_active(LEDGER, 1000)
     older = StateMachineRegistry([Ledger()], lambda origin, epoch: False)
     older.restore(list(made.snapshot()))
@@ -236,7 +236,7 @@ def test_a_command_does_nothing_once_the_cells_clock_has_passed_its_end() -> Non
         )
     assert made.index == 4 and one.commands == [b"a=1"] * 4 and one.lapses == [b"a=1"]
     assert [event[5] is not None for event in one.of("applied")] == [True, False] * 2
-    with pytest.raises(InternalError, match="machine 0, unknown here"):
+    with pytest.raises(InternalError, match="unknown state machine 0"):
         registry()[0].apply(Slot(1), batch((EXPIRING, ME, until_5), stamps=Stamps(1, 1, EXPIRING_LEVEL - 1)))
 
 

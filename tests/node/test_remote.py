@@ -281,7 +281,7 @@ def test_a_copy_that_comes_to_another_result_stops_its_process() -> None:
         log, _, watcher = await connect(cell.nodes[1], Wrong())
         await cell.site.on(1, lambda: log.propose(LEDGER, b"a=1"))
         await until(lambda: cell.nodes[1].fatal)
-        assert "machine 7 at index 1 differs from the cell's" in str(cell.nodes[1].fatal[0])
+        assert "machine 7 at index 1 differs from the control process" in str(cell.nodes[1].fatal[0])
         assert not watcher.of("applied")
 
     in_simulation(scenario, voters=1)
@@ -303,7 +303,7 @@ def test_a_process_that_does_not_read_is_cut_off_and_the_cell_goes_on() -> None:
         for number in range(1, 101):
             await cell.site.on(1, lambda: quick.propose(LEDGER, b"a=1" + b"." * 20_000))
             await until(lambda n=number: quick_copy.totals.get("a") == n)
-        assert node.logged("following process cut off") == [{"connection": 1, "why": "it does not read"}]
+        assert node.logged("subscriber disconnected") == [{"connection": 1, "why": "too much unread output"}]
         server_end = [c for c in node.server._connections if c.number == 1]  # type: ignore[union-attr]
         assert all(c._outgoing_bytes == 0 for c in server_end)
         if stream._transport is not None:
@@ -377,7 +377,7 @@ def test_what_was_given_up_is_nobodys_any_more() -> None:
         await cell.site.on(1, lambda: log.propose(LEDGER, b"b=1"))
         await until(lambda: copy.totals.get("b") == 1)
         assert copy.totals == {"a": 2, "b": 1} and watcher.of("applied")[-1][5]
-        assert not node.logged("log connection broken off")
+        assert not node.logged("log connection aborted")
 
     in_simulation(scenario, voters=1)
 
@@ -471,21 +471,21 @@ HOSTILE = {
     "no opening": (said(RemoteFrameType.PROPOSE, PROPOSE.pack(1, 1), RUN), b"does not begin"),
     "no JSON": (said(RemoteFrameType.OPEN, b"{"), b"greeting"),
     "another version": (opened(protocol=9), b"log protocol 9"),
-    "another cell": (opened(cell="other"), b"of cell 'other'"),
+    "another cell": (opened(cell="other"), b"belongs to cluster 'other'"),
     "an unknown machine": (opened(machine=99), b"machine 99"),
     "a second opening": (opened() + opened(), b"sent OPEN"),
     "a frame of the cell": (opened() + said(RemoteFrameType.END), b"sent END"),
-    "half a run": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), RUN[:-1]), b"no run"),
+    "half a run": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), RUN[:-1]), b"proposal is malformed"),
     "a run of another machine": (
         opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), encode_run(LEDGER + 1, NodeId(0), 0, b"a=1")),
-        b"no run",
+        b"proposal is malformed",
     ),
     "an epoch to come": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(7, 1), RUN), b"epoch 7"),
-    "an urgency that nobody knows": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 9), RUN), b"urgency 9"),
+    "an urgency that nobody knows": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 9), RUN), b"priority 9"),
     "half an epoch": (opened() + said(RemoteFrameType.PROPOSE, b"\0"), b"ends inside"),
-    "a note to nobody": (opened() + said(RemoteFrameType.SEND_TO_PEER), b"nobody"),
+    "a note to nobody": (opened() + said(RemoteFrameType.SEND_TO_PEER), b"no destination"),
     "a note for another machine": (opened() + said(RemoteFrameType.SEND_TO_PEER, b"\x01\x63hello"), b"machine 99"),
-    "no machine": (opened(machines=()), b"no machine"),
+    "no machine": (opened(machines=()), b"no state machine"),
     "an event that this machine does not hear": (opened(hears=("LockGone(path: bytes)",)), b"LockGone"),
     "barriers without end": (
         opened() + b"".join(said(RemoteFrameType.BARRIER, struct.pack(">I", n)) for n in range(REMOTE_BARRIERS_MAX + 1)),
@@ -532,7 +532,7 @@ def test_a_connection_that_says_nothing_is_closed() -> None:
         node = cell.nodes[1]
         await cell.site.on(1, lambda: node.world.network.connect_local("log.sock", lambda: raw))  # type: ignore[union-attr]
         await until(lambda: raw.lost)
-        assert node.logged("following process cut off")[0]["why"] == "it did not say what it wants"
+        assert node.logged("subscriber disconnected")[0]["why"] == "no OPEN frame within the deadline"
 
     in_simulation(scenario, voters=1)
 
@@ -562,7 +562,7 @@ def test_commands_of_an_earlier_epoch_are_given_up() -> None:
 
 @pytest.mark.parametrize(
     ("options", "why"),
-    [({"cluster": "other"}, "of cell 'other'"), ({"machine": Echo()}, f"machine {ECHO}")],
+    [({"cluster": "other"}, "belongs to cluster 'other'"), ({"machine": Echo()}, f"machine {ECHO}")],
 )
 def test_a_process_that_can_never_follow_is_told_so(options: dict[str, Any], why: str) -> None:
     async def scenario(cell: Cell) -> None:

@@ -50,6 +50,6 @@ def test_any_bytes_are_a_batch_or_a_peer_error(body: bytes) -> None:
 def test_an_event_that_cannot_be_read_ends_the_copy(event: bytes) -> None:
     """Else it would differ from the cell's in silence."""
     copy = Echo()
-    with pytest.raises(InternalError, match="machine 8 heard an event at index 5 that this process cannot read"):
+    with pytest.raises(InternalError, match="cannot decode an event for state machine 8 at index 5"):
         StateMachineMirror(copy).handle_event(Index(5), Stamps(1, 1, NEWEST_LEVEL), event)
     assert copy.heard == []

@@ -67,7 +67,7 @@ def test_a_node_whose_disk_never_answers_stops() -> None:
         await asyncio.sleep(DISK_HANG_STOP_MS / 1000 - 1)
         assert not leader.fatal
         await until(lambda: leader.fatal, limit_s=3)
-        assert isinstance(leader.fatal[0], InternalError) and "disk has not answered" in str(leader.fatal[0])
+        assert isinstance(leader.fatal[0], InternalError) and "disk has not responded" in str(leader.fatal[0])
 
     in_simulation(scenario)
 

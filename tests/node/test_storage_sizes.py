@@ -22,7 +22,7 @@ def test_on_a_small_one_three_nodes_find_room_for_journals_and_reserve(volume_by
 
 
 def test_one_that_is_too_small_is_refused_in_words_that_help() -> None:
-    with pytest.raises(ConfigError, match=r"/data lies on a volume of 8 MiB, and a node needs 16 MiB: make it larger"):
+    with pytest.raises(ConfigError, match=r"/data is on a volume of 8 MiB, but a node needs 16 MiB: enlarge it"):
         fit_to_volume(StorageSizes(), 8 * MIB, "/data")
 
 

@@ -87,7 +87,7 @@ def test_a_follower_that_is_not_heard_interrupts_and_is_told_of_no_leader() -> N
         assert ELECTION_TIMEOUT_MS / 1000 < loop.time() - began < 1
         assert watcher.of("leader_changed") == [("leader_changed", 0, False)]
         assert not victim.replica.leader and victim.replica.status.leader == leader.number
-        assert victim.logged("not heard by the leader")
+        assert victim.logged("cannot reach the leader")
         await cell.propose(leader.number, b"meanwhile=1")
         await until(lambda: victim.ledger.totals.get("meanwhile") == 1)
         await cell.propose(victim.number, b"waits=1")  # never sent while it is not heard: it goes when it is

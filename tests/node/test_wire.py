@@ -78,7 +78,7 @@ def test_one_flipped_bit_never_gives_another_frame(sent: list[tuple[FrameType, b
 
 @pytest.mark.parametrize("size", [0, 4, PEER_FRAME_BYTES_MAX + 1, 0xFFFFFFFF])
 def test_an_impossible_length_is_refused_before_it_is_held(size: int) -> None:
-    with pytest.raises(PeerError, match="peer frame of"):
+    with pytest.raises(PeerError, match="peer frame has the invalid size"):
         Read().reader.feed(HEAD.pack(size, 0, FrameType.PEER_MESSAGE))
 
 

@@ -114,7 +114,7 @@ def test_rename_replaces_and_remove_removes(site: Site) -> None:
 @pytest.mark.parametrize("path", ["../secret", "a/../b", "/absolute", "a//b"])
 def test_no_path_leads_outside(site: Site, path: str) -> None:
     async def program(world: Environment) -> None:
-        with pytest.raises(StorageError, match="no path inside"):
+        with pytest.raises(StorageError, match="not a path inside"):
             await world.disk.open(path, create=True)
 
     site.run(program)

@@ -53,7 +53,7 @@ def test_a_living_server_is_not_replaced(site: Site, path: str) -> None:
     async def program(world: Environment) -> None:
         first = Recorder()
         await world.network.listen_local(path, lambda: first)
-        with pytest.raises(OSError, match="already serves"):
+        with pytest.raises(OSError, match="is listening at"):
             await world.network.listen_local(path, Recorder)
         client = Recorder()
         await world.network.connect_local(path, lambda: client)

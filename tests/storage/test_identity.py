@@ -72,7 +72,7 @@ def test_another_cell_and_another_node_are_refused() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         await identity.write(disk, OURS)
-        with pytest.raises(ConfigError, match="belongs to cell 'main', not 'other'"):
+        with pytest.raises(ConfigError, match="belongs to cluster 'main', not 'other'"):
             await identity.load(disk, cluster="other")
         with pytest.raises(ConfigError, match="belongs to node 2, not 3"):
             await identity.load(disk, cluster="main", node=NodeId(3))
@@ -94,7 +94,7 @@ def test_an_identity_that_is_missing_beside_data_is_damage(directory: str, name:
         with pytest.raises(ConfigError, match=f"{directory}/ in the data directory holds 'diary.txt'"):
             await identity.load(disk)
         await disk.open(f"{directory}/{name}", create=True)
-        with pytest.raises(DamageError, match=f"missing beside {directory}/"):
+        with pytest.raises(DamageError, match=f"missing, but {directory}/"):
             await identity.load(disk)
 
     asyncio.run(main())

@@ -80,7 +80,7 @@ def test_who_waits_behind_the_closing_mark_is_refused() -> None:
         await asyncio.sleep(0)
         disk.may_close.clear()
         may_go_on.set()
-        with pytest.raises(StorageError, match="it was closed"):
+        with pytest.raises(StorageError, match="the journal was closed"):
             await late
         disk.may_close.set()
         await closing

@@ -184,7 +184,7 @@ def test_a_seal_that_names_a_segment_other_than_the_next_is_damage() -> None:
 
     asyncio.run(main(2))
     for named in (1, 3):
-        with pytest.raises(DamageError, match="another segment"):
+        with pytest.raises(DamageError, match="does not name the next segment"):
             asyncio.run(main(named))
 
 
@@ -457,7 +457,7 @@ def test_a_committed_snapshot_is_not_given_up_any_more() -> None:
         await writer.abort()
         reader = await store.latest()
         assert reader is not None and reader.slot == 7
-        with pytest.raises(AssertionError, match="committed or given up"):
+        with pytest.raises(AssertionError, match="committed or aborted"):
             await writer.add(b"late")
 
     asyncio.run(main())

@@ -44,7 +44,9 @@ def glob_entries(
         if not follow_links:
             return
         if (real := os.path.realpath(top["name"])) in visited_links:
-            raise OSError(errno.ELOOP, "A link leads to a folder that it lies in: remove it", top["name"])
+            raise OSError(
+                errno.ELOOP, "a symbolic link points to one of its own parent directories: remove the link", top["name"]
+            )
         visited_links = (*visited_links, real)
     for listed in fs.ls(top["name"], detail=True):
         info = {**listed, "name": listed["name"].rstrip("/")}

@@ -363,7 +363,7 @@ class Log(Protocol):
 
     @property
     def cluster_ms(self) -> int:
-        """The cluster time (safety rule 14): on the leader, the stamp of the next batch; elsewhere, that of the last applied one."""
+        """The cluster time (safety rule 14): the next batch's stamp on the leader, and the last applied one elsewhere."""
         ...
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:

@@ -317,7 +317,7 @@ BENCH_REPLY_DEADLINE_S: Final = 20.0  # a load without any reply for this long h
 BENCH_POLL_S: Final = 0.02  # polling of a starting node; short compared with what is measured, and cheap on 2 cores
 
 # --- client --------------------------------------------------------------------------------------------------------------
-# places in lock queues given up while disconnected, to be removed on return; about 200 bytes each
+# lock znodes abandoned while disconnected, to be deleted after reconnecting; about 200 bytes each
 LOCKS_ABANDONED_MAX: Final = 10_000
 VALUE_BYTES_MAX: Final = 1_000_000  # user data per znode; a server accepts requests of 1 MiB, including path and header
 BARRIER_PARTIES_MAX: Final = 10_000  # their names are stored in one znode, at about 55 bytes each
@@ -397,7 +397,7 @@ TESTING_POLL_MS: Final = 5  # polling interval of those waits
 STATUS_BYTES_MAX: Final = 1 << 20  # size limit of a status response; a cluster of 255 nodes takes 20 KB
 
 # --- tour ------------------------------------------------------------------------------------------------------------------
-# anything the tour waits for; far above what a loaded machine needs, so that only a real failure ends it
+# any wait in the tour; far above what a loaded host needs, so that only a real failure ends it
 TOUR_WAIT_S: Final = 60.0
 TOUR_POLL_S: Final = 0.03  # polling interval: short compared with a failover, and cheap on 2 cores
 TOUR_STATUS_TIMEOUT_S: Final = 0.3  # one status request: a paused node does not respond, and the workers' pipes buffer longer
@@ -405,7 +405,7 @@ TOUR_STOP_DEADLINE_S: Final = 5.0  # after asking a process to end, before SIGKI
 TOUR_RETRY_S: Final = 0.02  # a worker's first delay after a broken connection; the delays grow to ten times this
 
 # --- exploring in simulation -----------------------------------------------------------------------------------------------
-# of the wall clock, for a process with two seeds (10 s when quiet): only a loop without end takes longer
+# wall-clock time for a process with two seeds (10 s on an idle host); only an endless loop takes longer
 SIM_PROCESS_TIMEOUT_S: Final = 900.0
 SIM_SEEDS_MAX: Final = 100_000  # per invocation: days of work
 SIM_SHRINK_RUNS_MAX: Final = 60  # runs spent on making one failing schedule smaller: two or three minutes

@@ -166,8 +166,8 @@ class TableStateMachine:
         try:
             yield from _load_chunks(tables, iter(chunks))
         except (msgspec.MsgspecError, IndexError) as error:
-            what = f"a snapshot of machine {self.ID} holds what this release cannot read"
-            raise InternalError(f"{what}: {error}: run the release that made it, or a newer one") from None
+            what = f"this release cannot read the snapshot of state machine {self.ID}"
+            raise InternalError(f"{what}: {error}: run the release that wrote it, or a newer one") from None
 
         def replace() -> None:
             for table, other in zip(self.tables, tables, strict=True):
@@ -223,7 +223,7 @@ def _load_chunks(tables: list[Table[Any, Any]], chunks: Iterator[bytes]) -> Gene
     counts: list[int] | None = None
     for chunk in chunks:
         if counts is not None:
-            raise InternalError("a snapshot goes on after its end")
+            raise InternalError("the snapshot has data after its last chunk")
         if chunk[0] == _COUNTS:
             counts = msgspec.msgpack.decode(memoryview(chunk)[1:], type=list[int])
             yield
@@ -235,6 +235,6 @@ def _load_chunks(tables: list[Table[Any, Any]], chunks: Iterator[bytes]) -> Gene
                 table.put(row)
     found = [len(table) for table in tables]
     if counts is None and any(found):
-        raise InternalError("a snapshot ends before its last chunk")
+        raise InternalError("the snapshot ends before its last chunk")
     if counts is not None and found != counts + [0] * (len(found) - len(counts)):
-        raise InternalError(f"a snapshot holds {found} rows, and should have {counts}")
+        raise InternalError(f"the snapshot holds {found} rows, but should have {counts}")

@@ -56,7 +56,7 @@ class ChunkFeed(Iterator[bytes]):
             return chunk
         if self._has_ended:
             raise StopIteration
-        raise InternalError("a second chunk was taken in one step: pause after each")
+        raise InternalError("one step consumed a second chunk: yield after each chunk")
 
 
 async def run_steps_on_chunks(

@@ -133,7 +133,7 @@ class Table(Generic[Key, Row]):
 
     def group(self, by: Callable[[Row], Group]) -> SecondaryIndex[Group, Key]:
         """Add a secondary index on the value of `by`. The table must still be empty."""
-        assert not self._page_of, "a table is grouped before it has rows"
+        assert not self._page_of, "an index must be added while the table is empty"
         groups: SecondaryIndex[Group, Key] = SecondaryIndex(by)
         self._groups.append(groups)
         return groups
@@ -253,6 +253,6 @@ def check_immutable(kind: type[Record]) -> None:
 def _check_default(field: inspect.Field, where: str) -> None:
     default = field.default
     if field.default_factory is not msgspec.NODEFAULT:
-        raise TypeError(f"{where} makes its default anew each time: use (), or no default")
+        raise TypeError(f"{where} has a default factory: use (), or no default")
     if default is not msgspec.NODEFAULT and default not in (0, "", b"", (), None) and not hasattr(default, "_value_"):
         raise TypeError(f'{where} has the default {default!r}: use 0, "", b"", (), None, False or a member of an enumeration')

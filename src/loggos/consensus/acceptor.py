@@ -164,4 +164,4 @@ class Acceptor(Core):
 def check_owner(sender: NodeId, ballot: Ballot) -> None:
     """Raise PeerError if `ballot` does not belong to `sender`."""
     if ballot_node(ballot) != sender:
-        raise PeerError(f"node {sender} speaks for ballot {ballot}, which belongs to node {ballot_node(ballot)}")
+        raise PeerError(f"node {sender} used ballot {ballot}, which belongs to node {ballot_node(ballot)}")

@@ -88,29 +88,29 @@ def decode_entry(view: memoryview, offset: int) -> tuple[Entry, int]:
     """Return the entry at `offset` and the offset after it. Raises PeerError if it is truncated or invalid."""
     body = offset + ENTRY_HEADER.size
     if body > len(view):
-        raise PeerError("an entry's header is cut off")
+        raise PeerError("truncated entry header")
     slot, ballot, origin, kind, size = ENTRY_HEADER.unpack_from(view, offset)
     end = body + size
     if end > len(view):
-        raise PeerError(f"an entry claims {size} bytes and {len(view) - body} are there")
+        raise PeerError(f"truncated entry: {size} bytes expected, {len(view) - body} present")
     if slot <= 0 or origin <= 0 or ballot < origin or kind not in _KINDS or (size and kind == EntryKind.NOOP):
-        raise PeerError("an entry with impossible fields")
+        raise PeerError("entry with invalid fields")
     return Entry(Slot(slot), Ballot(ballot), Ballot(origin), _KINDS[kind], bytes(view[body:end])), end
 
 
 def _decode_entries(view: memoryview, offset: int, consecutive: bool) -> tuple[Entry, ...]:
     if offset + _COUNT.size > len(view):
-        raise PeerError("a message's count of entries is cut off")
+        raise PeerError("truncated entry count")
     (count,) = _COUNT.unpack_from(view, offset)
     offset += _COUNT.size
     if count * ENTRY_HEADER.size > len(view) - offset:
-        raise PeerError(f"a message claims {count} entries and cannot hold them")
+        raise PeerError(f"the message is too short for its {count} entries")
     entries: list[Entry] = []
     for _ in range(count):
         entry, offset = decode_entry(view, offset)
         entries.append(entry)
     if offset != len(view):
-        raise PeerError("bytes after a message's last entry")
+        raise PeerError("trailing bytes after the last entry of a message")
     for before, after in pairwise(entries):
         if after.slot <= before.slot or (consecutive and after.slot != before.slot + 1):
             raise PeerError("entries out of order")
@@ -146,16 +146,16 @@ def decode_message(buffer: bytes | bytearray | memoryview) -> Message:
     view = memoryview(buffer)
     layout = _LAYOUT.get(view[0]) if len(view) else None
     if layout is None:
-        raise PeerError("no message of consensus begins like this")
+        raise PeerError("empty consensus message, or unknown message kind")
     make, fields, position, consecutive = layout
     end = 1 + fields.size
     if end > len(view) or (position is None and end != len(view)):
-        raise PeerError(f"a {make.__name__} of {len(view)} bytes")
+        raise PeerError(f"{make.__name__} message with the invalid length of {len(view)} bytes")
     values = fields.unpack_from(view, 1)
     if view[0] != _READ_INDEX_REPLY and min(values) < 0:
-        raise PeerError(f"a {make.__name__} with a negative field")
+        raise PeerError(f"{make.__name__} message with a negative field")
     if view[0] in _BOOLEAN_AT and view[_BOOLEAN_AT[view[0]]] > 1:
-        raise PeerError(f"a {make.__name__} that says neither yes nor no")
+        raise PeerError(f"{make.__name__} message with an invalid boolean")
     message: Message
     if position is None:
         message = make._make(values)
@@ -164,7 +164,7 @@ def decode_message(buffer: bytes | bytearray | memoryview) -> Message:
         message = make._make((*values[:position], entries, *values[position:]))
     check = _CHECKS.get(make)
     if check is not None and not check(message):
-        raise PeerError(f"a {make.__name__} that contradicts itself")
+        raise PeerError(f"{make.__name__} message with inconsistent fields")
     return message
 
 
@@ -195,7 +195,7 @@ def encode_rejoin(rejoin: Rejoin) -> bytes:
 def decode_rejoin(payload: bytes) -> Rejoin:
     """Decode the payload of a CONFIG entry. Raises PeerError if it has the wrong size."""
     if len(payload) != _REJOIN.size:
-        raise PeerError(f"a configuration entry of {len(payload)} bytes")
+        raise PeerError(f"configuration entry with the invalid length of {len(payload)} bytes")
     node, incarnation = _REJOIN.unpack(payload)
     return Rejoin(NodeId(node), Incarnation(incarnation))
 
@@ -212,11 +212,11 @@ def decode_membership(buffer: bytes | bytearray | memoryview) -> Membership:
     """Decode a membership. Raises PeerError if it is malformed or has another version."""
     view = memoryview(buffer)
     if len(view) < _MEMBERSHIP.size:
-        raise PeerError("a membership is cut off")
+        raise PeerError("truncated membership")
     version, voters_count, learners_count = _MEMBERSHIP.unpack_from(view)
     size = _MEMBERSHIP.size + voters_count * _VOTER.size + learners_count * _LEARNER.size
     if version != _MEMBERSHIP_VERSION or len(view) != size:
-        raise PeerError(f"a membership of version {version} and {len(view)} bytes")
+        raise PeerError(f"invalid membership: version {version}, {len(view)} bytes")
     split = _MEMBERSHIP.size + voters_count * _VOTER.size
     voters = {
         NodeId(node): Voter(Incarnation(incarnation), Slot(vouches_from))
@@ -225,5 +225,5 @@ def decode_membership(buffer: bytes | bytearray | memoryview) -> Membership:
     learners = {NodeId(node): Incarnation(incarnation) for node, incarnation in _LEARNER.iter_unpack(view[split:])}
     nodes = [*voters, *learners]
     if len(set(nodes)) != voters_count + learners_count or any(not 0 < node <= NODE_ID_MAX for node in nodes):
-        raise PeerError("a membership that names a node twice, or node 0")
+        raise PeerError("invalid membership: it names a node twice, or node 0")
     return Membership(voters, learners)

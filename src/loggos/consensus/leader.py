@@ -360,7 +360,7 @@ class Leader(Follower):
     def tick_leader(self, lead: Leadership) -> None:
         """Run the leader's timers: check-quorum, Prepare retries, heartbeats, retransmissions and admissions."""
         if not self.has_active_quorum(lead):
-            self.step_down("no answers from a quorum")
+            self.step_down("no replies from a quorum")
             return
         if lead.settled:
             lead.race.update(lead.voted, self.log.chosen, self.now)

@@ -65,7 +65,7 @@ class Learner(Acceptor):
     # --- learning ------------------------------------------------------------------------------------------------------------
 
     def learn_upto(self, sender: NodeId, ballot: Ballot, upto: Slot) -> None:
-        """Advance the chosen prefix to `upto`, as reported by the leader of `ballot`. Fetch entries that are missing or outdated."""
+        """Advance the chosen prefix to `upto`, as reported by the leader of `ballot`. Fetch missing or outdated entries."""
         log = self.log
         while log.chosen < upto:
             entry = log.get(log.chosen + 1)

@@ -91,7 +91,7 @@ def load(name: str) -> Program:
     try:
         program: Program = getattr(importlib.import_module(module), function)
     except (ImportError, AttributeError) as error:
-        raise ConfigError(f"there is no program {name} to run: {error}: install Loggos anew") from None
+        raise ConfigError(f"cannot load the program {name}: {error}: reinstall Loggos") from None
     return program
 
 

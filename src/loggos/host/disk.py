@@ -159,7 +159,7 @@ class HostFile:
         """Write all chunks on the calling thread. Raises StorageError or OutOfSpaceError."""
         self._disk.raise_if_failed(self.path)
         if not self._is_open:
-            raise StorageError(f"{self.path}: it is closed")
+            raise StorageError(f"{self.path}: the file is closed")
         self._is_unsynced = True
         self._end = offset + (size_bytes := sum(map(len, chunks)))
         try:
@@ -328,12 +328,12 @@ class HostDisk:
     def raise_if_failed(self, path: str) -> None:
         """Raise StorageError if a write or sync of this file has ever failed."""
         if path in self.failed:
-            raise StorageError(f"{path}: an earlier write or sync failed, so none is believed; restart the node")
+            raise StorageError(f"{path}: an earlier write or sync failed, so the file cannot be trusted; restart the node")
 
     def _resolve(self, path: str) -> Path:
         parts = path.split("/") if path else []
         if any(part in ("", ".", "..") for part in parts):
-            raise StorageError(f"{path!r} is no path inside the data directory")
+            raise StorageError(f"{path!r} is not a path inside the data directory")
         return self.root.joinpath(*parts)
 
     # --- the Disk interface -----------------------------------------------------------------------------------------------------
@@ -350,7 +350,7 @@ class HostDisk:
         except FileNotFoundError:
             raise
         except FileExistsError as error:
-            raise StorageError(f"cannot create {path}: it exists already") from error
+            raise StorageError(f"cannot create {path}: it already exists") from error
         except OSError as error:
             raise _storage_error("open", path, error) from error
 
@@ -455,13 +455,13 @@ def _lock_directory(root: Path) -> int:
         make_directory(root)
         descriptor = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
-        reason = f"{error.strerror}; give another with --data, or mend its permissions"
+        reason = f"{error.strerror}; fix its permissions, or choose another with --data"
         raise ConfigError(f"data directory {root}: {reason}") from error
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         os.close(descriptor)
-        reason = "is in use by another process; stop that one or give another directory"
+        reason = "is in use by another process; stop that process or use another directory"
         raise ConfigError(f"data directory {root} {reason}") from error
     return descriptor
 

@@ -94,7 +94,7 @@ class HostNetwork:
             return
         else:
             transport.abort()
-            raise OSError(errno.EADDRINUSE, f"a process already serves at {path}: stop it first")
+            raise OSError(errno.EADDRINUSE, f"another process is listening at {path}: stop it first")
 
 
 def _lengthen_backlog(descriptor: int) -> None:

@@ -49,7 +49,7 @@ def decode_expiring(data: bytes) -> tuple[int, int, bytes]:
     Raises InternalError if the data is truncated, which the leader has already ruled out.
     """
     if len(data) < EXPIRING_HEADER.size:
-        raise InternalError(f"a command with an end, of {len(data)} bytes, is cut short")
+        raise InternalError(f"a command with a deadline is truncated to {len(data)} bytes")
     machine, until_ms = EXPIRING_HEADER.unpack_from(data)
     return machine, until_ms, data[EXPIRING_HEADER.size :]
 
@@ -77,7 +77,7 @@ def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
         at = offset + header_size
         offset = at + length
         if offset > end:
-            raise InternalError(f"a run of {length} bytes at byte {at} passes the batch's end {end}")
+            raise InternalError(f"a run of {length} bytes at byte {at} extends past the end of the batch at byte {end}")
         runs.append((machine, origin, epoch, at, offset))
     return runs
 

@@ -69,14 +69,14 @@ class BulkFrameReader:
     def _deliver(self, data: memoryview) -> None:
         _, crc, kind = HEAD.unpack_from(data)
         if crc32c(data[_CHECKED_AT:]) != crc:
-            raise PeerError(f"a data process's frame of {len(data)} bytes fails its checksum")
+            raise PeerError(f"a data frame of {len(data)} bytes fails its checksum")
         if kind not in self._types._value2member_map_:
-            raise PeerError(f"a data process's frame of unknown type {kind}: run one version on all nodes")
+            raise PeerError(f"a data frame has the unknown type {kind}: run the same Loggos version on all nodes")
         self._sink(self._types(kind), data[HEAD.size :])
 
     def _size_of(self, data: memoryview) -> int:
         """Return the total size of the frame whose header is at the start of `data`."""
         size: int = HEAD.unpack_from(data)[0]
         if not HEAD.size - _LENGTH_BYTES <= size <= self.size_max:
-            raise PeerError(f"a data process's frame of {size} bytes; the limit is {self.size_max}")
+            raise PeerError(f"a data frame has the invalid size of {size} bytes; the limit is {self.size_max}")
         return size + _LENGTH_BYTES

@@ -174,7 +174,7 @@ class ConsistencyChecker:
         verdict = stream.digests.record(slot, node, digest)
         if verdict is Verdict.WE_DIFFER:
             reason = f"this node's state at slot {slot} differs from the majority's by its {stream.name} digest"
-            self._replica.fatal(InternalError(f"{reason}: set its data aside and restart it"))
+            self._replica.fatal(InternalError(f"{reason}: move its data directory aside and restart it"))
         elif verdict is Verdict.SPLIT:
-            self._replica.stop_writes(f"no two nodes agree on the state at slot {slot} by its {stream.name} digest")
+            self._replica.stop_writes(f"no majority agrees on the state at slot {slot} by its {stream.name} digest")
         return verdict

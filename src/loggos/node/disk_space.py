@@ -76,7 +76,7 @@ class DiskSpaceMonitor:
     def shortage(self) -> str:
         """A description of the shortage, for messages."""
         if self.is_low and not self.is_below_reserve(self.free_bytes):
-            return f"writes find none, though {self.free_bytes >> 20} MiB are free: see its quota, and its inodes by df -i"
+            return f"writes fail although {self.free_bytes >> 20} MiB are free: check the quota, and the inodes with df -i"
         return f"less than {self.reserve_bytes >> 20} MiB free"
 
     # --- the cluster ------------------------------------------------------------------------------------------------------------

@@ -26,7 +26,7 @@ class FeatureActivator:
         self._requested_s = float("-inf")
 
     def tick(self) -> None:
-        """Propose or request an empty batch if that would activate a needed level. Call this while a state machine is inactive."""
+        """Propose or request an empty batch if that would activate a needed level. Call it while a state machine is inactive."""
         replica, leader = self._replica, self._replica.leader
         needed = self._needed_levels()
         if not needed or leader == NO_NODE or replica.levels.next(replica.level) < min(needed):

@@ -35,16 +35,16 @@ def check_level_known(level: int, known: range, what: str) -> None:
     if level in known:
         return
     if level > known[-1]:
-        hint = "run the newer release that made it"
+        hint = "run the newer release that wrote it"
     else:
-        hint = "run the release that made it, and come to this one by those in between"
-    raise ConfigError(f"{what} is of feature level {level}, this release knows {format_levels(known)}: {hint}")
+        hint = "run the release that wrote it, and upgrade through the releases in between"
+    raise ConfigError(f"{what} has feature level {level}, but this release supports {format_levels(known)}: {hint}")
 
 
 def level_not_active_error(what: str, needed: int, in_force: int) -> NotReadyError:
     """Return the error for a proposal that needs a feature level which is not active yet."""
-    reason = f"feature level {needed}, and level {in_force} is in force"
-    return NotReadyError(f"{what} came with {reason}: it can be used once all nodes run this release")
+    reason = f"feature level {needed}, but level {in_force} is active"
+    return NotReadyError(f"{what} requires {reason}: it can be used once all nodes run this release")
 
 
 class ClusterLevels:

@@ -85,7 +85,7 @@ class GroupCommit:
         return True
 
     def _adjust_backoff(self) -> None:
-        """Wait less often if fewer than half of the writers returned: they are further than GROUP_COMMIT_WAIT_MS away, or gone."""
+        """Wait less often if fewer than half of the writers returned: the others are too far away, or gone."""
         self._has_waited = False
         if 2 * self._outbox.queue_runs >= self._awaited_runs:
             self._skip_backoff = 0

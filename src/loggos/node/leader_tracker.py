@@ -71,7 +71,7 @@ class LeaderTracker:
             replica.log("leader", leader=new.leader, ballot=new.ballot, role=new.role.name.lower())
         if old.is_reachable and not new.is_reachable:
             self.interrupt()  # pending proposals may never arrive
-            replica.log("not heard by the leader", leader=new.leader)
+            replica.log("cannot reach the leader", leader=new.leader)
         self._has_led = self._has_led or new.settled
         if self.leader != self._announced_leader:
             self._announced_leader = self.leader

@@ -26,7 +26,7 @@ class BaseLogListener:
         return True
 
     def applied_fast(self, index: Index, result: Any) -> None:
-        raise InternalError("a follower that needs to be told all was not")
+        raise InternalError("a command took the fast path although a listener needs every command")
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None: ...
 

@@ -55,7 +55,7 @@ from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 
 INITIAL_INCARNATION = Incarnation(1)
 INCARNATION_BITS = 48
-DATA_LOSS_HINT = "if a majority has lost its data for good: loggos recover, on a node that still has some"
+DATA_LOSS_HINT = "if a majority has permanently lost its data, run `loggos recover` on a node that still has data"
 NOTHING_TO_REJOIN = (
     "this node was prepared with `loggos recover --rejoin`, but no voter has a recovered state, and an empty cluster would "
     "destroy its blocks and partitions. Stop all nodes. On the node with the latest data, move journal/, snapshots/ and "
@@ -170,12 +170,12 @@ class ClusterMember:
             return None
         if identity is not None and identity.founding == NO_CLUSTER_ID:
             if await identities.has_data(self.env.disk):
-                await self._quarantine(identity, DamageError(identities.PATH, 0, "to set its data aside was not finished"))
+                await self._quarantine(identity, DamageError(identities.PATH, 0, "moving the damaged data aside was interrupted"))
             self._mark_lost()
             return None
         if identity is not None and await identities.repair(self.env.disk, identity):
             self.metrics.count("identities_mended")
-            self.log("identity mended", why=f"{identities.PATH} was missing or damaged: the journal has a copy")
+            self.log("identity repaired", why=f"{identities.PATH} was missing or damaged, and was restored from the journal")
         return identity
 
     def _mark_lost(self) -> None:
@@ -229,7 +229,7 @@ class ClusterMember:
         held = found.recovered.entries
         for slot in range(found.recovered.deferred_upto + 1, found.recovered.hard_state.chosen + 1):
             if Slot(slot) not in held:
-                raise DamageError("journal", 0, f"slot {slot} was chosen here and is neither in the journal nor in a snapshot")
+                raise DamageError("journal", 0, f"slot {slot} was chosen, but is in neither the journal nor a snapshot")
 
     async def _open_new(self, identity: Identity) -> _DataDirectory:
         """Create an empty journal, and only then set `has_journal`. An identity with that flag and no journal has lost it."""
@@ -237,7 +237,7 @@ class ClusterMember:
         found = await self._open(identity)
         found.identity = msgspec.structs.replace(identity, has_journal=True)
         await identities.write(self.env.disk, found.identity)
-        self.log("identity taken", incarnation=identity.incarnation)
+        self.log("identity created", incarnation=identity.incarnation)
         return found
 
     async def _open_or_quarantine(self, identity: Identity) -> _DataDirectory:
@@ -247,7 +247,7 @@ class ClusterMember:
             found = await self._open(identity)
             if not self._has_lost_journal(found):
                 return found
-            error = DamageError("journal", 0, "it is gone, with what this incarnation promised")
+            error = DamageError("journal", 0, "the journal is missing, so this incarnation's promises are lost")
         except DamageError as damage:
             error = damage
         if len(self._voters) == 1:
@@ -291,8 +291,8 @@ class ClusterMember:
         lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.standing == BootstrapState.LOST]
         awaited: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
         if not missing and not lost:
-            named = ", ".join(f"{n} names {hello.founding:x}" for n, hello in sorted(self._hellos.items()) if hello.founding)
-            awaited["why"] = f"no majority of the {len(self._voters)} voters names one cell: {named or 'none does'}"
+            named = ", ".join(f"node {n} has {hello.founding:x}" for n, hello in sorted(self._hellos.items()) if hello.founding)
+            awaited["why"] = f"no majority of the {len(self._voters)} voters has the same cluster id: {named or 'none has one'}"
         if not missing:
             awaited["mend"] = DATA_LOSS_HINT
         return awaited
@@ -396,7 +396,11 @@ class ClusterMember:
         found: dict[str, Any] = {"missing": missing, **({"hanging": hanging} if hanging else {})}
         if lost:
             return {**found, "lost": lost, "mend": DATA_LOSS_HINT}
-        return found if missing or hanging else {"why": "all voters are here, and have not agreed yet: are their disks slow?"}
+        return (
+            found
+            if missing or hanging
+            else {"why": "all voters are connected but have not elected a leader: check for slow disks"}
+        )
 
     def _on_established(self) -> None:
         """Announce that this node may make promises from here on, so that an empty peer does not bootstrap a cluster with it."""
@@ -461,8 +465,8 @@ class ClusterMember:
         if 2 * len(self._foreign.intersection(self._voters)) > len(self._voters) and not self.mesh.receiving:
             self._fatal(
                 ConfigError(
-                    f"the data directory belongs to another cell with the name {self.config.cluster!r} than those of nodes "
-                    f"{', '.join(str(int(other)) for other in sorted(self._foreign))}: use the right one, or an empty one"
+                    f"the data directory belongs to a different cluster named {self.config.cluster!r} than nodes "
+                    f"{', '.join(str(int(other)) for other in sorted(self._foreign))}: use the correct directory or an empty one"
                 )
             )
 

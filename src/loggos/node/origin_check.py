@@ -26,10 +26,10 @@ class OriginCheck:
 
     def _rejection_reason(self, host: str, origin: str | None, site: str | None) -> str:
         if (match := _HOST.fullmatch(host.lower())) is None:
-            return "The request has no Host, several, or one that is none: send the name or address of this node"
+            return "The Host header is missing, repeated or invalid: send the name or address of this node"
         name = (match[1] or match[2]).removesuffix(".")
         if "." in name and parse_ip(name) is None and not name.endswith(_PRIVATE) and not {name, "*"} & self._names:
-            return f"This node does not know itself as {name}: use its address, or add that to http_names in its configuration"
+            return f"Unknown host name {name}: use the node's IP address, or add the name to http_names in its configuration"
         if site in ("cross-site", "same-site") or (origin is not None and origin.lower().partition("://")[2] != host.lower()):
-            return "A page of another origin may not call this node: use a program, or type the address"
+            return "Cross-origin browser requests are not allowed: use a program, or enter the address directly"
         return ""

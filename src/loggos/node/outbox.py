@@ -61,7 +61,9 @@ class Outbox:
             machine, command = EXPIRING, encode_expiring(machine, until_ms, command)
         size = len(command) + RUN_HEADER.size
         if self._own_bytes + size > self._bounds[priority] and self._own_bytes:
-            raise OverloadedError(f"{self._own_bytes} bytes of node {self._node} wait for the log: wait for outcomes first")
+            raise OverloadedError(
+                f"node {self._node} has {self._own_bytes} bytes of pending proposals: retry when some are applied"
+            )
         self._insert(encode_run(machine, self._node, self.epoch, command), (size, proposer), priority)
         self.queue_runs += 1
         self._own_bytes += size
@@ -129,7 +131,7 @@ class Outbox:
         return taken
 
     def is_mine(self, origin: NodeId, epoch: int) -> bool:
-        """Return whether this node is waiting for an applied run, and if so set `proposer`. Call it once per run, in log order."""
+        """Return whether this node is waiting for an applied run, and if so set `proposer`. Call once per run, in log order."""
         if origin != self._node or epoch != self.epoch or not self._sent_own:
             return False
         size, self.proposer = self._sent_own.popleft()

@@ -71,7 +71,7 @@ class _Outbound(asyncio.Protocol):
         self.writable.set()
 
     def _unexpected(self, kind: FrameType, body: bytes) -> None:
-        raise PeerError(f"peer {self._link.node} answered on a one-way connection")
+        raise PeerError(f"peer {self._link.node} sent data on a one-way connection")
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._link.opened(cast(asyncio.WriteTransport, transport), self)
@@ -267,7 +267,7 @@ class _Inbound(asyncio.Protocol):
         if kind is FrameType.HELLO:
             self._on_hello(decode_hello(body))
         elif self.hello is None:
-            raise PeerError("a connection that does not begin with a hello")
+            raise PeerError("the connection does not begin with a hello")
         elif self._transport is not None and not self._transport.is_closing():
             self._mesh.owner.peer_frame(NodeId(self.hello.node), Incarnation(self.hello.incarnation), kind, body)
 
@@ -398,24 +398,26 @@ class PeerMesh:
         """Raise PeerError if the peer is not a compatible member of this cluster."""
         mine = self.hello
         if hello.protocol != PROTOCOL:
-            raise PeerError(f"node {hello.node} speaks peer protocol {hello.protocol}, this node {PROTOCOL}: run one version")
+            raise PeerError(
+                f"node {hello.node} speaks peer protocol {hello.protocol}, this node {PROTOCOL}: run the same Loggos version"
+            )
         if hello.cell != mine.cell:
-            raise PeerError(f"node {hello.node} is of cell {hello.cell!r}, this node of {mine.cell!r}: check its configuration")
+            raise PeerError(f"node {hello.node} belongs to cluster {hello.cell!r}, not {mine.cell!r}: check its configuration")
         if hello.node not in self.links:
             raise PeerError(f"node {hello.node} is not in this node's configuration: add it to voters or learners")
         if self.is_foreign(hello):
             self.owner.peer_foreign(NodeId(hello.node))
-            raise PeerError(
-                f"node {hello.node} is of another cell with the name {mine.cell!r}: check its data directory and this one"
-            )
+            raise PeerError(f"node {hello.node} belongs to a different cluster named {mine.cell!r}: check both data directories")
         if hello.voters != mine.voters:
-            raise PeerError(f"node {hello.node} has voters {hello.voters}, this node {mine.voters}: configure all nodes alike")
+            raise PeerError(
+                f"node {hello.node} has voters {hello.voters}, this node {mine.voters}: configure the same voters on all nodes"
+            )
         theirs, ours = hello.known_levels, mine.known_levels
         if theirs and ours and not range(max(theirs[0], ours[0]), min(theirs[-1], ours[-1]) + 1):
             levels = f"the feature levels {format_levels(theirs)}, this node {format_levels(ours)}"
-            raise PeerError(f"node {hello.node} knows {levels}: run releases that share one")
+            raise PeerError(f"node {hello.node} supports {levels}: run releases with a level in common")
         if hello.standing not in tuple(BootstrapState):
-            raise PeerError(f"node {hello.node} has unknown standing {hello.standing}")
+            raise PeerError(f"node {hello.node} reports the unknown bootstrap state {hello.standing}")
 
     def log_rejected_peer(self, hello: Hello | None, error: PeerError) -> None:
         """Log a rejected peer, at most once per PEER_REFUSAL_LOG_MS and reason, because such a peer keeps redialling."""

@@ -185,9 +185,9 @@ class StateMachineRegistry:
     def check_active(self, machine: int, until_ms: int = 0) -> None:
         """Raise NotReadyError if the state machine, or a command with a deadline, needs a feature level that is not active."""
         if machine in self.inactive:
-            raise level_not_active_error(f"machine {machine}", self.inactive[machine], self.stamps.level)
+            raise level_not_active_error(f"state machine {machine}", self.inactive[machine], self.stamps.level)
         if until_ms and self.stamps.level < EXPIRING_LEVEL:
-            raise level_not_active_error("a command with an end", EXPIRING_LEVEL, self.stamps.level)
+            raise level_not_active_error("a command with a deadline", EXPIRING_LEVEL, self.stamps.level)
 
     def _activate_machines(self, level: int) -> None:
         """Work out which state machines are active at this level, and which events they consume."""
@@ -273,7 +273,7 @@ class StateMachineRegistry:
         if machine is None:
             if machine_id == EXPIRING and self.stamps.level >= EXPIRING_LEVEL:
                 return self._apply_expiring(command, mine)
-            raise InternalError(f"the log holds a command for machine {machine_id}, unknown here: upgrade this node")
+            raise InternalError(f"the log holds a command for the unknown state machine {machine_id}: upgrade this node")
         first: Index = self.index + 1  # type: ignore[assignment]  # Index(…) would cost a call
         answer = mine and listener is not None and listener.wants_reply(command)
         outcome = machine.apply(first, self.stamps, command, answer)
@@ -323,7 +323,7 @@ class StateMachineRegistry:
             if machine.item_count():
                 part = machine.snapshot()
                 first = next(part, None)  # taking the first slice fixes the state
-                assert first is not None, f"machine {machine_id} counts items and has no state"
+                assert first is not None, f"state machine {machine_id} has items but an empty snapshot"
                 parts.append((machine_id, first, part))
         return ((machine_id, piece) for machine_id, first, part in parts for piece in chain((first,), part))
 
@@ -355,7 +355,7 @@ class StateMachineRegistry:
         iterator = iter(chunks)
         head = next(iterator, b"")
         if len(head) != SNAPSHOT_HEAD.size:
-            raise DamageError("snapshot", 0, "it does not begin with a head")
+            raise DamageError("snapshot", 0, "the header chunk is missing")
         level, slot, index, wall_ms, cluster_ms, digest = SNAPSHOT_HEAD.unpack(head)
         if level != NO_LEVEL:
             check_level_known(level, self.levels, f"the snapshot of slot {slot}")
@@ -432,9 +432,9 @@ def _restore_machines(
     made: dict[int, Callable[[], None]] = {}
     for machine_id, part in groupby(chunks, lambda chunk: chunk[0] if chunk else NO_MACHINE):
         if machine_id not in machines:
-            raise InternalError("a snapshot holds a machine that is unknown to this version: upgrade this node")
+            raise InternalError("the snapshot holds a state machine that is unknown to this version: upgrade this node")
         if machine_id in made:
-            raise InternalError(f"a snapshot holds machine {machine_id} in two parts")
+            raise InternalError(f"the snapshot holds state machine {machine_id} in two parts")
         made[machine_id] = yield from machines[machine_id].restore_steps(chunk[1:] for chunk in part)
     for machine_id, machine in machines.items():
         if machine_id not in made:

@@ -251,13 +251,13 @@ class Replica:
         """Step down if this leader's disk lags behind the quorum, and stop the node if its disk hangs (safety rule 10)."""
         busy_ms = self.persister.busy_seconds() * 1000
         if busy_ms > DISK_HANG_STOP_MS and not self.persister.waits_for_space:
-            self.fatal(InternalError(f"the disk has not answered for {busy_ms / 1000:.0f} s: check it, then restart this node"))
+            self.fatal(InternalError(f"the disk has not responded for {busy_ms / 1000:.0f} s: check it, then restart this node"))
             return
         late_ms = self.engine.disk_late_ms()
         if late_ms > DISK_ANSWER_TIMEOUT_MS + self.persister.pending_bytes // DISK_BYTES_PER_MS_MIN:
-            self.log("steps down", why="the disks of the others answer sooner", late_ms=late_ms)
+            self.log("steps down", why="this disk is slower than the quorum's", late_ms=late_ms)
             self.metrics.count("step_downs_by_disk")
-            self.engine.step_down("the disks of the others answer sooner")
+            self.engine.step_down("this disk is slower than the quorum's")
 
     # --- the Log interface ------------------------------------------------------------------------------------------------------
 
@@ -296,7 +296,7 @@ class Replica:
 
     @property
     def leader(self) -> NodeId:
-        """Who leads and takes proposals; 0 while nobody known does, or hears what this node sends."""
+        """The leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
         return self.leader_tracker.leader
 
     @property
@@ -307,9 +307,9 @@ class Replica:
     def write_rejection_reason(self) -> str:
         """A message that explains why client writes are rejected until an operator acts, or "" while they are accepted."""
         if self.writes_stopped:
-            return f"{self.writes_stopped}: see docs/reference/guarantees.md, rule 18"
+            return f"{self.writes_stopped}: see rule 18 in docs/internals/safety-rules.md"
         if self.space.is_cluster_full():
-            return f"no voter's disk has room ({self.space.shortage}): free space on one of them, and writes go on by themselves"
+            return f"every voter's disk is full ({self.space.shortage}): free space on one of them, and writes will resume"
         return ""
 
     @property
@@ -432,7 +432,7 @@ class Replica:
             while self.outbox.queue and self._group_commit.should_propose():
                 self._group_commit.record_proposal()
                 taken = self.engine.propose(encode_batch(self.stamp(), self.outbox.take(BATCH_BYTES_MAX)))
-                assert taken, "the engine refused what it said it would take"
+                assert taken, "the engine rejected a batch although can_propose() was True"
         elif self.mesh.is_writable(leader):
             self.engine.set_has_waiters(True)  # at once, so that a heartbeat reply after this frame does not report the opposite
             while self.outbox.queue:
@@ -440,7 +440,7 @@ class Replica:
                 self.mesh.post(leader, frame(FrameType.FORWARD, EPOCH.pack(self.outbox.epoch), *runs))
 
     def stamp(self) -> Stamps:
-        """Return the stamps for the next batch: the cluster time (safety rule 14) and a level that all nodes support (rule 15)."""
+        """Return the stamps for the next batch: the cluster time and a level that all nodes support (safety rules 14, 15)."""
         return Stamps(self.env.clock.wall_ms(), self.cluster_ms, self.levels.next(self.registry.stamps.level))
 
     def _handle_ready(self, ready: Ready) -> None:
@@ -481,7 +481,7 @@ class Replica:
         """Stop accepting entries while the disk's backlog is at its limit, and resume afterwards."""
         self.engine.set_backpressure(on)
         self.metrics.count("disk_pressed" if on else "disk_relieved")
-        self.log("waits for the disk" if on else "takes entries again")
+        self.log("disk backlog full" if on else "disk backlog drained")
         if not on:
             self.schedule()  # queued runs can be proposed again, although the engine has no Ready
 
@@ -490,7 +490,7 @@ class Replica:
         self.engine.prefer_others(is_low)
         self.metrics.count("disk_low" if is_low else "disk_room_again")
         reason = {"why": self.space.shortage} if is_low else {}
-        self.log("disk nearly full" if is_low else "disk has room again", free_bytes=free_bytes, **reason)
+        self.log("disk nearly full" if is_low else "disk space recovered", free_bytes=free_bytes, **reason)
         self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, has_room=not is_low))
         self.schedule()
 

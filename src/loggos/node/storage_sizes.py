@@ -34,8 +34,8 @@ class StorageSizes:
 def fit_to_volume(sizes: StorageSizes, volume_bytes: int, data: str) -> StorageSizes:
     """Return the sizes scaled to a volume of `volume_bytes`. Raises ConfigError if the volume is too small for a node."""
     if volume_bytes < VOLUME_BYTES_MIN:
-        detail = f"{volume_bytes >> 20} MiB, and a node needs {VOLUME_BYTES_MIN >> 20} MiB"
-        raise ConfigError(f"the data directory {data} lies on a volume of {detail}: make it larger, or name another one")
+        detail = f"{volume_bytes >> 20} MiB, but a node needs {VOLUME_BYTES_MIN >> 20} MiB"
+        raise ConfigError(f"the data directory {data} is on a volume of {detail}: enlarge it or use another one")
     return replace(
         sizes,
         segment_bytes=min(sizes.segment_bytes, volume_bytes // SEGMENT_VOLUME_SHARE),
@@ -49,5 +49,5 @@ def check_free_space(free_bytes: int, data: str) -> None:
     if free_bytes < NEW_NODE_BYTES_MIN:
         free, needed = f"{free_bytes >> 20} MiB", f"{NEW_NODE_BYTES_MIN >> 20} MiB"
         raise OutOfSpaceError(
-            f"{free} are free for the data directory {data}, and a new node needs {needed}: free space, or name another directory"
+            f"{free} are free for the data directory {data}, but a new node needs {needed}: free space or use another directory"
         )

@@ -116,7 +116,7 @@ def decode_hello(body: Buffer) -> Hello:
     try:
         return _hello_decoder.decode(body)
     except msgspec.MsgspecError as error:
-        raise PeerError(f"a hello that cannot be read: {error}") from None
+        raise PeerError(f"cannot decode the hello: {error}") from None
 
 
 class FrameReader:
@@ -144,7 +144,7 @@ class FrameReader:
         while end - offset >= HEAD.size:
             size, crc, kind = HEAD.unpack_from(buffer, offset)
             if not 5 <= size <= PEER_FRAME_BYTES_MAX:
-                raise PeerError(f"a peer frame of {size} bytes; the limit is {PEER_FRAME_BYTES_MAX}")
+                raise PeerError(f"a peer frame has the invalid size of {size} bytes; the limit is {PEER_FRAME_BYTES_MAX}")
             if end - offset < size + 4:
                 self._wanted = size + 4
                 break
@@ -154,7 +154,7 @@ class FrameReader:
             offset += size + 4
             known = self._types.get(kind)
             if known is None:
-                raise PeerError(f"a peer frame of unknown type {kind}: run one version on all nodes")
+                raise PeerError(f"a peer frame has the unknown type {kind}: run the same Loggos version on all nodes")
             self._sink(known, body)
         self._pieces = [buffer[offset:]] if offset < end else []
         self._held = end - offset

@@ -37,7 +37,7 @@ async def read_exactly(file: File, offset: int, size_bytes: int) -> bytes:
     except StorageError as error:
         raise DamageError(file.path, offset, f"cannot be read: {error}") from error
     if len(data) != size_bytes:
-        raise DamageError(file.path, offset + len(data), "the file ends here")
+        raise DamageError(file.path, offset + len(data), "unexpected end of file")
     return data
 
 

@@ -106,9 +106,11 @@ async def _read(disk: Disk) -> Identity | None:
         for directory, suffix in ((journal.DIRECTORY, ".log"), (snapshots.DIRECTORY, ".snap")):
             inside = await disk.list(directory) if directory in names else []
             if any(name.endswith(suffix) for name in inside):
-                raise DamageError(PATH, 0, f"it is missing beside {directory}/, which is not empty")
+                raise DamageError(PATH, 0, f"the file is missing, but {directory}/ is not empty")
             if inside:
-                raise ConfigError(f"{directory}/ in the data directory holds {inside[0]!r}, which is not ours: use another")
+                raise ConfigError(
+                    f"{directory}/ in the data directory holds the unknown file {inside[0]!r}: use another directory"
+                )
         return None
     return _decode(await files.read_whole(disk, PATH))
 
@@ -133,14 +135,17 @@ async def repair(disk: Disk, identity: Identity) -> bool:
 def _check_matches(identity: Identity, cluster: str | None, node: NodeId | None, voters: Sequence[int] | None) -> None:
     """Raise ConfigError unless the identity has this cluster name, node and voters. None matches anything."""
     if cluster is not None and identity.cell != cluster:
-        raise ConfigError(f"the data directory belongs to cell {identity.cell!r}, not {cluster!r}: use another, or mend the name")
+        hint = "fix the cluster name or use another directory"
+        raise ConfigError(f"the data directory belongs to cluster {identity.cell!r}, not {cluster!r}: {hint}")
     if node is not None and identity.node != node:
-        raise ConfigError(f"the data directory belongs to node {identity.node}, not {node}: use another, or mend the id")
+        raise ConfigError(
+            f"the data directory belongs to node {identity.node}, not {node}: fix the node id or use another directory"
+        )
     if voters is not None and list(identity.voters) != list(voters):
         theirs, ours = (", ".join(str(voter) for voter in some) for some in (identity.voters, voters))
         raise ConfigError(
-            f"the data directory belongs to a cell with the voters {theirs}; the configuration names {ours}: "
-            "a cell keeps its voters, so name those again, or use another directory"
+            f"the data directory belongs to a cluster with the voters {theirs}; the configuration names {ours}: "
+            "the voters of a cluster cannot change, so configure the original ones or use another directory"
         )
 
 
@@ -150,10 +155,10 @@ def _decode(data: bytes) -> Identity:
     try:
         version = msgspec.json.decode(data, type=_Version).format
         if version > FORMAT_VERSION:
-            raise ConfigError(f"{PATH} is of format {version}, newer than {FORMAT_VERSION}: use the newer Loggos")
+            raise ConfigError(f"{PATH} has format {version}, newer than {FORMAT_VERSION}: upgrade Loggos")
         identity = msgspec.json.decode(data, type=Identity)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise DamageError(PATH, 0, f"it cannot be read ({error})") from error
+        raise DamageError(PATH, 0, f"the file cannot be read ({error})") from error
     return identity
 
 

@@ -297,7 +297,7 @@ class Journal:
 
     def _raise_if_failed(self) -> None:
         if self._failure is not None:
-            raise StorageError(f"{self.directory}: refused after an earlier failure: {self._failure}")
+            raise StorageError(f"{self.directory}: write rejected after an earlier failure: {self._failure}")
 
     # --- the write lock ---------------------------------------------------------------------------------------------------------
 
@@ -429,7 +429,7 @@ class Journal:
                 await asyncio.wait((self._write_lock,))
 
     async def close(self) -> None:
-        """Write a final marker and close the file. The marker keeps corruption of the last batch from looking like a torn tail."""
+        """Close the file after a final marker, which keeps corruption of the last batch from looking like a torn tail."""
         self._may_wait = False
         while self._write_lock is not None:
             await asyncio.wait((self._write_lock,))
@@ -438,7 +438,7 @@ class Journal:
                 await self._write_marker()
             except OutOfSpaceError:
                 pass  # close without a marker
-        self._failure = self._failure or "it was closed"  # set before another task can take the write lock
+        self._failure = self._failure or "the journal was closed"  # set before another task can take the write lock
         file, self._file = self._file, None
         if file is not None:
             await file.close()
@@ -492,7 +492,7 @@ async def open_journal(
     recovery.limit_memory(covered, kept_bytes_max)
     found = await recovery.scan()
     if must_exist and found.is_fresh:
-        raise DamageError(DIRECTORY, 0, "the journal that was here is gone")
+        raise DamageError(DIRECTORY, 0, "the journal is missing")
     await recovery.repair()
     journal = journal_type(disk, found, segment_bytes=segment_bytes, clock=clock, observe_sync=observe_sync, owner=owner)
     is_fresh = found.is_fresh

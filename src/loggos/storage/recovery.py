@@ -103,7 +103,7 @@ class JournalRecovery:
         }
 
     def limit_memory(self, covered: Slot, kept_bytes_max: int) -> None:
-        """Before a scan: skip the slots up to `covered`, and keep at most `kept_bytes_max` of the later chosen entries in memory."""
+        """Before a scan: skip the slots up to `covered`, and keep at most `kept_bytes_max` of later chosen entries."""
         self.found.deferred_upto = covered
         self._kept_bytes_max = kept_bytes_max
 
@@ -252,7 +252,7 @@ class JournalRecovery:
             take = self._take.get(header.kind)
             is_misplaced = (header.kind == records.OPENING) != (header.offset == 0) or (position > 0 and seals)
             if take is None or is_misplaced or (position > 0 and header.kind in (records.OPENING, records.SEAL)):
-                raise DamageError(path, header.offset, f"a record of kind {header.kind} where none may be")
+                raise DamageError(path, header.offset, f"a record of kind {header.kind} at an invalid position")
             start = header.offset + records.HEADER_BYTES
             try:
                 take(segment, view[start : start + header.length])
@@ -266,9 +266,9 @@ class JournalRecovery:
         version, size_bytes, hard_state, floor = records.decode_opening(body)
         if version > records.FORMAT_VERSION:
             known = records.FORMAT_VERSION
-            raise ConfigError(f"{self.directory} was written in format {version}, newer than {known}: use the newer Loggos")
+            raise ConfigError(f"{self.directory} was written in format {version}, newer than {known}: upgrade Loggos")
         if size_bytes > segment.size_bytes:
-            raise records.MalformedError(f"the file has {segment.size_bytes} bytes, and was made with {size_bytes}")
+            raise records.MalformedError(f"the file has {segment.size_bytes} bytes, but was created with {size_bytes}")
         self._set_hard_state(hard_state, floor)
 
     def _take_hard(self, _segment: Segment, body: memoryview) -> None:
@@ -293,7 +293,7 @@ class JournalRecovery:
     def _take_seal(self, segment: Segment, body: memoryview) -> None:
         next_segment, self._successor_bytes = records.decode_seal(body)
         if next_segment != segment.number + 1:
-            raise records.MalformedError("a seal that names another segment than the next")
+            raise records.MalformedError("a seal that does not name the next segment")
         self.found.is_sealed = True
 
     # --- final checks and repair ------------------------------------------------------------------------------------------------
@@ -311,7 +311,7 @@ class JournalRecovery:
             raise DamageError(segment_path(self.directory, numbers[-1] + 1), 0, "the segment is missing")
         if found.is_sealed and self._blanks[0][0].size_bytes < self._successor_bytes:
             segment = self._blanks[0][0]
-            raise DamageError(segment_path(self.directory, segment.number), segment.size_bytes, "the file ends here")
+            raise DamageError(segment_path(self.directory, segment.number), segment.size_bytes, "unexpected end of file")
 
     async def repair(self) -> None:
         """Truncate the torn tail, preallocate the next segment again, and make everything that was read durable."""

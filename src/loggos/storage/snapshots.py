@@ -92,7 +92,7 @@ class SnapshotWriter:
             await files.remove(self._store.disk, self._path)
 
     async def _write(self, kind: int, body_crc: int, body: Buffer) -> None:
-        assert self._is_open, "the snapshot was committed or given up"
+        assert self._is_open, "the snapshot was committed or aborted"
         assert len(body) <= SNAPSHOT_FRAME_BYTES_MAX, len(body)
         rest = _REST.pack(body_crc, len(body), self.slot, self._offset, self._count, kind)
         header = _START.pack(MAGIC, crc32c(rest)) + rest
@@ -141,7 +141,7 @@ async def _open_snapshot(disk: Disk, slot: Slot) -> File:
     try:
         return await disk.open(snapshot_path(slot))
     except FileNotFoundError:
-        raise DamageError(snapshot_path(slot), 0, "it is gone") from None
+        raise DamageError(snapshot_path(slot), 0, "the file is missing") from None
 
 
 async def _frames(file: File, slot: Slot) -> AsyncIterator[tuple[_Header, bytes]]:
@@ -189,7 +189,7 @@ def _check_footer(body: bytes, path: str, offset: int, expected: tuple[int, int,
         raise DamageError(path, offset, "a footer of the wrong size")
     version, count, total_bytes, crc = _FOOTER_BODY.unpack_from(body)
     if version > FORMAT_VERSION:
-        raise ConfigError(f"{path} was written in format {version}, newer than {FORMAT_VERSION}: use the newer Loggos")
+        raise ConfigError(f"{path} was written in format {version}, newer than {FORMAT_VERSION}: upgrade Loggos")
     if (count, total_bytes, crc) != expected:
         raise DamageError(path, offset, "the footer does not match the chunks")
 

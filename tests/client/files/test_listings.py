@@ -53,5 +53,5 @@ def test_links_to_folders_are_followed_but_nothing_is_deleted_behind_one(top):
     outcome(words, "out", "in/*/f")
     assert text("out") == "word\t3\n"
     (top / "in/loop").symlink_to(top / "in")
-    with pytest.raises(OSError, match="that it lies in"):
+    with pytest.raises(OSError, match="its own parent directories"):
         DirectoryMirror(f"{top}/in", f"{top}/copy")

@@ -61,7 +61,7 @@ def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_anew(
     )
     assert not heard(register(1))[0].is_done, "a late one does nothing"
     assert heard(Fence(1, "data", 1, FenceReason.SILENT)) == (
-        Outcome([-1], [-1], "node 1 has no part 'data' with the epoch 1, or it is fenced"),
+        Outcome([-1], [-1], "node 1 has no registration 'data' with epoch 1, or it is fenced"),
         [],
     )
     assert heard(ChangeState(1, "data", 4, RegistrationState.DRAINING, at))[1] == [RegistrationDraining(1, "data", 4)]

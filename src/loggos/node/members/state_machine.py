@@ -143,11 +143,11 @@ class MembersStateMachine(TableStateMachine):
 
     def _register(self, command: Register, index: Index, stamps: Stamps) -> int:
         if not command.kind or command.timeout_ms <= 0:
-            raise CommandRejectedError("a part has a kind and a lease")
+            raise CommandRejectedError("a registration needs a kind and a positive timeout")
         former = self.registrations.get((command.node, command.kind))
         present = former.epoch if former is not None else 0
         if present != command.former:
-            raise CommandRejectedError(f"the part has the epoch {present}, and {command.former} was to be replaced")
+            raise CommandRejectedError(f"the registration has epoch {present}, not the expected {command.former}")
         self.registrations.put(
             Registration(
                 command.node,
@@ -167,9 +167,9 @@ class MembersStateMachine(TableStateMachine):
     def _change(self, command: ChangeState, index: Index, stamps: Stamps) -> int:
         registration = self._require_current(command)
         if command.state not in (RegistrationState.LIVE, RegistrationState.DRAINING) or command.state <= registration.state:
-            raise CommandRejectedError(f"a part that is {registration.state.name} does not become {command.state.name}")
+            raise CommandRejectedError(f"a registration cannot change from {registration.state.name} to {command.state.name}")
         if len(command.addresses) > REGISTRATION_ADDRESSES_MAX:
-            raise CommandRejectedError(f"a part has at most {REGISTRATION_ADDRESSES_MAX} addresses")
+            raise CommandRejectedError(f"a registration may have at most {REGISTRATION_ADDRESSES_MAX} addresses")
         self.registrations.put(replace(registration, state=command.state, addresses=command.addresses))
         if command.state is RegistrationState.LIVE:
             self.emit(RegistrationLive(registration.node, registration.kind, registration.epoch, registration.directory))
@@ -187,6 +187,6 @@ class MembersStateMachine(TableStateMachine):
         registration = self.current(command.node, command.kind, command.epoch)
         if registration is None:
             raise CommandRejectedError(
-                f"node {command.node} has no part {command.kind!r} with the epoch {command.epoch}, or it is fenced"
+                f"node {command.node} has no registration {command.kind!r} with epoch {command.epoch}, or it is fenced"
             )
         return registration

@@ -79,7 +79,7 @@ class ProcessSupervisor:
             finally:
                 watching.cancel()
         except OSError as error:
-            return f"it cannot be started: {error}"
+            return f"cannot start the process: {error}"
         finally:
             self._child = None
             self._failure_detector.process_exited(self._kind, incarnation)

@@ -140,7 +140,7 @@ class RemoteLog:
             self._changed.clear()
             if self._refused:
                 self.stop()
-                raise ConfigError(f"the cell at {self._path} does not take this process: {self._refused}")
+                raise ConfigError(f"the control process at {self._path} rejected this process: {self._refused}")
 
     def stop(self) -> None:
         """Disconnect, fail all barriers, and stop calling the listeners."""
@@ -194,9 +194,9 @@ class RemoteLog:
         assert len(command) <= COMMAND_BYTES_MAX, len(command)
         level = self._mirrors.machines[machine].level
         if not self._is_level_active(level):
-            raise level_not_active_error(f"machine {machine}", level, self._mirrors.stamps.level)
+            raise level_not_active_error(f"state machine {machine}", level, self._mirrors.stamps.level)
         if until_ms and not self._is_level_active(EXPIRING_LEVEL):
-            raise level_not_active_error("a command with an end", EXPIRING_LEVEL, self._mirrors.stamps.level)
+            raise level_not_active_error("a command with a deadline", EXPIRING_LEVEL, self._mirrors.stamps.level)
         self._outboxes[priority].put(machine, command, answer, until_ms=until_ms)
         self._schedule()
 
@@ -290,9 +290,9 @@ class RemoteLog:
         """Handle a frame, or buffer it until the state is complete. Raises PeerError if it violates the protocol."""
         handler = self._handlers.get(kind)
         if handler is None:
-            raise PeerError(f"the cell sent {kind.name}")
+            raise PeerError(f"the control process sent an unexpected {kind.name} frame")
         if not self._connection and kind not in (RemoteFrameType.WELCOME, RemoteFrameType.REFUSED):
-            raise PeerError(f"the cell sent {kind.name} before its welcome")
+            raise PeerError(f"the control process sent {kind.name} before WELCOME")
         if not self.synced and kind in _AFTER_STATE:
             self._add_to_backlog(kind, body)
         else:
@@ -308,14 +308,14 @@ class RemoteLog:
     def _on_welcome(self, body: bytes) -> None:
         welcome = decode_greeting(body, Welcome)
         if welcome.node != self.node:
-            raise PeerError(f"the cell at {self._path} is node {welcome.node}, this process belongs to node {self.node}")
+            raise PeerError(f"the socket {self._path} belongs to node {welcome.node}, but this process to node {self.node}")
         self._connection = welcome.connection
         for outbox in self._outboxes.values():
             outbox.limit(welcome.credit_bytes)
 
     def _on_refused(self, body: bytes) -> None:
         reason = body[1:].decode(errors="replace")
-        self.log("log refused", why=reason)
+        self.log("log subscription rejected", why=reason)
         if body[:1] == b"\x01":
             self._refused = reason
             self._changed.set()
@@ -326,7 +326,7 @@ class RemoteLog:
         self._backlog.append((kind, body))
         self._backlog_bytes += len(body)
         if self._backlog_bytes > REMOTE_BACKLOG_BYTES_MAX:
-            raise PeerError(f"{self._backlog_bytes} bytes of log came before the state was whole")
+            raise PeerError(f"{self._backlog_bytes} bytes of log arrived before the state transfer completed")
 
     def _reset_sync(self) -> None:
         self.synced = False
@@ -347,13 +347,13 @@ class RemoteLog:
     def _checked(self, stamps: Stamps) -> Stamps:
         """Return the stamps. Raises ConfigError if this process does not support their feature level (safety rule 15)."""
         if stamps.level not in (NO_LEVEL, self._mirrors.stamps.level):
-            check_level_known(stamps.level, self.levels, "what the cell applies")
+            check_level_known(stamps.level, self.levels, "the log of the control process")
             self._changed.set()
         return stamps
 
     def _on_chunk(self, body: bytes) -> None:
         if not body or body[0] not in self._chunks:
-            raise PeerError("the cell sent state of no machine that this process follows")
+            raise PeerError("received a snapshot chunk of a state machine that this process does not subscribe to")
         self._chunks[body[0]].append(body[1:])
 
     def _on_end(self, body: bytes) -> None:
@@ -406,7 +406,7 @@ class RemoteLog:
         """Return the callback that waits for a command of this process, if it has one."""
         outbox = self._outboxes.get(cast(Priority, item.priority))
         if outbox is None or not outbox.is_mine(self.node, outbox.epoch):
-            raise PeerError(f"the cell says that this process proposed what took index {item.last}; it did not")
+            raise PeerError(f"received an outcome at index {item.last} for a command that this process did not propose")
         return cast(OutcomeCallback | None, outbox.proposer)
 
     def _on_interrupted(self, body: bytes) -> None:
@@ -475,7 +475,7 @@ class _Stream(asyncio.Protocol):
         try:
             work()
         except PeerError as error:
-            self._owner.log("log connection broken off", why=str(error))
+            self._owner.log("log connection aborted", why=str(error))
             self.abort()
         except (InternalError, ConfigError) as error:
             self._owner.failed(error)

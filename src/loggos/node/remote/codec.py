@@ -143,9 +143,11 @@ def decode_greeting(body: bytes, kind: type[S]) -> S:
     try:
         greeting = msgspec.json.decode(body, type=kind)
     except msgspec.MsgspecError as error:
-        raise PeerError(f"a greeting that cannot be read: {error}") from None
+        raise PeerError(f"cannot decode the greeting: {error}") from None
     if greeting.protocol != PROTOCOL:
-        raise PeerError(f"the other process speaks log protocol {greeting.protocol}, this one {PROTOCOL}: run one version")
+        raise PeerError(
+            f"the other process speaks log protocol {greeting.protocol}, this one {PROTOCOL}: run the same Loggos version"
+        )
     return greeting
 
 
@@ -173,7 +175,7 @@ def _items(body: bytes, offset: int) -> Iterator[BatchItem]:
         offset += ITEM_HEAD.size
         middle = offset + command_size
         if middle + outcome_size > end:
-            raise PeerError(f"an item of {command_size} and {outcome_size} bytes passes its frame's end")
+            raise PeerError(f"an item of {command_size} and {outcome_size} bytes extends past the end of its frame")
         command, outcome = body[offset:middle], body[middle : middle + outcome_size]
         yield BatchItem(kind, owner, priority, machine, Index(index), operations, command, outcome)
         offset = middle + outcome_size

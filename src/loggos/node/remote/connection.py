@@ -103,7 +103,7 @@ class RemoteConnection(asyncio.Protocol):
 
     def _open_deadline(self) -> None:
         if not self.machines:
-            self.disconnect("it did not say what it wants")
+            self.disconnect("no OPEN frame within the deadline")
 
     def data_received(self, data: bytes) -> None:
         if self.closed:
@@ -135,7 +135,7 @@ class RemoteConnection(asyncio.Protocol):
         self._outgoing.extend(buffers)
         self._outgoing_bytes += size_of(self._outgoing[before:])
         if self._outgoing_bytes + self._transport.get_write_buffer_size() > self._server.queue_bytes_max:
-            self.disconnect("it does not read")
+            self.disconnect("too much unread output")
 
     def flush(self) -> None:
         """Write the queued buffers to the socket."""
@@ -163,7 +163,7 @@ class RemoteConnection(asyncio.Protocol):
         """Send the reason and close the connection. `is_final` means that reconnecting will not help."""
         self.post(frame(RemoteFrameType.REFUSED, bytes((is_final,)), reason.encode()))
         self.flush()
-        self._server.log("following process refused", connection=self.number, why=reason)
+        self._server.log("subscriber rejected", connection=self.number, why=reason)
         self._close()
         if self._transport is not None:
             self._transport.close()
@@ -171,7 +171,7 @@ class RemoteConnection(asyncio.Protocol):
     def disconnect(self, reason: str) -> None:
         """Log the reason and abort the connection."""
         if not self.closed:
-            self._server.log("following process cut off", connection=self.number, why=reason)
+            self._server.log("subscriber disconnected", connection=self.number, why=reason)
             self._close()
             if self._transport is not None:
                 self._transport.abort()
@@ -196,17 +196,17 @@ class RemoteConnection(asyncio.Protocol):
             return
         handler = self._handlers.get(kind)
         if handler is None:
-            raise PeerError(f"a following process sent {kind.name}")
+            raise PeerError(f"the subscriber sent an unexpected {kind.name} frame")
         handler(body)
 
     def _open(self, kind: RemoteFrameType, body: bytes) -> None:
         if kind is not RemoteFrameType.OPEN:
-            raise PeerError("a connection that does not begin with what it wants")
+            raise PeerError("the connection does not begin with an OPEN frame")
         opened, server = decode_greeting(body, OpenRequest), self._server
         if opened.cell != server.cluster:
-            raise PeerError(f"it is of cell {opened.cell!r}, this node of {server.cluster!r}: check its configuration")
+            raise PeerError(f"the subscriber belongs to cluster {opened.cell!r}, not {server.cluster!r}: check its configuration")
         if not opened.machines:
-            raise PeerError("it follows no machine")
+            raise PeerError("the OPEN frame names no state machine")
         for subscription in opened.machines:
             self._check(subscription)
         self.opened, self.machines = opened, {subscription.machine: subscription for subscription in opened.machines}
@@ -214,30 +214,28 @@ class RemoteConnection(asyncio.Protocol):
         welcome = Welcome(PROTOCOL, self.number, server.replica.node, server.credit_bytes)
         self.post(frame(RemoteFrameType.WELCOME, msgspec.json.encode(welcome)))
         server.sync(self)
-        server.log("following process connected", connection=self.number, process=opened.name[:100], machines=[*self.machines])
+        server.log("subscriber connected", connection=self.number, process=opened.name[:100], machines=[*self.machines])
 
     def _check(self, subscription: Subscription) -> None:
         """Raise PeerError unless this node serves the state machine and the subscriber's mirror consumes the same events."""
         event_signatures = self._server.event_signatures.get(subscription.machine)
         if event_signatures is None:
-            raise PeerError(
-                f"it follows machine {subscription.machine}, which this node does not serve: run one version of Loggos"
-            )
+            raise PeerError(f"this node does not serve state machine {subscription.machine}: run the same Loggos version")
         if subscription.state and subscription.hears != event_signatures:
             differs = sorted({*subscription.hears} ^ {*event_signatures})
             raise PeerError(
-                f"its machine {subscription.machine} does not hear the events of this node's: {differs}: run one version"
+                f"the events of state machine {subscription.machine} differ in {differs}: run the same Loggos version"
             )
 
     def _on_propose(self, body: bytes) -> None:
         epoch, priority = unpack(PROPOSE, body)
         if epoch > self.epoch:
-            raise PeerError(f"commands of epoch {epoch}; this connection is at {self.epoch}")
+            raise PeerError(f"the proposal has epoch {epoch}, but the connection is at epoch {self.epoch}")
         if priority not in self.outstanding_bytes:
-            raise PeerError(f"commands of urgency {priority}, which nobody knows: run one version of Loggos")
+            raise PeerError(f"the proposal has the unknown priority {priority}: run the same Loggos version")
         runs = body[PROPOSE.size :]
         if count_valid_runs(runs, self.machines) < 0:
-            raise PeerError("a proposal that is no run of commands for the machines that it follows")
+            raise PeerError("the proposal is malformed, or names a state machine without a subscription")
         if epoch == self.epoch:
             for machine, _, _, at, end in parse_runs(runs):
                 command = runs[at:end]
@@ -248,7 +246,7 @@ class RemoteConnection(asyncio.Protocol):
     def _propose(self, priority: Priority, command: RemoteCommand, length: int) -> None:
         size, outstanding = length + RUN_HEADER.size, self.outstanding_bytes[priority]
         if outstanding and outstanding + size > self._server.credit_bytes:
-            raise PeerError(f"{outstanding} bytes are with the log, and {size} more pass its credit")
+            raise PeerError(f"{outstanding} bytes are pending, and {size} more exceed the subscriber's credit")
         try:
             self._server.propose(RemoteProposal(self, self.epoch, priority, size), command)
         except NotReadyError as error:
@@ -268,9 +266,9 @@ class RemoteConnection(asyncio.Protocol):
 
     def _on_send_to_peer(self, body: bytes) -> None:
         if len(body) < 2:
-            raise PeerError("a note to nobody")
+            raise PeerError("the peer message has no destination")
         if body[1] not in self.machines:
-            raise PeerError(f"a note for machine {body[1]}, which it does not follow")
+            raise PeerError(f"the peer message is for state machine {body[1]}, which has no subscription")
         self._server.replica.send_to_peer(NodeId(body[0]), body[1], body[2:])
 
 

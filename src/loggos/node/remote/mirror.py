@@ -61,16 +61,16 @@ class StateMachineMirror:
     def apply(self, first: Index, stamps: Stamps, command: bytes, outcome: Any) -> None:
         local = self.machine.apply(first, stamps, command, False)
         if list(local.codes) != list(outcome.codes):
-            where = f"machine {self.machine.ID} at index {first}"
-            raise InternalError(f"this process's copy of {where} differs from the cell's: restart this process")
+            where = f"state machine {self.machine.ID} at index {first}"
+            raise InternalError(f"this process's mirror of {where} differs from the control process: restart this process")
 
     def handle_event(self, index: Index, stamps: Stamps, event: bytes) -> Event:
         consumer: Any = self.machine
         try:
             decoded = self._decode(event)
         except msgspec.MsgspecError as error:
-            what = f"machine {self.machine.ID} heard an event at index {index} that this process cannot read"
-            raise InternalError(f"{what}: {error}: run one version of Loggos") from None
+            what = f"cannot decode an event for state machine {self.machine.ID} at index {index}"
+            raise InternalError(f"{what}: {error}: run the same Loggos version") from None
         consumer.handle_event(index, stamps, decoded)
         return decoded
 

@@ -118,7 +118,7 @@ class MirrorSet:
     def _followed(self, item: BatchItem) -> FollowedMachine:
         followed = self.machines.get(item.machine)
         if followed is None:
-            raise PeerError(f"the cell sent what machine {item.machine} did, which this process does not follow")
+            raise PeerError(f"received an item of state machine {item.machine}, which this process does not subscribe to")
         return followed
 
     def _apply_event(self, item: BatchItem) -> None:
@@ -130,7 +130,7 @@ class MirrorSet:
         for listener in flatten_listeners(self.listeners.get(item.machine)):
             if isinstance(listener, ExpiryListener):
                 listener.on_expired(item.command)
-        return Outcome([EXPIRED], [EXPIRED], "it came after its end")
+        return Outcome([EXPIRED], [EXPIRED], "the command's deadline had passed")
 
     def _notify_events(self) -> None:
         events, self._pending_events = self._pending_events, []

@@ -67,7 +67,7 @@ class _Relay:
         return any(connection.mirrors(self._machine) for connection in self._server.subscribers.values())
 
     def _proposed(self) -> RemoteProposal | None:
-        """Return the live proposal behind the local command that is being applied, and release its credit. Otherwise return None."""
+        """Return the live proposal behind the local command that is being applied, if any, and release its credit."""
         proposed = self._server.replica.outbox.proposer
         if not isinstance(proposed, RemoteProposal) or not proposed.is_live:
             return None
@@ -186,7 +186,7 @@ class LogServer:
         self._is_progress_paused = False
         self._has_unsent_progress = False
         for machine in machines:
-            assert machine in self.codecs, f"machine {machine} has no codec for its outcomes"
+            assert machine in self.codecs, f"state machine {machine} has no codec for its outcomes"
             replica.subscribe(machine, _Relay(self, machine, is_primary=not self.event_signatures))
             self.event_signatures[machine] = signatures(getattr(replica.registry.machines[machine], "HEARS", ()))
 
@@ -200,12 +200,12 @@ class LogServer:
         if self._server is not None:
             self._server.close()
         for connection in list(self._connections):
-            connection.disconnect("this node stops")
+            connection.disconnect("this node is stopping")
 
     def _accept(self) -> asyncio.BaseProtocol:
         self._last_number += 1
         if len(self._connections) >= REMOTE_CONNECTIONS_MAX:
-            self.log("following process refused", connection=self._last_number, why="too many connections")
+            self.log("subscriber rejected", connection=self._last_number, why="too many connections")
             return RejectedConnection()
         connection = RemoteConnection(self, self._last_number)
         self._connections[connection] = None
@@ -383,7 +383,7 @@ class LogServer:
             connection.post(frame(RemoteFrameType.CHUNK, bytes((piece[0],)), piece[1]))
             if connection.is_full() or (clock.monotonic() - turn_s) * 1000 >= self.state_turn_ms:
                 if not await connection.drain():
-                    connection.disconnect("it takes nothing of its snapshot")
+                    connection.disconnect("the state transfer has stalled")
                     return True
                 turn_s = clock.monotonic()
         connection.post(frame(RemoteFrameType.END))

@@ -38,4 +38,4 @@ def decode_meta(data: bytes) -> SnapshotMeta:
     try:
         return msgspec.json.decode(data, type=SnapshotMeta)
     except msgspec.MsgspecError as error:
-        raise PeerError(f"a snapshot's meta cannot be read: {error}") from None
+        raise PeerError(f"cannot decode the snapshot's metadata: {error}") from None

@@ -71,7 +71,7 @@ class SnapshotReceiver:
         """Start receiving a snapshot. Reject it if it would not advance this node, or if another transfer takes precedence."""
         (slot,) = SLOT.unpack_from(body)
         if decode_meta(body[SLOT.size :]).slot != slot:
-            raise PeerError(f"a snapshot at slot {slot} whose meta is of another slot")
+            raise PeerError(f"the snapshot at slot {slot} has the metadata of another slot")
         if not self._replica.engine.snapshot_wanted(Slot(slot)):
             self._acknowledge(node, Slot(slot), SNAPSHOT_REFUSED)
             return

@@ -243,7 +243,7 @@ class DiskDevice:
     def parent(self, path: str) -> tuple[DirectoryNode, str]:
         """Return the parent directory and the last name of a path. Raises FileNotFoundError if the directory is missing."""
         if any(part in ("", ".", "..") for part in path.split("/")):
-            raise StorageError(f"{path!r} is no path inside the data directory")
+            raise StorageError(f"{path!r} is not a path inside the data directory")
         parent_path, _, name = path.rpartition("/")
         directory = self.directory(parent_path)
         if directory is None:
@@ -397,7 +397,7 @@ class SimDisk:
         node = directory.entries.get(name)
         if create:
             if node is not None:
-                raise StorageError(f"cannot create {path}: it exists already")
+                raise StorageError(f"cannot create {path}: it already exists")
             node = FileNode()
             directory.change("", name, node)
         if node is None:

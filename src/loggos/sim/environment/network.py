@@ -327,7 +327,7 @@ class SimNetwork:
         """Listen on a Unix socket, which is simulated as a port that is looked up by its path."""
         served = self._local.get((incarnation.host, path))
         if served is not None and served.is_open and not served.incarnation.dead:
-            raise OSError(errno.EADDRINUSE, f"a process already serves at {path} of host {incarnation.host}")
+            raise OSError(errno.EADDRINUSE, f"another process is listening at {path} of host {incarnation.host}")
         server = self._local[incarnation.host, path] = self.listen(incarnation, "", 0, factory)
         return server
 
