@@ -15,7 +15,7 @@ from loggos.storage import identity as identities
 
 def make_directory(data: Path, has_journal: bool) -> None:
     identity = identities.Identity(
-        cell="c", node=NodeId(1), incarnation=RECOVERED_INCARNATION, voters=[1, 2, 3], has_journal=has_journal
+        cluster="c", node=NodeId(1), incarnation=RECOVERED_INCARNATION, voters=[1, 2, 3], has_journal=has_journal
     )
     (data / identities.PATH).write_bytes(identities.encode(identity))
     for name in ("snapshots/1.snap", "data/blocks/7", *(["journal/1.log"] if has_journal else [])):

@@ -235,4 +235,4 @@ def test_a_follower_that_lost_what_it_held_in_memory_makes_progress_again() -> N
     peer.backoff_ms = 1_600
     peer.held = Slot(3)
     peer.record_reply(30)
-    assert peer.backoff_ms == 0 and peer.patient_ms == 30
+    assert peer.backoff_ms == 0 and peer.waiting_since_ms == 30

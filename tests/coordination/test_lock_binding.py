@@ -19,7 +19,7 @@ NOW = Stamps(1, 1, BIND_LEVEL)
 
 
 def heard(outcome: Outcome, *kinds: events.EventType) -> list[Event]:
-    return list(CoordinationStateMachine.events(outcome, kinds or CoordinationStateMachine.MAKES))
+    return list(CoordinationStateMachine.events(outcome, kinds or CoordinationStateMachine.EMITS))
 
 
 def test_binding_fails_unless_that_very_node_is_there() -> None:
@@ -98,7 +98,7 @@ def test_what_is_gone_is_heard_in_order_whatever_removed_it() -> None:
 
 @pytest.mark.parametrize("event", [LockBound(b"/a", 5, b"\xff"), LockReleased(b"/a", 2**62), SessionEnded(2**62)])
 def test_every_kind_crosses_a_socket(event: Event) -> None:
-    assert events.decoder(CoordinationStateMachine.MAKES)(events.encode(event)) == event
+    assert events.decoder(CoordinationStateMachine.EMITS)(events.encode(event)) == event
 
 
 def test_a_signature_tells_what_a_kind_means() -> None:

@@ -134,8 +134,8 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "consensus/progress.py",
         "Peer.note_answer",
-        "self.furthest, self.patient_ms, self.backoff_ms = furthest, now_ms, 0",
-        "self.furthest, self.patient_ms, self.backoff_ms = furthest, now_ms, 1",
+        "self.furthest, self.waiting_since_ms, self.backoff_ms = furthest, now_ms, 0",
+        "self.furthest, self.waiting_since_ms, self.backoff_ms = furthest, now_ms, 1",
         "Anything up to RETRANSMIT_MS is as good as none: that is waited in any case.",
     ),
     Argued(
@@ -204,7 +204,7 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "consensus/core.py",
         "Core.__init__",
-        "self.leader_heard_ms = now_ms",
+        "self.leader_contact_ms = now_ms",
         "pass",
         "Looked at only while a leader is known, and whoever makes one known sets it.",
     ),

@@ -81,7 +81,7 @@ class Ledger:
     """Adds up: `name=amount`, several joined by ';', each one operation. Negative amounts are refused with code -1."""
 
     ID = LEDGER
-    MAKES: tuple[EventType, ...] = (Booked,)
+    EMITS: tuple[EventType, ...] = (Booked,)
     slice_items = 50
 
     def __init__(self) -> None:
@@ -145,8 +145,8 @@ class Echo(Ledger):
     """A ledger of its own that also hears the first one."""
 
     ID = ECHO
-    MAKES = ()
-    HEARS: tuple[EventType, ...] = (Booked,)
+    EMITS = ()
+    CONSUMES: tuple[EventType, ...] = (Booked,)
 
     def __init__(self) -> None:
         super().__init__()

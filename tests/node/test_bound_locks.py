@@ -20,8 +20,8 @@ from tests.node.kit import LEDGER, Cell, CellNode, Ledger, OutcomeJson, Stepping
 class Producers(Ledger):
     """Who holds which lock, by what it hears."""
 
-    MAKES = ()
-    HEARS: Collection[EventType] = (LockBound, LockReleased)
+    EMITS = ()
+    CONSUMES: Collection[EventType] = (LockBound, LockReleased)
 
     def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
         if isinstance(event, LockBound):

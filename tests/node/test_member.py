@@ -230,7 +230,7 @@ async def began(cell: Cell) -> None:
 
 def founding(node: CellNode) -> int:
     assert node.member is not None
-    return node.member.mesh.hello.founding
+    return node.member.mesh.hello.cluster_id
 
 
 def identity_file(host: SimHost) -> FileNode:

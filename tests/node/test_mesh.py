@@ -35,7 +35,7 @@ BAD: dict[str, tuple[bytes, str]] = {
     "half a hello": (said(FrameType.HELLO, b"{"), "cannot decode the hello"),
     "another version": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, protocol=9))), "peer protocol 9"),
     "another cell": (
-        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, cell="other"))),
+        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, cluster="other"))),
         "belongs to cluster 'other'",
     ),
     "a stranger": (said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, node=9))), "node 9 is not in"),
@@ -45,7 +45,7 @@ BAD: dict[str, tuple[bytes, str]] = {
         "configure the same voters on all nodes",
     ),
     "another cell of the same name": (
-        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, founding=99))),
+        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, cluster_id=99))),
         "a different cluster named 'kit'",
     ),
     "an unknown standing": (

@@ -316,7 +316,7 @@ def test_the_plain_way_stays_where_another_machine_hears_of_coordination() -> No
     """What is plainest makes no events."""
     told = Told()
     hearer = Echo()
-    hearer.HEARS = CoordinationStateMachine.MAKES
+    hearer.CONSUMES = CoordinationStateMachine.EMITS
     registry, session = registry_with(told, CountingRegistry, hearer)
     registry.apply(Slot(3), sets(session, OTHER, ME))
     assert isinstance(registry, CountingRegistry) and registry.plainly == 2 and hearer.heard == []

@@ -168,9 +168,9 @@ def test_events_are_made_only_where_another_machine_hears_them() -> None:
             raise AssertionError("nobody hears")
 
     class Alone(Silent):
-        HEARS = (Booked,)
+        CONSUMES = (Booked,)
 
-    for machines in ([Silent()], [Silent(), type("Other", (Echo,), {"HEARS": (LockReleased,)})()], [Alone()]):
+    for machines in ([Silent()], [Silent(), type("Other", (Echo,), {"CONSUMES": (LockReleased,)})()], [Alone()]):
         StateMachineRegistry(machines, lambda origin, epoch: False).apply(Slot(1), batch((LEDGER, ME, b"a=1")))
 
 

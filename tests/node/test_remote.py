@@ -455,7 +455,7 @@ class Raw(asyncio.Protocol):
 def opened(**changes: Any) -> bytes:
     machine = changes.pop("machine", LEDGER)
     machines = changes.pop("machines", (Subscription(machine, True, True, changes.pop("hears", ())),))
-    fields = {"protocol": PROTOCOL, "cell": "kit", "name": "raw", "machines": machines, "seen": 0, **changes}
+    fields = {"protocol": PROTOCOL, "cluster": "kit", "name": "raw", "machines": machines, "seen": 0, **changes}
     return b"".join(frame(RemoteFrameType.OPEN, msgspec.json.encode(OpenRequest(**fields))))
 
 
@@ -471,7 +471,7 @@ HOSTILE = {
     "no opening": (said(RemoteFrameType.PROPOSE, PROPOSE.pack(1, 1), RUN), b"does not begin"),
     "no JSON": (said(RemoteFrameType.OPEN, b"{"), b"greeting"),
     "another version": (opened(protocol=9), b"log protocol 9"),
-    "another cell": (opened(cell="other"), b"belongs to cluster 'other'"),
+    "another cell": (opened(cluster="other"), b"belongs to cluster 'other'"),
     "an unknown machine": (opened(machine=99), b"machine 99"),
     "a second opening": (opened() + opened(), b"sent OPEN"),
     "a frame of the cell": (opened() + said(RemoteFrameType.END), b"sent END"),

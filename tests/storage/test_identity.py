@@ -17,12 +17,12 @@ from loggos.storage.journal import open_journal
 from tests.storage.memory_disk import MemoryDisk, PowerCut
 from tests.storage.test_journal import entry
 
-OURS = Identity(cell="main", node=NodeId(2), incarnation=Incarnation(1), voters=[1, 2, 3], founding=7)
+OURS = Identity(cluster="main", node=NodeId(2), incarnation=Incarnation(1), voters=[1, 2, 3], cluster_id=7)
 
 
 def like(other: Identity | None) -> tuple[object, ...]:
     assert other is not None
-    return (other.cell, other.node, other.incarnation, list(other.voters), other.has_journal, other.is_lost, other.founding)
+    return (other.cluster, other.node, other.incarnation, list(other.voters), other.has_journal, other.is_lost, other.cluster_id)
 
 
 def test_what_is_written_is_loaded_after_a_power_cut() -> None:
@@ -134,7 +134,7 @@ def test_an_identity_without_a_founding_is_of_a_cell_that_began_before_there_wer
         old = b'{"cell":"main","node":2,"incarnation":1,"voters":[1,2,3],"has_journal":true,"is_lost":false,"format":1,'
         await files.write_new(disk, "identity.json", whole(old))
         found = await identity.load(disk)
-        assert found is not None and found.founding == identity.LEGACY_CLUSTER_ID
+        assert found is not None and found.cluster_id == identity.LEGACY_CLUSTER_ID
         await identity.write(disk, found)
         assert like(await identity.load(disk)) == like(found)
 

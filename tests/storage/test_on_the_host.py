@@ -16,7 +16,7 @@ from loggos.storage.journal import open_journal
 from loggos.storage.snapshots import SnapshotStore
 from tests.storage.test_journal import SEGMENT_BYTES, entry, state
 
-OURS = Identity(cell="main", node=NodeId(1), incarnation=Incarnation(1), voters=[1])
+OURS = Identity(cluster="main", node=NodeId(1), incarnation=Incarnation(1), voters=[1])
 
 
 def test_a_life_on_a_real_disk(tmp_path: Path) -> None:

@@ -61,7 +61,7 @@ class CountedFile(MemoryFile):
 def test_every_file_is_closed_again() -> None:
     async def main() -> None:
         disk = CountingDisk()
-        await identity.write(disk, identity.Identity(cell="c", node=NodeId(1), incarnation=Incarnation(1), voters=[1]))
+        await identity.write(disk, identity.Identity(cluster="c", node=NodeId(1), incarnation=Incarnation(1), voters=[1]))
         assert await identity.load(disk) is not None and disk.open_files == 0
         journal = await with_many_segments(disk)
         assert journal.segments > 2 and disk.open_files == 1, "the current segment"
@@ -93,7 +93,7 @@ def test_what_is_set_aside_is_durable_in_its_new_place_before_it_is_gone_from_th
     async def main() -> None:
         disk = MemoryDisk()
         await (await with_many_segments(disk)).close()
-        ours = identity.Identity(cell="c", node=NodeId(1), incarnation=Incarnation(1), voters=[1])
+        ours = identity.Identity(cluster="c", node=NodeId(1), incarnation=Incarnation(1), voters=[1])
         disk.operations.clear()
         await identity.quarantine_damaged(disk, ours)
         synced = [path for what, path in disk.operations if what == "sync_dir"]
@@ -356,7 +356,7 @@ def test_the_checksum_of_an_identity_is_that_of_its_text_without_it() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         await identity.write(
-            disk, identity.Identity(cell="c", node=NodeId(1), incarnation=Incarnation(2), voters=[1, 2], founding=9)
+            disk, identity.Identity(cluster="c", node=NodeId(1), incarnation=Incarnation(2), voters=[1, 2], cluster_id=9)
         )
         text = (
             b'{"cell":"c","node":1,"incarnation":2,"voters":[1,2],"has_journal":false,"is_lost":false,"founding":9,"format":2,'

@@ -70,7 +70,7 @@ class Reserve(Command, frozen=True, tag=2):
 class TicketMachine(TableStateMachine):
     ID = TICKETS
     LEVEL = 4
-    HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
+    CONSUMES = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
 
     def __init__(self) -> None:
         self.desks: Table[int, Desk] = Table(Desk, lambda desk: desk.number)

@@ -86,7 +86,7 @@ class DataProcessService(NodeService):
         registration = self._context.members.registrations.get((self._context.config.id, KIND))
         return (
             registration is not None
-            and registration.life == self._supervisor.incarnation
+            and registration.incarnation == self._supervisor.incarnation
             and registration.state is RegistrationState.LIVE
         )
 

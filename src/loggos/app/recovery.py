@@ -49,7 +49,7 @@ from loggos.streams.machine import StreamsMachine
 
 logger = logging.getLogger(__name__)
 
-_IDENTITY_FLAGS = {"cell": "--cluster", "node": "--id", "voters": "--voters"}  # by field of the stored identity
+_IDENTITY_FLAGS = {"cluster": "--cluster", "node": "--id", "voters": "--voters"}  # by field of the stored identity
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class RecoverySummary:
 def recover(data: Path, confirm: Callable[[RecoverySummary], bool], **overrides: Any) -> Path | None:
     """Recover a stopped node's data. Return where the old data is kept, or None if `confirm` declined and nothing changed.
 
-    `overrides` may set `cell`, `node` and `voters`, if they should differ from the stored identity or if that is lost. Raises
+    `overrides` may set `cluster`, `node` and `voters`, if they should differ from the stored identity or if that is lost. Raises
     ConfigError if recovery is impossible, for example while the node runs.
     """
     _check_directory(data)

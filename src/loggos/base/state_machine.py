@@ -113,7 +113,7 @@ class TableStateMachine:
     """
 
     ID = 0
-    MAKES: Collection[EventType] = ()
+    EMITS: Collection[EventType] = ()
     slice_items = SNAPSHOT_SLICE_ITEMS  # the maximum number of rows in a chunk
 
     def __init__(self, tables: Sequence[Table[Any, Any]], handlers: Mapping[type[Command], CommandHandler]) -> None:

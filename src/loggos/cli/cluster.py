@@ -165,4 +165,4 @@ def recover(
 
     name = former_cluster if cluster is None else cluster
     voter_ids = None if voters is None else parse_voter_ids(voters)
-    raise typer.Exit(run(data, yes, rejoin, cell=name, node=number, voters=voter_ids))
+    raise typer.Exit(run(data, yes, rejoin, cluster=name, node=number, voters=voter_ids))

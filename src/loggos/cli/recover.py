@@ -34,7 +34,7 @@ def describe(remains: RecoverySummary) -> str:
     """Describe what a data directory holds, and what a recovery from it would lose."""
     identity = remains.identity
     written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(remains.wall_ms / 1000))
-    owner = f"node {identity.node} of cluster {identity.cell!r}"
+    owner = f"node {identity.node} of cluster {identity.cluster!r}"
     lines = [f"This is the data of {owner}: {remains.znodes} znodes, up to operation {remains.index}, written at {written}."]
     lines += [f"Not all of it can be read: {damage}." for damage in remains.damages]
     others = ", ".join(str(voter) for voter in identity.voters if voter != identity.node)

@@ -145,7 +145,7 @@ class Acceptor(Core):
             self.reset_for_new_leader()
         # This promise is in memory only. No message relies on it before `save_promise` has had it persisted.
         self.promised = ballot
-        self.leader_heard_ms = self.now
+        self.leader_contact_ms = self.now
         self.election_due_ms = self.now + self.election_timeout_ms
 
     # --- hooks ---------------------------------------------------------------------------------------------------------------

@@ -111,7 +111,7 @@ class Core:
         self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
         self.leader = NO_NODE
         self.leader_ballot = NO_BALLOT  # meaningful only while `leader` is set
-        self.leader_heard_ms = now_ms
+        self.leader_contact_ms = now_ms
         self.is_reachable = True  # False while the leader keeps reporting that it receives nothing from this node
         self.unreachable_since_ms: int | None = None  # when the leader first reported that
         self.election_due_ms = now_ms + random(bounds.pre_vote_retry_ms)  # at once: pre-vote protects an existing leader

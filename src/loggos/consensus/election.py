@@ -43,12 +43,12 @@ class VoterPromise:
 class Campaign:
     """One attempt to become leader, from the pre-vote until the last open slot is closed."""
 
-    __slots__ = ("ballot", "best", "first", "grants", "heard_ms", "prepared_ms", "promises")
+    __slots__ = ("ballot", "best", "first", "grants", "contact_ms", "prepared_ms", "promises")
 
     def __init__(self, ballot: Ballot) -> None:
         self.ballot = ballot
         self.prepared_ms: int | None = None  # when phase 1 began; None during the pre-vote
-        self.heard_ms: dict[NodeId, int] = {}  # when each voter last confirmed that it has the Prepare
+        self.contact_ms: dict[NodeId, int] = {}  # when each voter last confirmed that it has the Prepare
         self.grants = 0  # bit set of the voters that granted the pre-vote
         self.first = Slot(0)  # the first slot that the Prepare covers
         self.promises: dict[NodeId, VoterPromise] = {}
@@ -86,8 +86,8 @@ class Election(Learner):
         late_ms = self.now - self.bounds.election_timeout_ms
         if self.node not in campaign.promises or (campaign.prepared_ms or 0) > late_ms:
             return True
-        heard = {node for node, heard_ms in campaign.heard_ms.items() if heard_ms > late_ms}
-        return len(heard | {self.node} | campaign.promises.keys()) >= self.quorum
+        responsive = {node for node, contact_ms in campaign.contact_ms.items() if contact_ms > late_ms}
+        return len(responsive | {self.node} | campaign.promises.keys()) >= self.quorum
 
     def is_campaigning(self) -> bool:
         """Return whether this node is in phase 1 with a ballot that may still win."""
@@ -100,7 +100,7 @@ class Election(Learner):
 
     def has_live_leader(self) -> bool:
         """Return whether a leader is known and has sent a message within the election timeout."""
-        return self.leader != NO_NODE and self.now - self.leader_heard_ms < self.bounds.election_timeout_ms
+        return self.leader != NO_NODE and self.now - self.leader_contact_ms < self.bounds.election_timeout_ms
 
     def on_leader_lost(self) -> None:
         """Start an election, because the leader disconnected or resigned (safety rule 10). Voters start one after another."""
@@ -171,7 +171,7 @@ class Election(Learner):
             return
         if campaign.preparing:
             if message.promised == campaign.ballot:
-                campaign.heard_ms[sender] = self.now
+                campaign.contact_ms[sender] = self.now
         elif message.granted:
             self.count_grant(campaign, sender)
         elif message.promised >= campaign.ballot:

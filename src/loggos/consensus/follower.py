@@ -43,13 +43,13 @@ class Follower(Election):
             self.voted_again_ms = self.now
             self.send_after(sender, Accepted(message.ballot, Slot(message.chosen + 1), last, log.chosen))
 
-    def record_reachability(self, heard: bool) -> None:
+    def record_reachability(self, is_reachable: bool) -> None:
         """Record whether the leader reports that it receives this node's messages.
 
         An unreachable node cannot serve its clients, but it does not disturb the cluster. It still receives heartbeats, so it
         does not campaign, and its votes count if they arrive.
         """
-        if heard:
+        if is_reachable:
             self.is_reachable, self.unreachable_since_ms = True, None
         elif self.unreachable_since_ms is None:
             self.unreachable_since_ms = self.now

@@ -235,7 +235,7 @@ class Leader(Follower):
             peer.incarnation = incarnation
         if not self.is_recently_active(peer):
             peer.reset_timing()
-        peer.heard_ms = self.now
+        peer.contact_ms = self.now
         return peer
 
     def on_heartbeat_reply(self, sender: NodeId, incarnation: Incarnation, message: HeartbeatReply) -> None:
@@ -290,7 +290,7 @@ class Leader(Follower):
             for node in self.other_voters:
                 peer = lead.peers[node]
                 if peer.has_waiters and self.may_count(node, peer):
-                    peer.told = vote.last
+                    peer.leader_vote_sent = vote.last
                     self.send_after(node, vote)
 
     def announce(self, lead: Leadership) -> None:
@@ -298,7 +298,7 @@ class Leader(Follower):
         chosen = lead.announced = self.log.chosen
         news = Accept(lead.ballot, (), chosen)
         for node, peer in lead.peers.items():
-            if peer.has_waiters and min(peer.voted, peer.told, lead.voted) < chosen:
+            if peer.has_waiters and min(peer.voted, peer.leader_vote_sent, lead.voted) < chosen:
                 self.send(node, news)
 
     def peer_has_waiters(self, node: NodeId) -> None:
@@ -324,20 +324,21 @@ class Leader(Follower):
         """Send a heartbeat to every follower. It reports whether the follower has replied recently."""
         lead.heartbeat_due_ms = self.now + self.bounds.heartbeat_ms
         lead.announced = self.log.chosen
-        heard, unreachable = (Heartbeat(lead.ballot, self.log.chosen, self.read_round(), told) for told in (True, False))
+        reachable = Heartbeat(lead.ballot, self.log.chosen, self.read_round(), is_reachable=True)
+        unreachable = reachable._replace(is_reachable=False)
         for node, peer in lead.peers.items():
-            self.send(node, heard if self.is_recently_active(peer) else unreachable)
+            self.send(node, reachable if self.is_recently_active(peer) else unreachable)
 
     def retransmit(self, lead: Leadership) -> None:
         """Resend a bounded run of the open slots that an active follower seems to lack. It fetches chosen slots by itself."""
         bounds = self.bounds
         for node, peer in lead.peers.items():
             wait_ms = self.retransmit_wait_ms(peer)
-            if self.now - peer.patient_ms < wait_ms or not self.is_recently_active(peer):
+            if self.now - peer.waiting_since_ms < wait_ms or not self.is_recently_active(peer):
                 continue
             first = max(peer.held, self.log.chosen) + 1
             if first < lead.next and self.is_in_window(peer, first):
-                peer.patient_ms = self.now
+                peer.waiting_since_ms = self.now
                 peer.backoff_ms = min(2 * wait_ms, bounds.retransmit_backoff_ms)
                 entries = self.log.since(first, lead.next - 1, bounds.retransmit_bytes)
                 self.send(node, Accept(lead.ballot, entries, self.log.chosen))
@@ -353,7 +354,7 @@ class Leader(Follower):
 
     def is_recently_active(self, peer: PeerProgress) -> bool:
         """Return whether the follower has replied within the election timeout."""
-        return self.now - peer.heard_ms < self.bounds.election_timeout_ms
+        return self.now - peer.contact_ms < self.bounds.election_timeout_ms
 
     # --- timers -----------------------------------------------------------------------------------------------------------------
 
@@ -385,12 +386,12 @@ class Leader(Follower):
 
     def has_active_quorum(self, lead: Leadership) -> bool:
         """Check-quorum: return whether a quorum of voters, including this one, has replied within the election timeout."""
-        heard = 1
+        active = 1
         for node in self.other_voters:
             peer = lead.peers[node]
             if self.is_recently_active(peer) and self.may_count(node, peer):
-                heard += 1
-        return heard >= self.quorum
+                active += 1
+        return active >= self.quorum
 
     def may_count(self, node: NodeId, peer: PeerProgress) -> bool:
         """Return whether the peer is a voter in its current incarnation, as far as this node knows."""

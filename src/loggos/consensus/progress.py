@@ -10,26 +10,26 @@ class PeerProgress:
     """The progress of one follower, as tracked by the leader."""
 
     __slots__ = (
-        "has_waiters", "backoff_ms", "chosen", "furthest", "heard_ms", "held", "incarnation", "patient_ms", "read_round", "timed",
-        "told", "took_ms", "vote_timed", "vote_took_ms", "voted",
+        "backoff_ms", "chosen", "contact_ms", "furthest", "has_waiters", "held", "incarnation", "leader_vote_sent", "read_round",
+        "timed", "took_ms", "vote_timed", "vote_took_ms", "voted", "waiting_since_ms",
     )  # fmt: skip
 
     def __init__(self, now_ms: int) -> None:
         self.incarnation = Incarnation(0)  # the incarnation that last replied
-        self.heard_ms = now_ms
+        self.contact_ms = now_ms
         self.chosen = NO_SLOT
         self.held = NO_SLOT  # the follower holds everything up to this slot, though perhaps not durably yet
         self.read_round = 0
         self.voted = NO_SLOT  # the follower's disk has everything up to this slot
         self.vote_took_ms = 0  # a decaying maximum of its recent write times, including the round trip
         self.has_waiters = True  # the follower has clients waiting for chosen entries, as far as the leader knows
-        self.patient_ms = now_ms  # start of the retransmission timer: the last send, retransmission or progress
+        self.waiting_since_ms = now_ms  # start of the retransmission timer: the last send, retransmission or progress
         self.reset_timing()
 
     def reset_timing(self) -> None:
         """Forget the measured response times and the furthest progress. What the follower had only in memory may be lost."""
         self.furthest = NO_SLOT  # the furthest slot that it has reported since the reset
-        self.told = NO_SLOT  # the leader's own votes up to this slot are sent to it once they are durable
+        self.leader_vote_sent = NO_SLOT  # the leader's own votes up to this slot are sent once they are durable
         self.backoff_ms = 0  # grows with each retransmission that has no effect
         self.timed: tuple[Slot, int] | None = None  # a slot and its send time, for measuring the response time
         self.took_ms = 0  # a decaying maximum of recent response times; a reply may precede the follower's write
@@ -37,7 +37,7 @@ class PeerProgress:
 
     def record_sent(self, upto: Slot, now_ms: int) -> None:
         """Record that entries up to `upto` were sent for the first time."""
-        self.patient_ms = now_ms
+        self.waiting_since_ms = now_ms
         if self.timed is None:
             self.timed = upto, now_ms
         if self.vote_timed is None:
@@ -55,7 +55,7 @@ class PeerProgress:
         furthest = max(self.held, self.chosen)
         if furthest <= self.furthest:
             return
-        self.furthest, self.patient_ms, self.backoff_ms = furthest, now_ms, 0
+        self.furthest, self.waiting_since_ms, self.backoff_ms = furthest, now_ms, 0
         if self.timed is not None and self.timed[0] <= furthest:
             self.took_ms = max(now_ms - self.timed[1], self.took_ms * 3 // 4)
             self.timed = None

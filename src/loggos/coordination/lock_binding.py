@@ -19,7 +19,7 @@ from loggos.coordination.commands import BIND_LEVEL, DELETED, Outcome, decode_bi
 from loggos.coordination.tree import Tree
 from loggos.coordination.zookeeper.codec import MARSHALLING_ERROR, NO_NODE, OK, UNIMPLEMENTED
 
-MAKES: Final = (LockBound, LockReleased, SessionEnded)
+EMITS: Final = (LockBound, LockReleased, SessionEnded)
 
 
 class BindOutcome(Outcome):

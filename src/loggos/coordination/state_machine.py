@@ -69,7 +69,7 @@ class CoordinationStateMachine:
     """The tree and the sessions. Only applying and restoring change them; `tree.nodes` and `sessions` may be read in between."""
 
     ID: Final = commands.MACHINE_ID
-    MAKES: Final = lock_binding.MAKES
+    EMITS: Final = lock_binding.EMITS
     events = staticmethod(lock_binding.events)
     slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many slices
 

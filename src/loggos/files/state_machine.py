@@ -69,7 +69,7 @@ class FilesStateMachine(TableStateMachine):
 
     ID = FILES
     LEVEL = 4
-    HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
+    CONSUMES = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
 
     BLOCKS: ClassVar[type[BlockManager]] = BlockManager
     TREE: ClassVar[type[InodeTree]] = InodeTree

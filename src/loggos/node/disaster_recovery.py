@@ -76,7 +76,9 @@ def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot
 def new_identity(old: Identity, entropy: Entropy) -> Identity:
     """Return this node's identity in the recovered cluster, with a fresh cluster id."""
     cluster_id = FIRST_CLUSTER_ID + entropy.below(1 << CLUSTER_ID_BITS)
-    return msgspec.structs.replace(old, incarnation=RECOVERED_INCARNATION, founding=cluster_id, has_journal=False, is_lost=False)
+    return msgspec.structs.replace(
+        old, incarnation=RECOVERED_INCARNATION, cluster_id=cluster_id, has_journal=False, is_lost=False
+    )
 
 
 async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, identity: Identity, floor: RecoveryFloor) -> None:

@@ -168,7 +168,7 @@ class ClusterMember:
             await self._quarantine(self._identity(self._fresh_incarnation(), NO_CLUSTER_ID), damage)
             self._mark_lost()
             return None
-        if identity is not None and identity.founding == NO_CLUSTER_ID:
+        if identity is not None and identity.cluster_id == NO_CLUSTER_ID:
             if await identities.has_data(self.env.disk):
                 await self._quarantine(identity, DamageError(identities.PATH, 0, "moving the damaged data aside was interrupted"))
             self._mark_lost()
@@ -193,7 +193,7 @@ class ClusterMember:
         standing = BootstrapState.ESTABLISHED
         if self._is_fresh(found):
             standing = BootstrapState.FRESH if found.reader is None else BootstrapState.RECOVERED
-        return self._hello(standing, found.identity.incarnation, found.identity.founding)
+        return self._hello(standing, found.identity.incarnation, found.identity.cluster_id)
 
     def _is_fresh(self, found: _DataDirectory) -> bool:
         """Return whether this is an initial voter that has not promised or accepted anything."""
@@ -253,7 +253,7 @@ class ClusterMember:
         if len(self._voters) == 1:
             raise error
         await self._quarantine(identity, error)
-        return await self._open_new(self._identity(self._fresh_incarnation(), identity.founding))
+        return await self._open_new(self._identity(self._fresh_incarnation(), identity.cluster_id))
 
     def _has_lost_journal(self, found: _DataDirectory) -> bool:
         return found.recovered.is_fresh or found.identity.is_lost
@@ -270,7 +270,7 @@ class ClusterMember:
     def _identity(self, incarnation: Incarnation, cluster_id: int) -> Identity:
         voters = [int(node) for node in self._voters]
         return Identity(
-            cell=self.config.cluster, node=self.config.node, incarnation=incarnation, voters=voters, founding=cluster_id
+            cell=self.config.cluster, node=self.config.node, incarnation=incarnation, voters=voters, cluster_id=cluster_id
         )
 
     # --- bootstrap --------------------------------------------------------------------------------------------------------------
@@ -291,7 +291,9 @@ class ClusterMember:
         lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.standing == BootstrapState.LOST]
         awaited: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
         if not missing and not lost:
-            named = ", ".join(f"node {n} has {hello.founding:x}" for n, hello in sorted(self._hellos.items()) if hello.founding)
+            named = ", ".join(
+                f"node {n} has {hello.cluster_id:x}" for n, hello in sorted(self._hellos.items()) if hello.cluster_id
+            )
             awaited["why"] = f"no majority of the {len(self._voters)} voters has the same cluster id: {named or 'none has one'}"
         if not missing:
             awaited["mend"] = DATA_LOSS_HINT
@@ -304,7 +306,7 @@ class ClusterMember:
         """
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
         connected = [hello for hello in others if hello is not None]
-        named = Counter([hello.founding for hello in connected if hello.founding])
+        named = Counter([hello.cluster_id for hello in connected if hello.cluster_id])
         is_lost = self.mesh.hello.standing == BootstrapState.LOST
         if (
             is_lost
@@ -440,9 +442,9 @@ class ClusterMember:
 
     def client_addresses(self) -> dict[NodeId, str]:
         """Return each node's client address as reported in its hello, or "" if no hello has arrived."""
-        heard = {node: hello.client for node, hello in self._hellos.items()}
-        heard[self.config.node] = self.config.client_address
-        return {node: heard.get(node, "") for node in self.config.peer_addresses()}
+        addresses = {node: hello.client for node, hello in self._hellos.items()}
+        addresses[self.config.node] = self.config.client_address
+        return {node: addresses.get(node, "") for node in self.config.peer_addresses()}
 
     def disconnected_peers(self) -> list[int]:
         """Return the ids of the nodes that this one is not connected to."""
@@ -478,7 +480,7 @@ class ClusterMember:
 
     def peer_lost(self, node: NodeId) -> None:
         hello = self._hellos.get(node)
-        if hello is not None and (hello.standing not in HAVE_IDENTITIES or not self.mesh.hello.founding):
+        if hello is not None and (hello.standing not in HAVE_IDENTITIES or not self.mesh.hello.cluster_id):
             del self._hellos[node]  # it may return with another identity; during bootstrap only connected peers count
         if self.replica is not None:
             self.replica.peer_lost(node)

@@ -392,7 +392,7 @@ class PeerMesh:
 
     def is_foreign(self, hello: Hello) -> bool:
         """Return whether the hello has another cluster id. If either id is unknown, it does not."""
-        return bool(hello.founding and self.hello.founding) and hello.founding != self.hello.founding
+        return bool(hello.cluster_id and self.hello.cluster_id) and hello.cluster_id != self.hello.cluster_id
 
     def check_hello(self, hello: Hello) -> None:
         """Raise PeerError if the peer is not a compatible member of this cluster."""
@@ -401,13 +401,17 @@ class PeerMesh:
             raise PeerError(
                 f"node {hello.node} speaks peer protocol {hello.protocol}, this node {PROTOCOL}: run the same Loggos version"
             )
-        if hello.cell != mine.cell:
-            raise PeerError(f"node {hello.node} belongs to cluster {hello.cell!r}, not {mine.cell!r}: check its configuration")
+        if hello.cluster != mine.cluster:
+            raise PeerError(
+                f"node {hello.node} belongs to cluster {hello.cluster!r}, not {mine.cluster!r}: check its configuration"
+            )
         if hello.node not in self.links:
             raise PeerError(f"node {hello.node} is not in this node's configuration: add it to voters or learners")
         if self.is_foreign(hello):
             self.owner.peer_foreign(NodeId(hello.node))
-            raise PeerError(f"node {hello.node} belongs to a different cluster named {mine.cell!r}: check both data directories")
+            raise PeerError(
+                f"node {hello.node} belongs to a different cluster named {mine.cluster!r}: check both data directories"
+            )
         if hello.voters != mine.voters:
             raise PeerError(
                 f"node {hello.node} has voters {hello.voters}, this node {mine.voters}: configure the same voters on all nodes"

@@ -122,7 +122,7 @@ class EventSource(Protocol):
     """A state machine that emits events."""
 
     @property
-    def MAKES(self) -> Collection[EventType]:
+    def EMITS(self) -> Collection[EventType]:
         """The event types that it emits."""
 
     def events(self, outcome: Any, kinds: Collection[EventType]) -> Iterable[Event]:
@@ -137,7 +137,7 @@ class EventConsumer(Protocol):
     """A state machine that consumes the events of others, at the index of the command that emitted them."""
 
     @property
-    def HEARS(self) -> Collection[EventType]:
+    def CONSUMES(self) -> Collection[EventType]:
         """The event types that it consumes."""
 
     def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
@@ -196,10 +196,10 @@ class StateMachineRegistry:
         self.active = frozenset(levels.keys() - self.inactive.keys())
         self._consumers, self._consumed_types = {}, {}
         for machine_id, machine in self.machines.items():
-            for kind in getattr(machine, "HEARS", ()) if machine_id in self.active else ():
+            for kind in getattr(machine, "CONSUMES", ()) if machine_id in self.active else ():
                 self._consumers.setdefault(kind, []).append(cast(EventConsumer, machine))
         for machine_id, machine in self.machines.items():
-            kinds = [kind for kind in getattr(machine, "MAKES", ()) if self._consumers.get(kind, [machine]) != [machine]]
+            kinds = [kind for kind in getattr(machine, "EMITS", ()) if self._consumers.get(kind, [machine]) != [machine]]
             if kinds:
                 self._consumed_types[machine_id] = kinds
 

@@ -347,7 +347,7 @@ class Replica:
             self.engine.admit(node, Incarnation(hello.incarnation))
         self.levels.update(node, hello.known_levels)
         if node in self.engine.membership.voters:
-            self.space.update_peer(node, hello.has_room)
+            self.space.update_peer(node, hello.has_space)
         self.schedule()
 
     def peer_lost(self, node: NodeId) -> None:
@@ -491,7 +491,7 @@ class Replica:
         self.metrics.count("disk_low" if is_low else "disk_room_again")
         reason = {"why": self.space.shortage} if is_low else {}
         self.log("disk nearly full" if is_low else "disk space recovered", free_bytes=free_bytes, **reason)
-        self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, has_room=not is_low))
+        self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, has_space=not is_low))
         self.schedule()
 
     def last_write_found_no_space(self) -> bool:

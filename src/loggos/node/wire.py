@@ -71,19 +71,19 @@ HAVE_IDENTITIES: Final = (BootstrapState.FRESH, BootstrapState.RECOVERED, Bootst
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """The dialler's identity, sent first and again whenever it changes. The field names are JSON keys and must not change."""
+    """The dialler's identity, sent first and again whenever it changes. Its JSON keys must not change."""
 
     protocol: int
-    cell: str
+    cluster: str = msgspec.field(name="cell")
     node: int
     incarnation: int  # 0 while EMPTY
     standing: int
     voters: list[int]
-    founding: int  # the cluster id (storage/identity.py); 0 while EMPTY or LOST
+    cluster_id: int = msgspec.field(name="founding")  # see storage/identity.py; 0 while EMPTY or LOST
     client: str = ""  # its address for ZooKeeper clients, for cluster status; "" if unknown
     levels: tuple[int, int] = (0, 0)  # its oldest and newest feature level; zeros until it has recovered
     asks: bool = False  # it lacks the receiver's hello, and requests it
-    has_room: bool = True  # its disk has more free space than the reserve (disk_space.py)
+    has_space: bool = msgspec.field(default=True, name="has_room")  # more than the reserve is free (disk_space.py)
 
     @property
     def known_levels(self) -> range:

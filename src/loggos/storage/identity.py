@@ -44,15 +44,15 @@ _TEMPORARY: Final = "identity.json.tmp"
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """The identity of one incarnation of a node's data directory. The field names are stored, so they must not change."""
+    """The identity of one incarnation of a node's data directory. The JSON keys are stored, so they must not change."""
 
-    cell: str
+    cluster: str = msgspec.field(name="cell")
     node: NodeId
     incarnation: Incarnation
     voters: Sequence[int]  # the cluster's voters when this identity was written
     has_journal: bool = False  # a journal was created under this identity; if there is none, it was lost
     is_lost: bool = False  # this incarnation's promises were lost, so the node must take another
-    founding: int = LEGACY_CLUSTER_ID  # the cluster id: random, and the same on all nodes
+    cluster_id: int = msgspec.field(default=LEGACY_CLUSTER_ID, name="founding")  # random, and the same on all nodes
     format: int = FORMAT_VERSION
     checksum: int = 0  # CRC-32C of the same text with checksum 0; filled in by `write`
 
@@ -134,9 +134,9 @@ async def repair(disk: Disk, identity: Identity) -> bool:
 
 def _check_matches(identity: Identity, cluster: str | None, node: NodeId | None, voters: Sequence[int] | None) -> None:
     """Raise ConfigError unless the identity has this cluster name, node and voters. None matches anything."""
-    if cluster is not None and identity.cell != cluster:
+    if cluster is not None and identity.cluster != cluster:
         hint = "fix the cluster name or use another directory"
-        raise ConfigError(f"the data directory belongs to cluster {identity.cell!r}, not {cluster!r}: {hint}")
+        raise ConfigError(f"the data directory belongs to cluster {identity.cluster!r}, not {cluster!r}: {hint}")
     if node is not None and identity.node != node:
         raise ConfigError(
             f"the data directory belongs to node {identity.node}, not {node}: fix the node id or use another directory"

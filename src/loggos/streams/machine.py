@@ -27,7 +27,7 @@ class StreamsMachine(TableStateMachine):
 
     ID = STREAMS
     LEVEL = LEVEL
-    HEARS = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
+    CONSUMES = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
 
     GROUPS: ClassVar[type[Groups]] = Groups
 

@@ -140,7 +140,7 @@ def lead_key(lead: Leadership | None) -> Any:
     if lead is None:
         return None
     votes = tuple(sorted(lead.votes.items()))
-    told = tuple((node, peer.voted, peer.told) for node, peer in lead.peers.items())
+    told = tuple((node, peer.voted, peer.leader_vote_sent) for node, peer in lead.peers.items())
     return lead.ballot, lead.next, lead.max_seen, lead.own_slot, votes, lead.voted, told, campaign_key(lead.campaign)
 
 

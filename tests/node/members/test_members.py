@@ -146,7 +146,7 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
             site.world.network.mend(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
             site.world.network.mend(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
         after = await parted.until_live(number)
-        assert after.epoch > before.epoch and after.life == before.life
+        assert after.epoch > before.epoch and after.incarnation == before.incarnation
 
     in_simulation(scenario)
 
@@ -186,7 +186,7 @@ def test_a_part_whose_process_has_ended_is_fenced_at_once() -> None:
         await until(lambda: parted.part(2).state is RegistrationState.FENCED)
         assert parted.part(2).why is FenceReason.ENDED and asyncio.get_running_loop().time() - began < 0.5
         await parted.start_part(2, life=2)
-        assert (await parted.until_live(2)).life == 2
+        assert (await parted.until_live(2)).incarnation == 2
 
     in_simulation(scenario)
 
@@ -205,7 +205,7 @@ def test_what_a_node_ran_before_it_restarted_counts_until_the_next_process_has_i
         await asyncio.sleep(LEASE_S / 2)
         assert parted.part(2) == before
         await parted.start_part(2, life=2)
-        await until(lambda: parted.part(2).life == 2)
+        await until(lambda: parted.part(2).incarnation == 2)
         assert (await parted.until_live(2)).epoch > before.epoch
 
     in_simulation(scenario)

@@ -48,7 +48,7 @@ def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_anew(
 
     def heard(command: Register | ChangeState | Fence) -> tuple[Outcome, list[object]]:
         outcome = driver.run(command.encoded())
-        return outcome, [*machine.events(outcome, MembersStateMachine.MAKES)]
+        return outcome, [*machine.events(outcome, MembersStateMachine.EMITS)]
 
     assert heard(register()) == (Outcome([0], [1]), [])
     assert machine.registrations[1, "data"].state is RegistrationState.STARTING
@@ -66,5 +66,5 @@ def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_anew(
     )
     assert heard(ChangeState(1, "data", 4, RegistrationState.DRAINING, at))[1] == [RegistrationDraining(1, "data", 4)]
     assert heard(Fence(1, "data", 4, FenceReason.ENDED))[1] == [RegistrationFenced(1, "data", 4)]
-    assert (machine.current(1, "data", 4), machine.registrations[1, "data"].why) == (None, FenceReason.ENDED)
+    assert (machine.current(1, "data", 4), machine.registrations[1, "data"].fence_reason) == (None, FenceReason.ENDED)
     assert heard(register(4, life=9)) == (Outcome([0], [9]), []), "nobody need be told twice"

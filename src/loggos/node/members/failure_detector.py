@@ -72,7 +72,7 @@ class FailureDetector(BaseLogListener):
         registration = self._machine.registrations.get((self._node, kind))
         return (
             registration is not None
-            and registration.life == incarnation
+            and registration.incarnation == incarnation
             and registration.is_fenced
             and self._log.leader != NO_NODE
         )
@@ -163,7 +163,9 @@ class FailureDetector(BaseLogListener):
         return [
             registration
             for registration in registrations
-            if registration is not None and not registration.is_fenced and self._exited[registration.kind] == registration.life
+            if registration is not None
+            and not registration.is_fenced
+            and self._exited[registration.kind] == registration.incarnation
         ]
 
     def _fence_exited(self) -> None:

@@ -127,7 +127,7 @@ class RegistrationManager(BaseLogListener):
     def _reconcile(self) -> None:
         """Update `epoch` from the log, and propose the next command if the registration differs from the desired state."""
         registration = self._machine.registrations.get((self._node, self._kind))
-        is_known = registration is not None and registration.life == self._incarnation and not registration.is_fenced
+        is_known = registration is not None and registration.incarnation == self._incarnation and not registration.is_fenced
         epoch = registration.epoch if registration is not None and is_known else 0
         if epoch != self.epoch:
             self.epoch, self._proposed_ms = epoch, -REGISTRATION_RETRY_MS

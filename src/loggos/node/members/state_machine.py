@@ -10,6 +10,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final
 
+from msgspec import field
 from msgspec.structs import replace
 
 from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
@@ -62,17 +63,17 @@ class Location(Record, frozen=True):
 class Registration(Record, frozen=True):
     """One registered process.
 
-    `life` is its incarnation, a random number from its node. `directory` is a random id that its data directory got at creation.
-    The field names are stored in snapshots, so they must not change.
+    `incarnation` is a random number from its node. `directory` is a random id that its data directory got at creation.
+    The encoded field names are stored in snapshots, so they must not change.
     """
 
     node: int
     kind: str
     epoch: int
-    life: int
+    incarnation: int = field(name="life")
     timeout_ms: int
     state: RegistrationState = RegistrationState.STARTING
-    why: FenceReason = FenceReason.NOT
+    fence_reason: FenceReason = field(default=FenceReason.NOT, name="why")
     directory: int = 0
     addresses: tuple[Address, ...] = ()
     place: Location | None = None
@@ -130,7 +131,7 @@ class MembersStateMachine(TableStateMachine):
 
     ID = MEMBERS
     LEVEL = LEVEL
-    MAKES = (RegistrationLive, RegistrationDraining, RegistrationFenced)
+    EMITS = (RegistrationLive, RegistrationDraining, RegistrationFenced)
 
     def __init__(self) -> None:
         self.registrations: Table[RegistrationKey, Registration] = Table(Registration, lambda registration: registration.key)
@@ -179,7 +180,7 @@ class MembersStateMachine(TableStateMachine):
 
     def _fence(self, command: Fence, index: Index, stamps: Stamps) -> int:
         registration = self._require_current(command)
-        self.registrations.put(replace(registration, state=RegistrationState.FENCED, why=command.reason))
+        self.registrations.put(replace(registration, state=RegistrationState.FENCED, fence_reason=command.reason))
         self.emit(RegistrationFenced(registration.node, registration.kind, registration.epoch))
         return 0
 

@@ -81,14 +81,14 @@ class Subscription(msgspec.Struct, frozen=True):
     machine: int
     state: bool  # the process mirrors it, and needs a snapshot first
     replies: bool  # the process wants replies for its own commands
-    hears: tuple[str, ...]  # the sorted signatures of the events that its mirror consumes (base/events.py)
+    event_signatures: tuple[str, ...] = msgspec.field(name="hears")  # sorted; what its mirror consumes (base/events.py)
 
 
 class OpenRequest(msgspec.Struct, frozen=True):
     """The body of OPEN: the subscriber's identity and its subscriptions."""
 
     protocol: int
-    cell: str
+    cluster: str = msgspec.field(name="cell")
     name: str  # for log lines
     machines: tuple[Subscription, ...]
     seen: int  # the index that its mirrors have reached; it is never sent an older state

@@ -203,8 +203,10 @@ class RemoteConnection(asyncio.Protocol):
         if kind is not RemoteFrameType.OPEN:
             raise PeerError("the connection does not begin with an OPEN frame")
         opened, server = decode_greeting(body, OpenRequest), self._server
-        if opened.cell != server.cluster:
-            raise PeerError(f"the subscriber belongs to cluster {opened.cell!r}, not {server.cluster!r}: check its configuration")
+        if opened.cluster != server.cluster:
+            raise PeerError(
+                f"the subscriber belongs to cluster {opened.cluster!r}, not {server.cluster!r}: check its configuration"
+            )
         if not opened.machines:
             raise PeerError("the OPEN frame names no state machine")
         for subscription in opened.machines:
@@ -221,8 +223,8 @@ class RemoteConnection(asyncio.Protocol):
         event_signatures = self._server.event_signatures.get(subscription.machine)
         if event_signatures is None:
             raise PeerError(f"this node does not serve state machine {subscription.machine}: run the same Loggos version")
-        if subscription.state and subscription.hears != event_signatures:
-            differs = sorted({*subscription.hears} ^ {*event_signatures})
+        if subscription.state and subscription.event_signatures != event_signatures:
+            differs = sorted({*subscription.event_signatures} ^ {*event_signatures})
             raise PeerError(
                 f"the events of state machine {subscription.machine} differ in {differs}: run the same Loggos version"
             )

@@ -52,8 +52,8 @@ class StateMachineMirror:
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
         self.level: int = getattr(machine, "LEVEL", OLDEST_LEVEL)
-        self.event_signatures = signatures(getattr(machine, "HEARS", ()))
-        self._decode = decoder(getattr(machine, "HEARS", ()))
+        self.event_signatures = signatures(getattr(machine, "CONSUMES", ()))
+        self._decode = decoder(getattr(machine, "CONSUMES", ()))
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
         return self.machine.restore_steps(chunks)

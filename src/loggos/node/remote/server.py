@@ -188,7 +188,7 @@ class LogServer:
         for machine in machines:
             assert machine in self.codecs, f"state machine {machine} has no codec for its outcomes"
             replica.subscribe(machine, _Relay(self, machine, is_primary=not self.event_signatures))
-            self.event_signatures[machine] = signatures(getattr(replica.registry.machines[machine], "HEARS", ()))
+            self.event_signatures[machine] = signatures(getattr(replica.registry.machines[machine], "CONSUMES", ()))
 
     async def start(self, path: str) -> None:
         """Listen at `path`. Raises OSError if another process listens there, or if the path is too long."""
