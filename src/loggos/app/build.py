@@ -22,9 +22,10 @@ from loggos.coordination.service import CoordinationService
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
+from loggos.node.interfaces import Logger
 from loggos.node.member import ClusterMember, MemberComponents
 from loggos.node.members.state_machine import MembersStateMachine
-from loggos.node.replica import Logger, Replica
+from loggos.node.replica import Replica
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,17 +17,15 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from loggos.base.errors import InternalError
 from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.base.limits import DIGEST_RESEND_MS, SCRUB_EVERY_MS, SCRUB_IDLE_MS, SCRUB_ITEM_MS, SCRUB_PAUSE_MS
 from loggos.base.steps import DigestSteps
 from loggos.node.digests import DIGEST_EVERY, DigestVotes, Verdict
+from loggos.node.interfaces import ReplicaContext
 from loggos.node.wire import DIGEST, FULL_DIGEST, FrameType, frame
-
-if TYPE_CHECKING:
-    from loggos.node.replica import Replica
 
 PREEMPTED: Final = object()
 
@@ -39,6 +37,18 @@ def is_due(before_ms: int, now_ms: int, items: int, least_ms: int = SCRUB_EVERY_
     """
     every_ms = max(least_ms, 1 << (items * SCRUB_ITEM_MS).bit_length())
     return before_ms // every_ms != now_ms // every_ms
+
+
+class CheckerOwner(ReplicaContext, Protocol):
+    """What the checker needs from its replica."""
+
+    stopped: bool
+
+    def fatal(self, error: BaseException) -> None:
+        """Stop this node."""
+
+    def stop_writes(self, reason: str) -> None:
+        """Reject all further writes."""
 
 
 class DigestStream:
@@ -59,7 +69,7 @@ class ConsistencyChecker:
 
     every_ms: int = SCRUB_EVERY_MS  # a power of two; the simulator uses a shorter interval
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: CheckerOwner) -> None:
         self._replica = replica
         node, voters = replica.node, list(replica.engine.membership.voters)
         self.rolling = DigestStream("rolling", FrameType.DIGEST, DIGEST, DigestVotes(node, voters))

@@ -7,21 +7,42 @@ proposal. Without a waiting service, nothing is proposed.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from loggos.base.ids import NO_NODE
+from loggos.base.ids import NO_NODE, NodeId, Stamps
 from loggos.base.limits import LEVEL_REQUEST_MS
 from loggos.node.batch import encode_batch
+from loggos.node.disk_space import DiskSpaceMonitor
+from loggos.node.feature_levels import ClusterLevels
+from loggos.node.interfaces import ReplicaContext
+from loggos.node.outbox import Outbox
 from loggos.node.wire import EPOCH, FrameType, frame
 
-if TYPE_CHECKING:
-    from loggos.node.replica import Replica
+
+class ActivatorOwner(ReplicaContext, Protocol):
+    """What the activator needs from its replica."""
+
+    levels: ClusterLevels
+    outbox: Outbox
+    space: DiskSpaceMonitor
+    writes_stopped: str
+
+    @property
+    def leader(self) -> NodeId:
+        """The leader that accepts proposals, or 0."""
+
+    @property
+    def level(self) -> int:
+        """The active feature level."""
+
+    def stamp(self) -> Stamps:
+        """Return the stamps for the next batch."""
 
 
 class FeatureActivator:
     """Triggers the move to a higher feature level for one replica."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ActivatorOwner) -> None:
         self._replica = replica
         self._requested_s = float("-inf")
 

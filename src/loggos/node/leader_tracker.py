@@ -7,19 +7,24 @@ leader or the connection to the leader breaks, the outcome of pending proposals 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from loggos.base.ids import NO_NODE, NodeId
 from loggos.consensus.types import Status
+from loggos.node.interfaces import ReplicaContext
+from loggos.node.outbox import Outbox
 
-if TYPE_CHECKING:
-    from loggos.node.replica import Replica
+
+class TrackerOwner(ReplicaContext, Protocol):
+    """What the tracker needs from its replica."""
+
+    outbox: Outbox
 
 
 class LeaderTracker:
     """One replica's view of the leader."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: TrackerOwner) -> None:
         self._replica = replica
         self.status = replica.engine.status()  # the status that this node acts on
         self._pending_status: Status | None = None  # reported by the engine and not yet acted on

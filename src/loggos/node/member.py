@@ -39,10 +39,11 @@ from loggos.consensus.types import HardState, Membership, RestoredState, Voter
 from loggos.node import replay
 from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import RECOVERED_INCARNATION
+from loggos.node.interfaces import Engine, Logger
 from loggos.node.metrics import Metrics
 from loggos.node.peers import PeerMesh
 from loggos.node.registry import StateMachine, StateMachineRegistry
-from loggos.node.replica import Engine, Logger, Replica
+from loggos.node.replica import Replica
 from loggos.node.snapshots.meta import decode_meta
 from loggos.node.storage_sizes import StorageSizes, check_free_space, fit_to_volume
 from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL, BootstrapState, FrameType, Hello

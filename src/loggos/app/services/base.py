@@ -22,11 +22,12 @@ from loggos.base.interfaces import Environment, Priority
 from loggos.base.limits import CONNECTIONS_MAX
 from loggos.base.state_machine import Command, Outcome, TableStateMachine
 from loggos.node.config import NodeConfig
+from loggos.node.interfaces import Logger
 from loggos.node.members.registration import RegistrationManager
 from loggos.node.members.state_machine import Address, MembersStateMachine
 from loggos.node.metrics import Metrics, MetricSet
 from loggos.node.registry import StateMachine
-from loggos.node.replica import Logger, Replica
+from loggos.node.replica import Replica
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster
     from loggos.app.lock_binding import LockBinder

@@ -7,16 +7,13 @@ Afterwards the journal is truncated up to the oldest snapshot that is kept.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from loggos.base.errors import OutOfSpaceError
 from loggos.base.limits import SNAPSHOT_JITTER_STEPS, SNAPSHOT_LOW_DIVISOR
+from loggos.node.interfaces import ReplicaContext
 from loggos.node.snapshots.meta import SnapshotMeta, make_meta
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
-
-if TYPE_CHECKING:
-    from loggos.node.replica import Replica
 
 
 class SnapshotCreator:
@@ -27,7 +24,7 @@ class SnapshotCreator:
     disk, at the same time.
     """
 
-    def __init__(self, replica: Replica, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
+    def __init__(self, replica: ReplicaContext, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
         self._replica, self._journal, self._store, self._every_bytes = replica, journal, store, journal_bytes
         self._task: asyncio.Task[None] | None = None
         self._mark = journal.bytes_written  # the journal's byte count at the newest snapshot

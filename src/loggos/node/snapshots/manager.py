@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from loggos.base.ids import NodeId
 from loggos.node.snapshots.creator import SnapshotCreator
-from loggos.node.snapshots.receiver import SnapshotReceiver
+from loggos.node.snapshots.receiver import ReceiverOwner, SnapshotReceiver
 from loggos.node.snapshots.sender import SnapshotSender
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
-
-if TYPE_CHECKING:
-    from loggos.node.replica import Replica
 
 
 class SnapshotManager:
     """Passes the replica's ticks and connection events to its snapshot creator, sender and receiver."""
 
-    def __init__(self, replica: Replica, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
+    def __init__(self, replica: ReceiverOwner, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
         self.creator = SnapshotCreator(replica, journal, store, journal_bytes)
         self.sender = SnapshotSender(replica, store, self.creator)
         self.receiver = self.make_receiver(replica, store)
 
-    def make_receiver(self, replica: Replica, store: SnapshotStore) -> SnapshotReceiver:
+    def make_receiver(self, replica: ReceiverOwner, store: SnapshotStore) -> SnapshotReceiver:
         """Create the receiver. Tests override this to substitute a faulty one."""
         return SnapshotReceiver(replica, store)
 

@@ -11,18 +11,32 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from loggos.base.errors import OutOfSpaceError, PeerError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_CHUNKS_AHEAD, SNAPSHOT_TRANSFER_STALL_MS, SNAPSHOT_YIELD_MS
 from loggos.base.steps import run_steps_on_chunks
+from loggos.node.interfaces import ReplicaContext
+from loggos.node.leader_tracker import LeaderTracker
+from loggos.node.log_tail import LogTail
 from loggos.node.snapshots.meta import decode_meta
 from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
 from loggos.storage.snapshots import SnapshotStore, SnapshotWriter
 
-if TYPE_CHECKING:
-    from loggos.node.replica import Replica
+
+class ReceiverOwner(ReplicaContext, Protocol):
+    """What the receiver needs from its replica."""
+
+    tail: LogTail
+    leader_tracker: LeaderTracker
+
+    @property
+    def leader(self) -> NodeId:
+        """The leader that accepts proposals, or 0."""
+
+    def log_level_change(self) -> bool:
+        """Log the feature level if it has changed."""
 
 
 class IncomingSnapshot:
@@ -40,7 +54,7 @@ class IncomingSnapshot:
 class SnapshotReceiver:
     """Receives and installs snapshots for one replica."""
 
-    def __init__(self, replica: Replica, store: SnapshotStore) -> None:
+    def __init__(self, replica: ReceiverOwner, store: SnapshotStore) -> None:
         self._replica, self._store = replica, store
         self.incoming: IncomingSnapshot | None = None
         self._stopped = False

@@ -7,7 +7,7 @@ until the receiver has caught up or stalls. Otherwise the receiver could find th
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.base.limits import (
@@ -17,12 +17,17 @@ from loggos.base.limits import (
     SNAPSHOT_TRANSFER_STALL_MS,
     SNAPSHOT_TRIES_MAX,
 )
+from loggos.node.interfaces import ReplicaContext
+from loggos.node.log_tail import LogTail
 from loggos.node.snapshots.creator import SnapshotCreator
 from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
 from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 
-if TYPE_CHECKING:
-    from loggos.node.replica import Replica
+
+class SenderOwner(ReplicaContext, Protocol):
+    """What the sender needs from its replica."""
+
+    tail: LogTail
 
 
 class _Transfer:
@@ -46,7 +51,7 @@ class _CatchingUp:
 class SnapshotSender:
     """Sends snapshots for one replica, at most one per peer at a time."""
 
-    def __init__(self, replica: Replica, store: SnapshotStore, creator: SnapshotCreator) -> None:
+    def __init__(self, replica: SenderOwner, store: SnapshotStore, creator: SnapshotCreator) -> None:
         self._replica, self._store, self._creator = replica, store, creator
         self._transfers: dict[NodeId, _Transfer] = {}
         self._catching_up: dict[NodeId, _CatchingUp] = {}
