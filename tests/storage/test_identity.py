@@ -91,7 +91,7 @@ def test_an_identity_that_is_missing_beside_data_is_damage(directory: str, name:
         await disk.make_directory(directory)
         assert await identity.load(disk) is None, "an empty directory holds nothing"
         await disk.open(f"{directory}/diary.txt", create=True)
-        with pytest.raises(ConfigError, match=f"{directory}/ in the data directory holds 'diary.txt'"):
+        with pytest.raises(ConfigError, match=f"{directory}/ in the data directory holds the unknown file 'diary.txt'"):
             await identity.load(disk)
         await disk.open(f"{directory}/{name}", create=True)
         with pytest.raises(DamageError, match=f"missing, but {directory}/"):
@@ -109,7 +109,7 @@ def test_an_identity_that_is_gone_is_in_the_journal_wherever_that_ends(batches: 
         older = (await open_journal(disk, segment_bytes=8192)).journal
         for slot in range(1, batches + 1):
             await older.persist(None, [entry(slot, size_bytes=700)], sync=True)
-        with pytest.raises(DamageError, match="missing beside journal/"):
+        with pytest.raises(DamageError, match="missing, but journal/"):
             await identity.load(disk)
         opened = await open_journal(disk, segment_bytes=8192, owner=identity.encode_owner(OURS))
         assert sorted(opened.entries) == list(range(1, batches + 1))

@@ -356,7 +356,7 @@ def test_a_stored_copy_of_a_journal_does_not_confuse_the_next() -> None:
 def test_a_journal_that_must_exist_and_does_not_is_damage() -> None:
     async def main() -> None:
         disk = MemoryDisk()
-        with pytest.raises(DamageError, match="gone"):
+        with pytest.raises(DamageError, match="journal is missing"):
             await open_journal(disk, segment_bytes=SEGMENT_BYTES, must_exist=True)
         await open_journal(disk, segment_bytes=SEGMENT_BYTES)
         await open_journal(disk, segment_bytes=SEGMENT_BYTES, must_exist=True)

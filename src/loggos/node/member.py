@@ -271,7 +271,7 @@ class ClusterMember:
     def _identity(self, incarnation: Incarnation, cluster_id: int) -> Identity:
         voters = [int(node) for node in self._voters]
         return Identity(
-            cell=self.config.cluster, node=self.config.node, incarnation=incarnation, voters=voters, cluster_id=cluster_id
+            cluster=self.config.cluster, node=self.config.node, incarnation=incarnation, voters=voters, cluster_id=cluster_id
         )
 
     # --- bootstrap --------------------------------------------------------------------------------------------------------------
