@@ -25,7 +25,9 @@ class DamageError(StorageError):
 
     def __init__(self, path: str, offset: int, why: str) -> None:
         super().__init__(f"{path} is damaged at byte {offset}: {why}")
-        self.path, self.offset, self.why = path, offset, why
+        self.path = path
+        self.offset = offset
+        self.why = why
 
 
 class OutOfSpaceError(LoggosError):

@@ -91,7 +91,8 @@ class Leases(Generic[Holder]):
             if members is None:
                 members = buckets[bucket] = {}
             members[holder] = None
-        self._buckets, self._bucket_of = buckets, bucket_of
+        self._buckets = buckets
+        self._bucket_of = bucket_of
 
     def drop(self, holder: Holder) -> None:
         """Remove the holder's lease, if it has one."""

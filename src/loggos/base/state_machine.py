@@ -205,7 +205,8 @@ class TableStateMachine:
 
 def _encode_chunk(walk: Iterator[Record], items_max: int, table: int) -> bytearray:
     """Encode a bounded number of the next rows as one chunk. Return an empty chunk when no rows are left."""
-    chunk, count = bytearray(_CHUNK.size), 0
+    chunk = bytearray(_CHUNK.size)
+    count = 0
     encode_into = _ENCODER.encode_into
     for row in walk:
         encode_into(row, chunk, -1)
@@ -228,7 +229,8 @@ def _load_chunks(tables: list[Table[Any, Any]], chunks: Iterator[bytes]) -> Gene
             counts = msgspec.msgpack.decode(memoryview(chunk)[1:], type=list[int])
             yield
             continue
-        table, rows = tables[chunk[0]], decoders[chunk[0]].decode(memoryview(chunk)[1:])
+        table = tables[chunk[0]]
+        rows = decoders[chunk[0]].decode(memoryview(chunk)[1:])
         for first in range(0, len(rows), RESTORE_STEP_ITEMS):
             yield
             for row in rows[first : first + RESTORE_STEP_ITEMS]:

@@ -51,7 +51,8 @@ class ChunkFeed(Iterator[bytes]):
         self._has_ended = True
 
     def __next__(self) -> bytes:
-        chunk, self._chunk = self._chunk, None
+        chunk = self._chunk
+        self._chunk = None
         if chunk is not None:
             return chunk
         if self._has_ended:

@@ -54,7 +54,8 @@ class _Page(Generic[Key, Row]):
     __slots__ = ("rows", "walks")
 
     def __init__(self, rows: dict[Key, Row], walks: int) -> None:
-        self.rows, self.walks = rows, walks
+        self.rows = rows
+        self.walks = walks
 
 
 class SecondaryIndex(Generic[Group, Key]):
@@ -95,7 +96,9 @@ class Table(Generic[Key, Row]):
 
     def __init__(self, kind: type[Row], key: Callable[[Row], Key], page_rows: int = TABLE_PAGE_ROWS) -> None:
         check_immutable(kind)
-        self.kind, self._key, self._page_rows = kind, key, page_rows
+        self.kind = kind
+        self._key = key
+        self._page_rows = page_rows
         self._page_of: dict[Key, _Page[Key, Row]] = {}
         self._pages: list[_Page[Key, Row]] = []
         self._walks = 0
@@ -178,7 +181,8 @@ class Table(Generic[Key, Row]):
         return row
 
     def _copy(self, page: _Page[Key, Row]) -> None:
-        page.rows, page.walks = page.rows.copy(), self._walks
+        page.rows = page.rows.copy()
+        page.walks = self._walks
 
     def _last_page(self) -> _Page[Key, Row]:
         if not self._pages or len(self._pages[-1].rows) >= self._page_rows:
@@ -195,7 +199,8 @@ class Table(Generic[Key, Row]):
                 continue
             page, after = self._pages[first : first + 2]
             if len(page.rows) + len(after.rows) <= self._page_rows // 2:
-                page.rows, page.walks = {**page.rows, **after.rows}, self._walks
+                page.rows = {**page.rows, **after.rows}
+                page.walks = self._walks
                 self._page_of.update(dict.fromkeys(after.rows, page))
                 del self._pages[first + 1]
 
@@ -214,7 +219,9 @@ class Table(Generic[Key, Row]):
 
     def replace_contents(self, other: Table[Key, Row]) -> None:
         """Take over the rows of `other`, which must not be used afterwards. Existing indexes and watches stay valid."""
-        self._page_of, self._pages, self._walks = other._page_of, other._pages, other._walks
+        self._page_of = other._page_of
+        self._pages = other._pages
+        self._walks = other._walks
         for groups, others in zip(self._groups, other._groups, strict=True):
             groups.adopt(others)
         for changed in self._change_sets:

@@ -138,7 +138,8 @@ class Acceptor(Core):
         if ballot != self.leader_ballot or leader != self.leader:
             self.abandon_ballot()
             self.lose_leader()
-            self.leader, self.leader_ballot = leader, ballot
+            self.leader = leader
+            self.leader_ballot = ballot
             self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
             self.election_timeout_ms = self.bounds.election_timeout_ms + self.random(self.bounds.election_jitter_ms)
             self.granted_until_ms = self.now  # the favored candidate has won or no longer matters

@@ -23,5 +23,6 @@ class DiskLag:
     def update(self, own: Slot, chosen: Slot, now_ms: int) -> None:
         """Update the lag, given that the leader's disk has all slots up to `own`. The measurement restarts when it catches up."""
         if own >= self._slot:
-            self._slot, self._since_ms = chosen, now_ms
+            self._slot = chosen
+            self._since_ms = now_ms
         self.late_ms = now_ms - self._since_ms if own < self._slot else 0

@@ -156,9 +156,11 @@ class Election(Learner):
         """Return whether to grant a pre-vote. It is denied if it would disturb a working leader or another candidate."""
         if not self.is_current_voter(sender, incarnation) or message.ballot <= self.promised:
             return False
-        if message.chosen + self.bounds.window_slots < self.log.chosen or message.chosen < self.log.compacted:
+        is_outside_window = message.chosen + self.bounds.window_slots < self.log.chosen
+        if is_outside_window or message.chosen < self.log.compacted:
             return False  # the candidate must catch up first, and this node may campaign instead
-        if self.is_leading() or self.is_campaigning() or (self.has_live_leader() and self.leader != sender):
+        follows_another_leader = self.has_live_leader() and self.leader != sender
+        if self.is_leading() or self.is_campaigning() or follows_another_leader:
             return False
         return self.now >= self.granted_until_ms or self.favored_candidate == sender
 
@@ -211,7 +213,8 @@ class Election(Learner):
         """Count this node's own promise, which has just become durable."""
         campaign = self.campaign
         if campaign is not None and campaign.preparing and campaign.ballot == ballot:
-            campaign.prepared_ms, self.election_due_ms = self.now, self.now + self.bounds.retransmit_ms
+            campaign.prepared_ms = self.now
+            self.election_due_ms = self.now + self.bounds.retransmit_ms
             self.count_own_promise(campaign)
             self.promises_changed(campaign)
 

@@ -154,7 +154,10 @@ class Paxos(ReadBarriers):
             status,
         )
         self.record_pending_write(bool(entries))
-        self.messages, self.messages_after, self.reads_done, self.snapshots_wanted = [], [], [], []
+        self.messages = []
+        self.messages_after = []
+        self.reads_done = []
+        self.snapshots_wanted = []
         self.must_sync = False
         return ready
 
@@ -190,11 +193,14 @@ class Paxos(ReadBarriers):
     def record_pending_write(self, has_entries: bool) -> None:
         """Record what this node may count once the current Ready is durable (safety rule 2)."""
         if has_entries or self.own_promise != NO_BALLOT or self.sent_promise != NO_BALLOT:
-            lead, log = self.lead, self.log
+            lead = self.lead
+            log = self.log
             if lead is not None:
-                ballot, held = lead.ballot, NO_SLOT
+                ballot = lead.ballot
+                held = NO_SLOT
             else:
-                ballot, held = self.leader_ballot, log.held_at(self.leader_ballot)
+                ballot = self.leader_ballot
+                held = log.held_at(self.leader_ballot)
             promises = self.own_promise, self.sent_promise
             self.persists.append(PendingWrite(self.number, *promises, ballot, self.own_votes, held, log.chosen, self.now))
             self.own_promise = self.sent_promise = NO_BALLOT

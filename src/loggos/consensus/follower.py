@@ -50,7 +50,8 @@ class Follower(Election):
         does not campaign, and its votes count if they arrive.
         """
         if is_reachable:
-            self.is_reachable, self.unreachable_since_ms = True, None
+            self.is_reachable = True
+            self.unreachable_since_ms = None
         elif self.unreachable_since_ms is None:
             self.unreachable_since_ms = self.now
         elif self.is_reachable and self.now - self.unreachable_since_ms >= self.bounds.unreachable_grace_ms:

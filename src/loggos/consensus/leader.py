@@ -97,7 +97,8 @@ class Leader(Follower):
         max_seen = max([self.log.chosen, *campaign.best])
         lead = self.lead = Leadership(campaign, first, max_seen, peers, self.now)
         self.role = Role.LEADER
-        self.leader, self.leader_ballot = self.node, campaign.ballot
+        self.leader = self.node
+        self.leader_ballot = campaign.ballot
         self.reset_for_new_leader()
         self.close_open_slots(lead)
 
@@ -316,7 +317,8 @@ class Leader(Follower):
             size += len(entry.payload)
             if run and size > self.bounds.entries_bytes:
                 found.append(tuple(run))
-                run, size = [], len(entry.payload)
+                run = []
+                size = len(entry.payload)
             run.append(entry)
         return [*found, tuple(run)]
 

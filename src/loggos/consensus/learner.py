@@ -132,7 +132,8 @@ class Learner(Acceptor):
         """Deliver one entry and apply any membership change in it. A superseded entry is returned as a no-op."""
         assert entry.slot == self.delivered + 1, (entry.slot, self.delivered)
         self.delivered = entry.slot
-        membership, origin = self.membership, self.origin_applied
+        membership = self.membership
+        origin = self.origin_applied
         if entry.kind is EntryKind.NOOP:
             self.origin_applied = entry.origin
         elif self.is_superseded(entry):
@@ -257,7 +258,8 @@ class Learner(Acceptor):
 
     def answer_fetch(self, to: NodeId, first: Slot) -> None:
         """Send chosen entries from `first` on. Each repeat doubles the time for which further repeats are ignored."""
-        last, bounds = self.answers.get(to), self.bounds
+        last = self.answers.get(to)
+        bounds = self.bounds
         pause_ms = bounds.heartbeat_ms  # less than the requester's timeout, so that its first repeat is answered
         if last is not None and last.first <= first <= last.last:
             pause_ms = min(2 * last.pause_ms, bounds.fetch_backoff_ms)

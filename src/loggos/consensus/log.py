@@ -61,7 +61,8 @@ class SlotLog:
     def held_at(self, ballot: Ballot) -> Slot:
         """Return the end of the unbroken run of entries at `ballot` that follows the chosen prefix. Takes amortised O(1)."""
         if ballot != self._run_ballot or self._run_last < self.chosen:
-            self._run_ballot, self._run_last = ballot, self.chosen
+            self._run_ballot = ballot
+            self._run_last = self.chosen
         while (entry := self.entries.get(Slot(self._run_last + 1))) is not None and entry.ballot == ballot:
             self._run_last = entry.slot
         return self._run_last

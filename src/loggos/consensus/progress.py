@@ -55,7 +55,9 @@ class PeerProgress:
         furthest = max(self.held, self.chosen)
         if furthest <= self.furthest:
             return
-        self.furthest, self.waiting_since_ms, self.backoff_ms = furthest, now_ms, 0
+        self.furthest = furthest
+        self.waiting_since_ms = now_ms
+        self.backoff_ms = 0
         if self.timed is not None and self.timed[0] <= furthest:
             self.took_ms = max(now_ms - self.timed[1], self.took_ms * 3 // 4)
             self.timed = None

@@ -30,7 +30,10 @@ class ReadRound:
     __slots__ = ("asks", "number", "slot", "started_ms")
 
     def __init__(self, number: int, slot: Slot, asks: list[ReadRequest], started_ms: int) -> None:
-        self.number, self.slot, self.asks, self.started_ms = number, slot, asks, started_ms
+        self.number = number
+        self.slot = slot
+        self.asks = asks
+        self.started_ms = started_ms
 
 
 class ReadBarriers(Leader):

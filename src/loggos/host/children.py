@@ -77,7 +77,8 @@ class HostProcessLauncher:
     """Implements `ProcessLauncher` for the process whose data directory is `root`."""
 
     def __init__(self, root: Path, spawner: Spawner) -> None:
-        self._root, self._spawner = root, spawner
+        self._root = root
+        self._spawner = spawner
         self.preforked: PreforkedProcess | None = None  # a child that is waiting for its program
         self._running: dict[HostChildProcess, None] = {}
 
@@ -91,7 +92,8 @@ class HostProcessLauncher:
             "path": os.environ.get("PYTHONPATH"),
         }
         request_line = json.dumps(request).encode() + b"\n"
-        preforked, self.preforked = self.preforked, None
+        preforked = self.preforked
+        self.preforked = None
         if preforked is not None and preforked.directory == path:
             await preforked.begin(request_line)
             return self._started(preforked, directory)

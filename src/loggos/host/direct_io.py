@@ -53,7 +53,8 @@ class DirectBuffer(threading.local):
         """Return the concatenated chunks in page-aligned memory. The result is valid until the next call."""
         if len(chunks) == 1 and is_page_aligned(chunks[0]):
             return chunks[0]
-        memory, at = self.view(size_bytes), 0
+        memory = self.view(size_bytes)
+        at = 0
         for chunk in chunks:
             end = at + len(chunk)
             memory[at:end] = chunk

@@ -77,7 +77,8 @@ class JournalThread:
             self._loop.call_soon(self._hand_over)
 
     def _hand_over(self) -> None:
-        held, self._held = self._held, []
+        held = self._held
+        self._held = []
         for write in held:
             self._queue.put(write)
 

@@ -34,7 +34,8 @@ class EventLog:
     """A callable that writes one event: `log("leader", leader=2)`. Every line includes `node`, unless that is None."""
 
     def __init__(self, path: Path | None, node: int | None, stderr: IO[str] | None = None) -> None:
-        self._path, self._by = path, "" if node is None else f"node={node} "
+        self._path = path
+        self._by = "" if node is None else f"node={node} "
         self._stderr = stderr if stderr is not None else sys.stderr
         self._file: IO[str] | None = None
         self._bytes_max = LOG_FILE_BYTES_MAX
@@ -77,7 +78,9 @@ class _TokenBucket:
     __slots__ = ("at_s", "left", "left_out")
 
     def __init__(self, now_s: float) -> None:
-        self.left, self.at_s, self.left_out = float(LOG_EVENTS_BURST), now_s, 0
+        self.left = float(LOG_EVENTS_BURST)
+        self.at_s = now_s
+        self.left_out = 0
 
     def take(self, now_s: float) -> bool:
         self.left = min(self.left + (now_s - self.at_s) * LOG_EVENTS_PER_S, LOG_EVENTS_BURST)
@@ -98,7 +101,8 @@ class EventHandler(logging.Handler):
 
     def __init__(self, log: Logger, monotonic: Callable[[], float]) -> None:
         super().__init__(logging.INFO)
-        self._log, self._monotonic = log, monotonic
+        self._log = log
+        self._monotonic = monotonic
         self._buckets: dict[str, _TokenBucket] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -119,14 +123,17 @@ class EventHandler(logging.Handler):
         if record.exc_info and record.exc_info[1] is not None:
             fields["error"] = f"{type(record.exc_info[1]).__name__}: {record.exc_info[1]}"
         if bucket.left_out:
-            fields["left_out"], bucket.left_out = bucket.left_out, 0
+            fields["left_out"] = bucket.left_out
+            bucket.left_out = 0
         self._log(kind if is_event else "logged", **fields)
 
 
 @contextmanager
 def capture_logging(log: Logger, monotonic: Callable[[], float]) -> Iterator[None]:
     """Within the block, send this process's logging to `log`: Loggos's from INFO up, and other libraries' from WARNING up."""
-    handler, root, ours = EventHandler(log, monotonic), logging.getLogger(), logging.getLogger("loggos")
+    handler = EventHandler(log, monotonic)
+    root = logging.getLogger()
+    ours = logging.getLogger("loggos")
     level = ours.level
     root.addHandler(handler)
     ours.setLevel(logging.INFO)

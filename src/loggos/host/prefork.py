@@ -24,8 +24,10 @@ class PreforkedProcess:
     """
 
     def __init__(self, pid: int, directory: str, stdin_fd: int, output: int) -> None:
-        self.pid, self.directory = pid, directory
-        self._stdin_fd, self._output = stdin_fd, output
+        self.pid = pid
+        self.directory = directory
+        self._stdin_fd = stdin_fd
+        self._output = output
         self.stdout: asyncio.StreamReader
         self._ended: asyncio.Future[int]
 

@@ -18,7 +18,8 @@ class SyncPool(Generic[File, Outcome]):
     """Calls `sync` for each file on one of `threads` threads. Only one caller may use it at a time."""
 
     def __init__(self, sync: Callable[[File], Outcome], threads: int) -> None:
-        self._sync, self._threads = sync, threads
+        self._sync = sync
+        self._threads = threads
         self._files: SimpleQueue[tuple[int, File] | None] = SimpleQueue()
         self._done: SimpleQueue[tuple[int, Outcome]] = SimpleQueue()
         for number in range(threads):

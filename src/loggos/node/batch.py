@@ -68,7 +68,8 @@ def decode_stamps(payload: bytes) -> Stamps:
 def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
     """Return the runs in `data` from `offset` on. Raises InternalError if one is truncated, which the leader has ruled out."""
     end = len(data)
-    unpack, header_size = RUN_HEADER.unpack_from, RUN_HEADER.size
+    unpack = RUN_HEADER.unpack_from
+    header_size = RUN_HEADER.size
     runs: list[Run] = []
     while offset < end:
         if end - offset < header_size:
@@ -87,7 +88,10 @@ def count_valid_runs(data: Buffer, known_machines: Iterable[int]) -> int:
 
     The leader checks this before it proposes them (safety rule 15).
     """
-    known, offset, end, count = set(known_machines), 0, len(data), 0
+    known = set(known_machines)
+    offset = 0
+    end = len(data)
+    count = 0
     while end - offset >= RUN_HEADER.size:
         machine, _, _, length = RUN_HEADER.unpack_from(data, offset)
         if machine == EXPIRING and length >= EXPIRING_HEADER.size and offset + RUN_HEADER.size < end:

@@ -29,7 +29,9 @@ class BulkFrameReader:
         types: type[IntEnum],
         allocate: Callable[[int], bytearray | memoryview] = bytearray,
     ) -> None:
-        self._sink, self._types, self._allocate = sink, types, allocate
+        self._sink = sink
+        self._types = types
+        self._allocate = allocate
         self.size_max = PEER_FRAME_BYTES_MAX  # checked before a frame's memory is allocated
         self._read_buffer = memoryview(bytearray(REPLICA_READ_BUFFER_BYTES))
         self._partial: memoryview | None = None  # an incomplete frame, or an incomplete header
@@ -47,7 +49,8 @@ class BulkFrameReader:
         self._end += size
         if self._end < len(self._partial):
             return
-        partial, self._partial = self._partial, None
+        partial = self._partial
+        self._partial = None
         if self._size_of(partial) > len(partial):
             self._keep_partial(partial)
         else:

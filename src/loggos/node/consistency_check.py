@@ -55,7 +55,10 @@ class DigestStream:
     """One kind of digest: its wire format, the votes received for it, and this node's latest value."""
 
     def __init__(self, name: str, kind: FrameType, body: struct.Struct, digests: DigestVotes) -> None:
-        self.name, self.kind, self.body, self.digests = name, kind, body, digests
+        self.name = name
+        self.kind = kind
+        self.body = body
+        self.digests = digests
         self.newest: tuple[Slot, int] | None = None
 
     @property
@@ -71,7 +74,8 @@ class ConsistencyChecker:
 
     def __init__(self, replica: CheckerOwner) -> None:
         self._replica = replica
-        node, voters = replica.node, list(replica.engine.membership.voters)
+        node = replica.node
+        voters = list(replica.engine.membership.voters)
         self.rolling = DigestStream("rolling", FrameType.DIGEST, DIGEST, DigestVotes(node, voters))
         self.full = DigestStream("full", FrameType.FULL_DIGEST, FULL_DIGEST, DigestVotes(node, voters))
         self._walk: DigestSteps | None = None  # the scrub in progress
@@ -83,7 +87,8 @@ class ConsistencyChecker:
         registry = self._replica.registry
         if slot % DIGEST_EVERY == 0:
             self._publish(self.rolling, slot, registry.rolling_digest)
-        now_ms, every_ms = registry.stamps.cluster_ms, self.every_ms
+        now_ms = registry.stamps.cluster_ms
+        every_ms = self.every_ms
         if before_ms // every_ms != now_ms // every_ms and is_due(before_ms, now_ms, registry.item_count(), every_ms):
             self._end_walk()  # a scrub that was started at another slot yields to this one, which all nodes compare
             self.scrub()
@@ -106,7 +111,8 @@ class ConsistencyChecker:
 
     def scrub(self) -> None:
         """Start a full digest of the current state, unless it exists already or a scrub or a snapshot is in progress."""
-        registry, newest = self._replica.registry, self.full.newest
+        registry = self._replica.registry
+        newest = self.full.newest
         if self._walk is not None or (newest is not None and newest[0] == registry.slot):
             return
         walk = registry.digest_steps()

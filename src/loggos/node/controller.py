@@ -34,7 +34,11 @@ class Controller(BaseLogListener):
     """
 
     def __init__(self, env: Environment, log: Log, machine: int, tables: Sequence[Table[Any, Any]], plan: PlanFunction) -> None:
-        self._env, self._log, self._machine, self._tables, self._plan = env, log, machine, tables, plan
+        self._env = env
+        self._log = log
+        self._machine = machine
+        self._tables = tables
+        self._plan = plan
         self._watches = [table.watch() for table in tables]
         self._in_flight: dict[bytes, None] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -63,7 +67,8 @@ class Controller(BaseLogListener):
             self._reconcile_in(CONTROLLER_RETRY_MS)
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        became_leader, self._is_leader = is_self and not self._is_leader, is_self
+        became_leader = is_self and not self._is_leader
+        self._is_leader = is_self
         if became_leader:
             self._reconcile_in(0)
 

@@ -38,8 +38,12 @@ class DiskSpaceMonitor:
     """Monitors disk space for one replica. Spawn `run` once. `votes` is True if this node is a voter and so may lead."""
 
     def __init__(self, disk: Disk, owner: SpaceOwner, clock: Clock, reserve_bytes: int, node: NodeId, *, votes: bool) -> None:
-        self._disk, self._owner, self._clock, self.reserve_bytes = disk, owner, clock, reserve_bytes
-        self._node, self._votes = node, votes
+        self._disk = disk
+        self._owner = owner
+        self._clock = clock
+        self.reserve_bytes = reserve_bytes
+        self._node = node
+        self._votes = votes
         self.is_low = False
         self.free_bytes = 0
         self._has_space: dict[NodeId, bool] = {node: True} if votes else {}  # as reported by each connected voter
@@ -56,7 +60,8 @@ class DiskSpaceMonitor:
 
     def _update(self, free_bytes: int) -> None:
         self.free_bytes = free_bytes
-        was_low, self.is_low = self.is_low, self.is_below_reserve(free_bytes) or self._owner.last_write_found_no_space()
+        was_low = self.is_low
+        self.is_low = self.is_below_reserve(free_bytes) or self._owner.last_write_found_no_space()
         if self.is_low != was_low:
             if self._votes:
                 self._has_space[self._node] = not self.is_low

@@ -48,7 +48,8 @@ class FeatureActivator:
 
     def tick(self) -> None:
         """Propose or request an empty batch if that would activate a needed level. Call it while a state machine is inactive."""
-        replica, leader = self._replica, self._replica.leader
+        replica = self._replica
+        leader = self._replica.leader
         needed = self._needed_levels()
         if not needed or leader == NO_NODE or replica.levels.next(replica.level) < min(needed):
             return
@@ -65,7 +66,8 @@ class FeatureActivator:
         return [level for level, listener in listeners if listener is not None and listener.has_waiters()]
 
     def _propose_empty_batch(self) -> None:
-        replica, engine = self._replica, self._replica.engine
+        replica = self._replica
+        engine = self._replica.engine
         is_idle = not replica.outbox.queue and not engine.in_flight()
         if is_idle and engine.can_propose() and not replica.writes_stopped and not replica.space.is_low:
             engine.propose(encode_batch(replica.stamp(), ()))

@@ -37,7 +37,11 @@ class GroupCommit:
     def __init__(
         self, engine: Proposer, outbox: Outbox, clock: Clock, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]
     ) -> None:
-        self._engine, self._outbox, self._clock, self._loop, self._wake = engine, outbox, clock, loop, wake
+        self._engine = engine
+        self._outbox = outbox
+        self._clock = clock
+        self._loop = loop
+        self._wake = wake
         self._proposed_s = 0.0  # when the last slot was proposed
         self._proposed_runs = 0  # the number of runs in that slot; 0 once it is chosen
         self._awaited_runs = 0  # the number of runs that the next slot waits for
@@ -49,7 +53,8 @@ class GroupCommit:
 
     def record_proposal(self) -> None:
         """Record that the queued runs, or as many as fit in a slot, are about to be proposed."""
-        self._proposed_s, self._proposed_runs = self._clock.monotonic(), self._outbox.queue_runs
+        self._proposed_s = self._clock.monotonic()
+        self._proposed_runs = self._outbox.queue_runs
 
     def check_chosen(self) -> None:
         """If the last slot has been chosen, start waiting for the writers that were in it or queued behind it."""

@@ -66,7 +66,8 @@ class LeaderTracker:
             self._change(status)
 
     def _change(self, new: Status) -> None:
-        replica, old = self._replica, self.status
+        replica = self._replica
+        old = self.status
         if new.settled and not old.settled:
             self.begin_term()
         self.status = new
@@ -92,7 +93,8 @@ class LeaderTracker:
 
     def interrupt(self) -> None:
         """Give up on the pending proposals, and notify the services that their outcome is unknown."""
-        has_led, self._has_led = self._has_led, self.status.settled
+        has_led = self._has_led
+        self._has_led = self.status.settled
         if self._replica.outbox.interrupt(has_led):
             self._replica.metrics.count("interruptions")
             for listener in self._replica.registry.listeners.values():

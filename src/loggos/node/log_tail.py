@@ -19,7 +19,8 @@ class LogTail:
     """The sizes of the applied entries in memory, and the pins on them."""
 
     def __init__(self, bytes_max: int, pinned_bytes_max: int = LOG_TAIL_PINNED_BYTES_MAX) -> None:
-        self._bytes_max, self._pinned_bytes_max = bytes_max, pinned_bytes_max
+        self._bytes_max = bytes_max
+        self._pinned_bytes_max = pinned_bytes_max
         self._ends: deque[tuple[Slot, int]] = deque()  # consecutive slots, each with the cumulative bytes up to it
         self._forgotten_bytes = 0
         self._total_bytes = 0

@@ -118,7 +118,9 @@ class ClusterMember:
         components: MemberComponents | None = None,
         handshakes_max: int = PEER_HANDSHAKES_MAX,
     ) -> None:
-        self.config, self.env, self.log = config, env, log
+        self.config = config
+        self.env = env
+        self.log = log
         self.metrics = Metrics()
         self.volume_bytes = 0  # the size of the data directory's volume, measured by `start`
         self.replica: Replica | None = None
@@ -133,7 +135,8 @@ class ClusterMember:
         self._hello_received = asyncio.Event()
         # peers that sent a frame since the last check; None while there is a leader
         self._answering: dict[NodeId, None] | None = None
-        hello, addresses = self._hello(BootstrapState.EMPTY, 0, NO_CLUSTER_ID), config.peer_addresses()
+        hello = self._hello(BootstrapState.EMPTY, 0, NO_CLUSTER_ID)
+        addresses = config.peer_addresses()
         self.mesh = PeerMesh(env, self, hello, addresses, log, self.metrics.count, handshakes_max)
 
     # --- start ---------------------------------------------------------------------------------------------------------------
@@ -187,7 +190,8 @@ class ClusterMember:
         return self.config.peer_addresses()[self.config.node][1]
 
     def _hello(self, standing: BootstrapState, incarnation: int, cluster_id: int) -> Hello:
-        cluster, voters = self.config.cluster, [int(n) for n in self._voters]
+        cluster = self.config.cluster
+        voters = [int(n) for n in self._voters]
         return Hello(PROTOCOL, cluster, self.config.id, incarnation, standing, voters, cluster_id, self.config.client_address)
 
     def _hello_of(self, found: _DataDirectory) -> Hello:
@@ -198,7 +202,8 @@ class ClusterMember:
 
     def _is_fresh(self, found: _DataDirectory) -> bool:
         """Return whether this is an initial voter that has not promised or accepted anything."""
-        recovered, incarnation = found.recovered, found.identity.incarnation
+        recovered = found.recovered
+        incarnation = found.identity.incarnation
         is_empty = not recovered.hard_state.promised and not recovered.entries
         return is_empty and (
             incarnation == RECOVERED_INCARNATION or (incarnation == INITIAL_INCARNATION and found.reader is None)
@@ -376,7 +381,8 @@ class ClusterMember:
         logged: dict[str, Any] | None = None
         while True:
             await asyncio.sleep(NO_LEADER_LOG_MS / 1000)
-            answering, self._answering = self._answering, {} if replica.status.leader == NO_NODE else None
+            answering = self._answering
+            self._answering = {} if replica.status.leader == NO_NODE else None
             if self._answering is None:
                 logged = None
             elif answering is not None and (reason := self._no_leader_fields(replica, answering)) != logged:
@@ -389,7 +395,8 @@ class ClusterMember:
         A node that has lost its own data does not know the others' incarnations and gets no messages, so it reports only itself
         and the missing voters.
         """
-        voters, mine = replica.engine.membership.voters, self.config.node
+        voters = replica.engine.membership.voters
+        mine = self.config.node
         incarnations = {node: hello.incarnation for node, hello in self._hellos.items() if self.mesh.is_up(node)}
         missing = [int(node) for node in voters if node != mine and node not in incarnations]
         if mine in voters and self.mesh.hello.incarnation != voters[mine].incarnation:
@@ -424,14 +431,18 @@ class ClusterMember:
             voters={node: Voter(INITIAL_INCARNATION, Slot(1)) for node in self._voters},
             learners={NodeId(int(name)): Incarnation(0) for name in sorted(self.config.learners, key=int)},
         )
-        slot, origin = Slot(0), Ballot(0)
+        slot = Slot(0)
+        origin = Ballot(0)
         if found.reader is not None:
             meta = decode_meta(found.reader.meta)
-            slot, origin = Slot(meta.slot), Ballot(meta.origin_applied)
+            slot = Slot(meta.slot)
+            origin = Ballot(meta.origin_applied)
             membership = meta.decode_membership().with_learners(membership.learners)
-        hard_state, accepted = found.recovered.hard_state, found.recovered.accepted
+        hard_state = found.recovered.hard_state
+        accepted = found.recovered.accepted
         entries = tuple(entry for _, entry in sorted(found.recovered.entries.items()))
-        promised, chosen = max(hard_state.promised, accepted), Slot(max(hard_state.chosen, slot))
+        promised = max(hard_state.promised, accepted)
+        chosen = Slot(max(hard_state.chosen, slot))
         incarnation = Incarnation(found.identity.incarnation)
         return RestoredState(HardState(promised, chosen), slot, membership, entries, incarnation, origin)
 

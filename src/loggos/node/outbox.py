@@ -101,7 +101,8 @@ class Outbox:
     def notify_writable(self) -> None:
         """Call the waiting callbacks whose threshold is met. Call this regularly, but not while a batch is being applied."""
         if self._writable_waiters:
-            waiting, self._writable_waiters = self._writable_waiters, []
+            waiting = self._writable_waiters
+            self._writable_waiters = []
             for bound, callback in waiting:
                 if self._own_bytes <= bound:
                     callback()
@@ -111,16 +112,23 @@ class Outbox:
     def take(self, bytes_max: int) -> list[bytes]:
         """Remove runs from the front of the queue, up to `bytes_max` bytes but at least one. They then count as sent."""
         if self.queue_bytes <= bytes_max:
-            taken, owners = self.queue, self._owners
-            self.queue, self._owners, self.queue_bytes, self.queue_runs = [], [], 0, 0
+            taken = self.queue
+            owners = self._owners
+            self.queue = []
+            self._owners = []
+            self.queue_bytes = 0
+            self.queue_runs = 0
             self._high_priority = self._low_priority = 0
         else:
-            size, count = len(self.queue[0]), 1
+            size = len(self.queue[0])
+            count = 1
             while count < len(self.queue) and size + len(self.queue[count]) <= bytes_max:
                 size += len(self.queue[count])
                 count += 1
-            taken, self.queue = self.queue[:count], self.queue[count:]
-            owners, self._owners = self._owners[:count], self._owners[count:]
+            taken = self.queue[:count]
+            self.queue = self.queue[count:]
+            owners = self._owners[:count]
+            self._owners = self._owners[count:]
             self.queue_bytes -= size
             self.queue_runs = len(self.queue)  # a lower bound
             self._high_priority, self._low_priority = (
@@ -157,7 +165,10 @@ class Outbox:
             self._keep_only_own()
             return False
         self.epoch = (self.epoch + 1) % EPOCHS
-        self.queue, self._owners, self.queue_bytes, self.queue_runs = [], [], 0, 0
+        self.queue = []
+        self._owners = []
+        self.queue_bytes = 0
+        self.queue_runs = 0
         self._high_priority = self._low_priority = self._own_bytes = 0
         self._sent_own.clear()
         return True
@@ -165,5 +176,6 @@ class Outbox:
     def _keep_only_own(self) -> None:
         """Keep this node's queued runs for the next leader, and drop forwarded runs, which their own nodes give up on."""
         own = [(runs, owner) for runs, owner in zip(self.queue, self._owners, strict=True) if owner is not None]
-        self.queue, self._owners = [runs for runs, _ in own], [owner for _, owner in own]
+        self.queue = [runs for runs, _ in own]
+        self._owners = [owner for _, owner in own]
         self.queue_bytes, self.queue_runs = sum([len(runs) for runs in self.queue]), len(self.queue)

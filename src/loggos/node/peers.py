@@ -138,7 +138,8 @@ class PeerLink:
 
     def opened(self, transport: asyncio.WriteTransport, protocol: _Outbound) -> None:
         """Take a connection into use, and send the hello."""
-        self.transport, self._protocol = transport, protocol
+        self.transport = transport
+        self._protocol = protocol
         self._outgoing = []
         self.is_refused = False
         self._opened_s = self._mesh.env.clock.monotonic()
@@ -156,7 +157,8 @@ class PeerLink:
 
         A recently opened connection is kept.
         """
-        transport, protocol = self.transport, self._protocol
+        transport = self.transport
+        protocol = self._protocol
         if transport is None or protocol is None or self._mesh.closing or not self.may_be_stale():
             return False
         self.closed(protocol)
@@ -173,7 +175,8 @@ class PeerLink:
     def closed(self, protocol: _Outbound) -> None:
         """Report the peer as lost if `protocol` is the current connection."""
         if self._protocol is protocol:
-            self.transport, self._protocol = None, None
+            self.transport = None
+            self._protocol = None
             self._outgoing = []
             self.closed_event.set()
             self._mesh.lost(self.node)
@@ -325,7 +328,11 @@ class PeerMesh:
         count: Callable[[str], None],
         handshakes_max: int = PEER_HANDSHAKES_MAX,
     ) -> None:
-        self.env, self.owner, self.hello, self._log, self._count = env, owner, hello, log, count
+        self.env = env
+        self.owner = owner
+        self.hello = hello
+        self._log = log
+        self._count = count
         self.closing = False
         self.inbound: dict[_Inbound, None] = {}
         self.handshakes: dict[_Inbound, None] = {}  # inbound connections without a hello, oldest first
@@ -416,7 +423,8 @@ class PeerMesh:
             raise PeerError(
                 f"node {hello.node} has voters {hello.voters}, this node {mine.voters}: configure the same voters on all nodes"
             )
-        theirs, ours = hello.known_levels, mine.known_levels
+        theirs = hello.known_levels
+        ours = mine.known_levels
         if theirs and ours and not range(max(theirs[0], ours[0]), min(theirs[-1], ours[-1]) + 1):
             levels = f"the feature levels {format_levels(theirs)}, this node {format_levels(ours)}"
             raise PeerError(f"node {hello.node} supports {levels}: run releases with a level in common")
@@ -425,7 +433,8 @@ class PeerMesh:
 
     def log_rejected_peer(self, hello: Hello | None, error: PeerError) -> None:
         """Log a rejected peer, at most once per PEER_REFUSAL_LOG_MS and reason, because such a peer keeps redialling."""
-        reason, now_s = str(error), self.env.clock.monotonic()
+        reason = str(error)
+        now_s = self.env.clock.monotonic()
         self._quiet_until_s = {message: until_s for message, until_s in self._quiet_until_s.items() if now_s < until_s}
         if reason not in self._quiet_until_s and len(self._quiet_until_s) < PEER_REFUSALS_KNOWN_MAX:
             self._quiet_until_s[reason] = now_s + PEER_REFUSAL_LOG_MS / 1000

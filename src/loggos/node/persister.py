@@ -71,8 +71,11 @@ class Persister:
         batch_bytes_max: int = PERSIST_BATCH_BYTES_MAX,
         pending_bytes_max: int = PERSIST_PENDING_BYTES_MAX,
     ) -> None:
-        self._journal, self._owner, self._clock = journal, owner, clock
-        self._batch_bytes_max, self._pending_bytes_max = batch_bytes_max, pending_bytes_max
+        self._journal = journal
+        self._owner = owner
+        self._clock = clock
+        self._batch_bytes_max = batch_bytes_max
+        self._pending_bytes_max = pending_bytes_max
         self._pending: list[PendingReady] = []
         self._in_flight: list[PendingReady] = []
         self.pending_bytes = 0  # includes the batch in flight
@@ -157,7 +160,8 @@ class Persister:
             except LoggosError as error:
                 self._owner.fatal(error)
                 return
-            readys, self._in_flight = self._in_flight, []
+            readys = self._in_flight
+            self._in_flight = []
             self._release(readys)
             self._owner.durable_done()
             if self.start_next_batch():

@@ -85,13 +85,16 @@ class BarrierQueue:
             self._granted = [r for r in self._granted if r.deadline > now]
             _answer(late, None)
         if self._waiting and self._waiting_since + self._timeout_s <= now:
-            callers, self._waiting = self._waiting, []
+            callers = self._waiting
+            self._waiting = []
             _answer([_Round(now, callers)], None)
 
     def fail_all(self) -> None:
         """Fail all callers."""
         rounds = [*self._requested.values(), *self._granted, _Round(0.0, self._waiting)]
-        self._requested, self._granted, self._waiting = {}, [], []
+        self._requested = {}
+        self._granted = []
+        self._waiting = []
         _answer(rounds, None)
 
 

@@ -194,7 +194,8 @@ class StateMachineRegistry:
         levels = {machine_id: getattr(machine, "LEVEL", OLDEST_LEVEL) for machine_id, machine in self.machines.items()}
         self.inactive = {machine_id: needed for machine_id, needed in levels.items() if needed > max(level, OLDEST_LEVEL)}
         self.active = frozenset(levels.keys() - self.inactive.keys())
-        self._consumers, self._consumed_types = {}, {}
+        self._consumers = {}
+        self._consumed_types = {}
         for machine_id, machine in self.machines.items():
             for kind in getattr(machine, "CONSUMES", ()) if machine_id in self.active else ():
                 self._consumers.setdefault(kind, []).append(cast(EventConsumer, machine))
@@ -232,12 +233,15 @@ class StateMachineRegistry:
 
     def _apply_runs(self, payload: bytes) -> list[int]:
         """Apply each run of a batch, and return the marks of all operations. It is one loop because it is the hottest path."""
-        is_mine, stamps = self.is_mine, self.stamps
+        is_mine = self.is_mine
+        stamps = self.stamps
         batch_marks: list[int] = []
-        known_id, fast_path = NO_MACHINE, None
+        known_id = NO_MACHINE
+        fast_path = None
         for machine_id, origin, epoch, at, end in parse_runs(payload, HEADER.size):
             if machine_id != known_id:
-                known_id, fast_path = machine_id, self.fast_path(machine_id)
+                known_id = machine_id
+                fast_path = self.fast_path(machine_id)
             mine = is_mine(origin, epoch)
             if fast_path is not None:
                 index: Index = self.index + 1  # type: ignore[assignment]  # Index(…) would cost a call
@@ -269,7 +273,8 @@ class StateMachineRegistry:
 
     def _apply_run(self, machine_id: int, command: bytes, mine: bool) -> list[int]:
         """Apply one command, notify its listeners, and return the marks of its operations."""
-        machine, listener = self.machines.get(machine_id), self.listeners.get(machine_id)
+        machine = self.machines.get(machine_id)
+        listener = self.listeners.get(machine_id)
         if machine is None:
             if machine_id == EXPIRING and self.stamps.level >= EXPIRING_LEVEL:
                 return self._apply_expiring(command, mine)
@@ -329,7 +334,8 @@ class StateMachineRegistry:
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the state as of the first chunk: a header, then each state machine's slices, prefixed with its id."""
-        head, slices = self.snapshot_head(), self.slices(self.machines)
+        head = self.snapshot_head()
+        slices = self.slices(self.machines)
         yield head
         for machine_id, piece in slices:
             yield CHUNK_HEAD.pack(machine_id) + piece
@@ -402,7 +408,8 @@ class StateMachineRegistry:
         """Compute `full_digest` in bounded steps, like `StateMachine.digest_steps`."""
         if not self.has_state:
             return None
-        position, digests = self._position(), []
+        position = self._position()
+        digests = []
         walks = [(machine.ID, machine.digest_steps()) for machine in self._non_empty()]
         for _, walk in walks:  # fix the state of every state machine in the same step
             try:

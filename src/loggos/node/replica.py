@@ -76,7 +76,12 @@ class Replica:
         on_recovered: Callable[[], None],
         sizes: StorageSizes,
     ) -> None:
-        self.env, self.node, self.engine, self.mesh, self.metrics, self.log = env, node, engine, mesh, metrics, log
+        self.env = env
+        self.node = node
+        self.engine = engine
+        self.mesh = mesh
+        self.metrics = metrics
+        self.log = log
         self._fatal, self._on_established, self._on_recovered = fatal, on_established, on_recovered
         self._loop = env.loop
         self.outbox = Outbox(node, env.entropy.below(1 << 16))
@@ -432,7 +437,8 @@ class Replica:
         buffers: list[Buffer] = []
         for to, message in messages:
             if message is not encoded:
-                encoded, buffers = message, frame(FrameType.MESSAGE, *encode_parts(message))
+                encoded = message
+                buffers = frame(FrameType.MESSAGE, *encode_parts(message))
             self.mesh.post(to, buffers)
 
     def disk_full(self, error: OutOfSpaceError) -> None:

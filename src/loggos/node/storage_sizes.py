@@ -47,7 +47,8 @@ def fit_to_volume(sizes: StorageSizes, volume_bytes: int, data: str) -> StorageS
 def check_free_space(free_bytes: int, data: str) -> None:
     """Raise OutOfSpaceError if a new node lacks the space to start. Otherwise the others would wait for it during bootstrap."""
     if free_bytes < NEW_NODE_BYTES_MIN:
-        free, needed = f"{free_bytes >> 20} MiB", f"{NEW_NODE_BYTES_MIN >> 20} MiB"
+        free = f"{free_bytes >> 20} MiB"
+        needed = f"{NEW_NODE_BYTES_MIN >> 20} MiB"
         raise OutOfSpaceError(
             f"{free} are free for the data directory {data}, but a new node needs {needed}: free space or use another directory"
         )

@@ -139,7 +139,8 @@ class FrameReader:
         if self._held < self._wanted:
             return
         buffer = self._pieces[0] if len(self._pieces) == 1 else b"".join(self._pieces)
-        offset, end = 0, len(buffer)
+        offset = 0
+        end = len(buffer)
         self._wanted = HEAD.size
         while end - offset >= HEAD.size:
             size, crc, kind = HEAD.unpack_from(buffer, offset)

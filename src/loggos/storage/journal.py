@@ -160,7 +160,8 @@ class Journal:
         if hard_state.chosen < self._hard_state.chosen:
             hard_state = hard_state._replace(chosen=self._hard_state.chosen)
         if hard_state != self._hard_state:
-            self._hard_state, self._is_hard_pending = hard_state, True
+            self._hard_state = hard_state
+            self._is_hard_pending = True
 
     async def _finish(self, written: Awaitable[None]) -> None:
         try:
@@ -203,7 +204,9 @@ class Journal:
         await self._seal(segment)
         self._blank = None
         self._segments.append(segment)
-        self._file, self._is_sealed, self._position = file, False, 0
+        self._file = file
+        self._is_sealed = False
+        self._position = 0
         self._next_wanted.set()
         await self._begin(self._items(entries, opens=True), entries)
 
@@ -235,12 +238,14 @@ class Journal:
         for entry in entries:
             if entry.slot > segment.last_slot:
                 segment.last_slot = entry.slot
-        position, self._position = self._position, records.next_sector(self._position + size_bytes)
+        position = self._position
+        self._position = records.next_sector(self._position + size_bytes)
         chunks.append(_ZEROS[: self._position - position - size_bytes])  # whole sectors can bypass the page cache
         self._batch += 1
         self.bytes_written += size_bytes
         if self._is_hard_pending:
-            self._is_hard_pending, self._promised_written = False, self._hard_state.promised
+            self._is_hard_pending = False
+            self._promised_written = self._hard_state.promised
         started = self._clock() if self._clock is not None else 0.0
         return self._until_durable(self._write_sync(position, chunks), position, chunks, started, self._floor)
 
@@ -439,7 +444,8 @@ class Journal:
             except OutOfSpaceError:
                 pass  # close without a marker
         self._failure = self._failure or "the journal was closed"  # set before another task can take the write lock
-        file, self._file = self._file, None
+        file = self._file
+        self._file = None
         if file is not None:
             await file.close()
 

@@ -129,7 +129,8 @@ class JournalRecovery:
 
     def _defer_oldest(self) -> list[Entry]:
         """Remove and return the oldest chosen entries until the rest fits in the memory limit."""
-        found, deferred = self.found, []
+        found = self.found
+        deferred = []
         while self._kept_bytes > self._kept_bytes_max and found.deferred_upto < found.hard_state.chosen:
             entry = found.entries.pop(Slot(found.deferred_upto + 1), None)
             if entry is None:
@@ -159,7 +160,8 @@ class JournalRecovery:
             self.check_no_later_batch(number, path, data, 0, None)
             self._add_blank(number, data)
             return
-        was_sealed, self.found.is_sealed = self.found.is_sealed, False
+        was_sealed = self.found.is_sealed
+        self.found.is_sealed = False
         segment = Segment(number, len(data))
         end = yield from self._take_batches(segment, path, data)
         yield self._defer_oldest()
@@ -208,10 +210,12 @@ class JournalRecovery:
     def _complete_batch(self, number: int, view: memoryview, start: int) -> list[records.Header]:
         """Return the headers of the batch at `start`, or an empty list if it is incomplete or out of sequence."""
         first = records.parse_header(view, start)
-        if first is None or (first.batch != self.found.next_batch and not (self._is_oldest() and number > 1)):
+        follows_removed_segments = self._is_oldest() and number > 1  # then the first batch may have any number
+        if first is None or (first.batch != self.found.next_batch and not follows_removed_segments):
             return []
         headers = []
-        offset, end = start, start + first.batch_bytes
+        offset = start
+        end = start + first.batch_bytes
         while offset < end:
             header = records.parse_header(view, offset)
             if header is None or header[2:6] != (number, offset, first.batch, first.batch_bytes):
@@ -232,7 +236,8 @@ class JournalRecovery:
 
     def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
         """Raise DamageError if a valid record after `end` belongs to any batch other than `torn_batch`."""
-        view, at = memoryview(data), data.find(records.MAGIC, end)
+        view = memoryview(data)
+        at = data.find(records.MAGIC, end)
         while at >= 0:
             header = records.parse_header(view, at)
             step = 1
@@ -247,11 +252,14 @@ class JournalRecovery:
     # --- the records of a complete batch ----------------------------------------------------------------------------------------
 
     def _take_batch(self, segment: Segment, path: str, view: memoryview, batch: list[records.Header]) -> None:
-        opens, seals = batch[0].kind == records.OPENING, batch[0].kind == records.SEAL
+        opens = batch[0].kind == records.OPENING
+        seals = batch[0].kind == records.SEAL
         for position, header in enumerate(batch):
             take = self._take.get(header.kind)
-            is_misplaced = (header.kind == records.OPENING) != (header.offset == 0) or (position > 0 and seals)
-            if take is None or is_misplaced or (position > 0 and header.kind in (records.OPENING, records.SEAL)):
+            is_opening_misplaced = (header.kind == records.OPENING) != (header.offset == 0)
+            follows_seal = position > 0 and seals
+            must_be_first = position > 0 and header.kind in (records.OPENING, records.SEAL)
+            if take is None or is_opening_misplaced or follows_seal or must_be_first:
                 raise DamageError(path, header.offset, f"a record of kind {header.kind} at an invalid position")
             start = header.offset + records.HEADER_BYTES
             try:
@@ -275,10 +283,12 @@ class JournalRecovery:
         self._set_hard_state(*records.decode_hard(body))
 
     def _set_hard_state(self, hard_state: HardState, floor: int) -> None:
-        self.found.hard_state, self.found.floor = hard_state, floor
+        self.found.hard_state = hard_state
+        self.found.floor = floor
 
     def _take_entry(self, _segment: Segment, body: memoryview) -> None:
-        entry, found = records.decode_entry(body), self.found
+        entry = records.decode_entry(body)
+        found = self.found
         self._latest = entry.slot
         if entry.slot == records.OWNER_SLOT:
             found.owner = entry.payload

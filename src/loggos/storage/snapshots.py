@@ -63,7 +63,9 @@ class SnapshotWriter:
 
     def __init__(self, store: SnapshotStore, slot: Slot, path: str, file: File) -> None:
         self.slot = slot
-        self._store, self._path, self._file = store, path, file
+        self._store = store
+        self._path = path
+        self._file = file
         self._offset = self._unsynced = self._count = self._total_bytes = self._crc = 0
         self._is_open = True
 
@@ -157,7 +159,8 @@ async def _frames(file: File, slot: Slot) -> AsyncIterator[tuple[_Header, bytes]
             raise DamageError(file.path, start, "the file ends inside a frame")
         ahead = HEADER_BYTES if header.kind == CHUNK else 0
         data = await files.read_exactly(file, start, header.length + ahead)
-        body, head = data[: header.length], data[header.length :]
+        body = data[: header.length]
+        head = data[header.length :]
         if crc32c(body) != header.body_crc:
             raise DamageError(file.path, start, "a frame's checksum does not match")
         if header.kind == FOOTER:
@@ -167,7 +170,9 @@ async def _frames(file: File, slot: Slot) -> AsyncIterator[tuple[_Header, bytes]
             yield header, body
             return
         yield header, body
-        number, total_bytes, crc = number + 1, total_bytes + len(body), crc32c(_CRC.pack(header.body_crc), crc)
+        number = number + 1
+        total_bytes = total_bytes + len(body)
+        crc = crc32c(_CRC.pack(header.body_crc), crc)
 
 
 def _parse_header(data: bytes, path: str, slot: Slot, offset: int, number: int) -> _Header:

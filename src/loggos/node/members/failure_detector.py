@@ -37,7 +37,11 @@ class FailureDetector(BaseLogListener):
         node: NodeId,
         has_ended: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
-        self._env, self._log, self._machine, self._node, self._has_ended = env, log, machine, node, has_ended
+        self._env = env
+        self._log = log
+        self._machine = machine
+        self._node = node
+        self._has_ended = has_ended
         self._clock = LeaseClock(log)
         self._leases: Leases[RegistrationKey] = Leases()
         self._exited: dict[str, int] = {}  # the incarnation of the last local process that exited, by kind
@@ -81,7 +85,8 @@ class FailureDetector(BaseLogListener):
 
     def batch_done(self, index: Index) -> None:
         if self._changed:
-            changed, now_ms = list(self._changed), self._clock.now_ms()
+            changed = list(self._changed)
+            now_ms = self._clock.now_ms()
             self._changed.clear()
             for key in changed:
                 registration = self._machine.registrations.get(key)
@@ -103,7 +108,8 @@ class FailureDetector(BaseLogListener):
             self._begin_leases()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        became_leader, self._is_leader = is_self and not self._is_leader, is_self
+        became_leader = is_self and not self._is_leader
+        self._is_leader = is_self
         if became_leader:
             self._clock = LeaseClock(self._log)  # a follower does not tick, and that gap is not a stall
             self._clock.tick(int(self._env.clock.monotonic() * 1000))
@@ -145,7 +151,8 @@ class FailureDetector(BaseLogListener):
             self._confirm()
 
     def _confirm(self) -> None:
-        unconfirmed, self._unconfirmed = self._unconfirmed, {}
+        unconfirmed = self._unconfirmed
+        self._unconfirmed = {}
         if unconfirmed:
             self._log.read_barrier(
                 lambda index: self._send_confirmations(unconfirmed) if index is not None and self._is_leader else None

@@ -53,9 +53,16 @@ class RegistrationManager(BaseLogListener):
         lease_ms: int = REGISTRATION_LEASE_MS,
         on_epoch_change: Callable[[], None] = lambda: None,
     ) -> None:
-        self._env, self._log, self._machine = env, log, machine
-        self._node, self._kind, self._incarnation, self.directory, self._location = node, kind, incarnation, directory, location
-        self._lease_ms, self._on_epoch_change = lease_ms, on_epoch_change
+        self._env = env
+        self._log = log
+        self._machine = machine
+        self._node = node
+        self._kind = kind
+        self._incarnation = incarnation
+        self.directory = directory
+        self._location = location
+        self._lease_ms = lease_ms
+        self._on_epoch_change = on_epoch_change
         self._addresses: tuple[Address, ...] = ()
         self._wanted = RegistrationState.STARTING
         self._proposed_ms = -REGISTRATION_RETRY_MS  # when the last command was proposed that is not applied yet
@@ -72,7 +79,8 @@ class RegistrationManager(BaseLogListener):
 
     def serve(self, addresses: tuple[Address, ...]) -> None:
         """Mark the registration as LIVE and publish its addresses. Call this once all listeners are open."""
-        self._addresses, self._wanted = addresses, RegistrationState.LIVE
+        self._addresses = addresses
+        self._wanted = RegistrationState.LIVE
         self._reconcile()
 
     def drain(self) -> None:
@@ -119,7 +127,8 @@ class RegistrationManager(BaseLogListener):
             self._alarm.within(max(next_heartbeat_ms, HEARTBEAT_MS))
 
     def _send_heartbeat(self) -> None:
-        now_ms, leader = self._now_ms(), self._log.leader
+        now_ms = self._now_ms()
+        leader = self._log.leader
         if self.epoch and leader != NO_NODE and now_ms - self._heartbeat_sent_ms >= self._lease_ms // HEARTBEATS_PER_LEASE:
             self._heartbeat_sent_ms = now_ms
             self._log.send_to_peer(leader, MEMBERS, encode(LeaseHeartbeat(self._node, self._kind, self.epoch, now_ms)))
@@ -130,7 +139,8 @@ class RegistrationManager(BaseLogListener):
         is_known = registration is not None and registration.incarnation == self._incarnation and not registration.is_fenced
         epoch = registration.epoch if registration is not None and is_known else 0
         if epoch != self.epoch:
-            self.epoch, self._proposed_ms = epoch, -REGISTRATION_RETRY_MS
+            self.epoch = epoch
+            self._proposed_ms = -REGISTRATION_RETRY_MS
             self._confirmed_ms = self._heartbeat_sent_ms = -self._lease_ms
             self._alarm.within(HEARTBEAT_MS)
             self._on_epoch_change()
@@ -142,7 +152,8 @@ class RegistrationManager(BaseLogListener):
 
     def _next_command(self, registration: Registration | None, is_known: bool) -> Command | None:
         if registration is None or not is_known:
-            levels, former = (KNOWN_LEVELS[0], KNOWN_LEVELS[-1]), registration.epoch if registration is not None else 0
+            levels = (KNOWN_LEVELS[0], KNOWN_LEVELS[-1])
+            former = registration.epoch if registration is not None else 0
             return Register(
                 self._node, self._kind, self._incarnation, self._lease_ms, self.directory, self._location, levels, former
             )

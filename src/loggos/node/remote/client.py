@@ -91,16 +91,21 @@ class RemoteLog:
         log: Callable[..., Any],
         fatal: Callable[[BaseException], None],
     ) -> None:
-        self.env, self.node, self.log = env, node, log
+        self.env = env
+        self.node = node
+        self.log = log
         self._mirrors = MirrorSet(machines)
-        self._path, self._fatal = path, fatal
+        self._path = path
+        self._fatal = fatal
         wanted = tuple(followed.wanted(machine) for machine, followed in machines.items())
         self._open = OpenRequest(PROTOCOL, cluster, name, wanted, 0)
         self._required_level = max(followed.level for followed in machines.values())
         self._outboxes = {priority: Outbox(node, 0, REMOTE_CREDIT_BYTES) for priority in Priority}
         self._barriers = BarrierQueue(BARRIER_TIMEOUT_MS / 1000)
         self._barriers_in_flight: dict[int, None] = {}  # the contexts of those barriers
-        self._leader, self._leader_cluster_ms, self._leader_updated_s = NO_NODE, 0, 0.0
+        self._leader = NO_NODE
+        self._leader_cluster_ms = 0
+        self._leader_updated_s = 0.0
         self._stream: _Stream | None = None
         self._connection = self._epoch = 0
         self._sync_generation = 0  # incremented when a sync starts or is abandoned, which ends the previous one
@@ -362,7 +367,8 @@ class RemoteLog:
 
     async def _install_state(self, stream: _Stream, state: int) -> None:
         """Install the received state, yielding to the event loop every `state_turn_ms`."""
-        clock, work = self.env.clock, self._install_steps()
+        clock = self.env.clock
+        work = self._install_steps()
         turn_s = clock.monotonic()
         while state == self._sync_generation and stream.attempt(lambda: next(work, None)) and not self.synced:
             if (clock.monotonic() - turn_s) * 1000 >= self.state_turn_ms:
@@ -414,7 +420,8 @@ class RemoteLog:
         self._interrupt()
 
     def _interrupt(self) -> None:
-        outboxes, leads = self._outboxes.values(), self._leader == self.node
+        outboxes = self._outboxes.values()
+        leads = self._leader == self.node
         waiting = [answer for outbox in outboxes for answer in outbox.proposers() if answer is not None]
         if any(outbox.interrupt(queued_too=leads) for outbox in outboxes):
             for outbox in outboxes:
@@ -432,7 +439,8 @@ class RemoteLog:
     def _set_leader(self, leader: NodeId) -> None:
         if self._leader == self.node != leader:
             self._interrupt()  # drop the unsent decisions that this process made while its node led
-        changed, self._leader = leader != self._leader, leader
+        changed = leader != self._leader
+        self._leader = leader
         if changed:
             for listener in self._mirrors.listeners.values():
                 listener.leader_changed(leader, leader == self.node)

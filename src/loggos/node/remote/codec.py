@@ -176,7 +176,8 @@ def _items(body: bytes, offset: int) -> Iterator[BatchItem]:
         middle = offset + command_size
         if middle + outcome_size > end:
             raise PeerError(f"an item of {command_size} and {outcome_size} bytes extends past the end of its frame")
-        command, outcome = body[offset:middle], body[middle : middle + outcome_size]
+        command = body[offset:middle]
+        outcome = body[middle : middle + outcome_size]
         yield BatchItem(kind, owner, priority, machine, Index(index), operations, command, outcome)
         offset = middle + outcome_size
 

@@ -60,7 +60,8 @@ class RemoteConnection(asyncio.Protocol):
     opened: OpenRequest  # its first frame
 
     def __init__(self, server: LogServer, number: int) -> None:
-        self._server, self.number = server, number
+        self._server = server
+        self.number = number
         self._reader = FrameReader(self._frame, RemoteFrameType)
         self._transport: asyncio.Transport | None = None
         self._outgoing: list[Buffer] = []
@@ -141,7 +142,8 @@ class RemoteConnection(asyncio.Protocol):
         """Write the queued buffers to the socket."""
         if self._outgoing and self._transport is not None and not self.closed:
             self._transport.writelines(self._outgoing)
-        self._outgoing, self._outgoing_bytes = [], 0
+        self._outgoing = []
+        self._outgoing_bytes = 0
 
     def is_full(self) -> bool:
         """Return whether so much is queued that a snapshot transfer should `drain` first."""
@@ -178,7 +180,8 @@ class RemoteConnection(asyncio.Protocol):
 
     def _close(self) -> None:
         self.closed = True
-        self._outgoing, self._outgoing_bytes = [], 0
+        self._outgoing = []
+        self._outgoing_bytes = 0
         self._writable.set()
         self._server.closed(self)
 
@@ -202,7 +205,8 @@ class RemoteConnection(asyncio.Protocol):
     def _open(self, kind: RemoteFrameType, body: bytes) -> None:
         if kind is not RemoteFrameType.OPEN:
             raise PeerError("the connection does not begin with an OPEN frame")
-        opened, server = decode_greeting(body, OpenRequest), self._server
+        opened = decode_greeting(body, OpenRequest)
+        server = self._server
         if opened.cluster != server.cluster:
             raise PeerError(
                 f"the subscriber belongs to cluster {opened.cluster!r}, not {server.cluster!r}: check its configuration"
@@ -211,7 +215,8 @@ class RemoteConnection(asyncio.Protocol):
             raise PeerError("the OPEN frame names no state machine")
         for subscription in opened.machines:
             self._check(subscription)
-        self.opened, self.machines = opened, {subscription.machine: subscription for subscription in opened.machines}
+        self.opened = opened
+        self.machines = {subscription.machine: subscription for subscription in opened.machines}
         self.mirrored = tuple(sorted(subscription.machine for subscription in opened.machines if subscription.state))
         welcome = Welcome(PROTOCOL, self.number, server.replica.node, server.credit_bytes)
         self.post(frame(RemoteFrameType.WELCOME, msgspec.json.encode(welcome)))
@@ -246,7 +251,8 @@ class RemoteConnection(asyncio.Protocol):
                 )
 
     def _propose(self, priority: Priority, command: RemoteCommand, length: int) -> None:
-        size, outstanding = length + RUN_HEADER.size, self.outstanding_bytes[priority]
+        size = length + RUN_HEADER.size
+        outstanding = self.outstanding_bytes[priority]
         if outstanding and outstanding + size > self._server.credit_bytes:
             raise PeerError(f"{outstanding} bytes are pending, and {size} more exceed the subscriber's credit")
         try:

@@ -133,7 +133,8 @@ class MirrorSet:
         return Outcome([EXPIRED], [EXPIRED], "the command's deadline had passed")
 
     def _notify_events(self) -> None:
-        events, self._pending_events = self._pending_events, []
+        events = self._pending_events
+        self._pending_events = []
         for machine, index, event in events:
             for listener in flatten_listeners(self.listeners.get(machine)):
                 if isinstance(listener, EventListener):

@@ -60,7 +60,9 @@ class _Relay:
     """
 
     def __init__(self, server: LogServer, machine: int, is_primary: bool) -> None:
-        self._server, self._machine, self._is_primary = server, machine, is_primary
+        self._server = server
+        self._machine = machine
+        self._is_primary = is_primary
         self._applying: RemoteProposal | None = None
 
     def _is_mirrored(self) -> bool:
@@ -81,7 +83,8 @@ class _Relay:
     def on_expired(self, command: bytes) -> None:
         proposed = self._proposed()
         if proposed is not None:
-            number, index = proposed.connection.number, self._server.replica.index
+            number = proposed.connection.number
+            index = self._server.replica.index
             item = BatchItem(ItemKind.EXPIRED, number, proposed.priority, self._machine, index, 0, command, b"")
             self._server.add(item, item)
 
@@ -100,7 +103,8 @@ class _Relay:
         """Do nothing: the command came from another service of this node, so no subscriber waits for it."""
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
-        proposed, self._applying = self._applying, None
+        proposed = self._applying
+        self._applying = None
         if proposed is None and not self._is_mirrored():
             return
         encode = self._server.codecs[self._machine].encode
@@ -164,7 +168,8 @@ class LogServer:
         queue_bytes_max: int = REMOTE_QUEUE_BYTES_MAX,
     ) -> None:
         self.env, self.replica, self.codecs, self.cluster, self.log = env, replica, dict(codecs), cluster, log
-        self.credit_bytes, self.queue_bytes_max = credit_bytes, queue_bytes_max
+        self.credit_bytes = credit_bytes
+        self.queue_bytes_max = queue_bytes_max
         self.event_signatures: dict[int, tuple[str, ...]] = {}  # of the events that each served state machine consumes
         self.subscribers: dict[
             int, RemoteConnection
@@ -236,12 +241,16 @@ class LogServer:
         self._is_batch_open = not is_done
         self._has_unsent_progress = False
         self._sent_level = registry.stamps.level
-        items, self._items, self._items_bytes = self._items, [], 0
-        owned, self._own = self._own, {}
+        items = self._items
+        self._items = []
+        self._items_bytes = 0
+        owned = self._own
+        self._own = {}
         head = encode_batch_head(registry.stamps, registry.index, is_done)
         common: dict[tuple[int, ...], list[Buffer]] = {}  # by the set of mirrored state machines
         for connection in list(self.subscribers.values()):
-            own, mirrored = owned.get(connection.number), connection.mirrored
+            own = owned.get(connection.number)
+            mirrored = connection.mirrored
             if own is None and mirrored in common:
                 connection.post(common[mirrored])
                 continue
@@ -365,11 +374,13 @@ class LogServer:
 
         Return False if the walk was aborted and the transfer must be repeated.
         """
-        registry, clock = self.replica.registry, self.env.clock
+        registry = self.replica.registry
+        clock = self.env.clock
         if not registry.has_state:
             return False
         assert not self._items, "a batch is being applied"
-        mirrored, restores = connection.mirrored, registry.restores
+        mirrored = connection.mirrored
+        restores = registry.restores
         slices = registry.slices(mirrored)
         walks = [registry.walks[machine] for machine in mirrored]
         self._begin(connection)

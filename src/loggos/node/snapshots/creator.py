@@ -25,7 +25,10 @@ class SnapshotCreator:
     """
 
     def __init__(self, replica: ReplicaContext, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
-        self._replica, self._journal, self._store, self._every_bytes = replica, journal, store, journal_bytes
+        self._replica = replica
+        self._journal = journal
+        self._store = store
+        self._every_bytes = journal_bytes
         self._task: asyncio.Task[None] | None = None
         self._mark = journal.bytes_written  # the journal's byte count at the newest snapshot
         self._last_bytes = 0  # the size of the newest snapshot
@@ -102,8 +105,10 @@ class SnapshotCreator:
             return  # a peer's snapshot is the newest, and is being installed
         chunks = registry.snapshot()
         head = next(chunks)  # this fixes the state; the metadata below is taken at the same slot
-        slot, meta = registry.slot, self.make_meta()
-        restores, written = registry.restores, len(head)
+        slot = registry.slot
+        meta = self.make_meta()
+        restores = registry.restores
+        written = len(head)
         writer = await self._store.begin(slot)
         await writer.add(head)
         for chunk in chunks:

@@ -43,7 +43,9 @@ class IncomingSnapshot:
     """A snapshot that is being received."""
 
     def __init__(self, sender: NodeId, slot: Slot, meta: bytes, now: float) -> None:
-        self.sender, self.slot, self.meta = sender, slot, meta
+        self.sender = sender
+        self.slot = slot
+        self.meta = meta
         self.last_chunk_s = now
         self.is_complete = False  # all chunks have arrived, so the sender can no longer stall it
         self.queue: asyncio.Queue[bytes | None] = asyncio.Queue()
@@ -55,7 +57,8 @@ class SnapshotReceiver:
     """Receives and installs snapshots for one replica."""
 
     def __init__(self, replica: ReceiverOwner, store: SnapshotStore) -> None:
-        self._replica, self._store = replica, store
+        self._replica = replica
+        self._store = store
         self.incoming: IncomingSnapshot | None = None
         self._stopped = False
 
@@ -145,7 +148,8 @@ class SnapshotReceiver:
         self._drop()
 
     def _drop(self) -> None:
-        incoming, self.incoming = self.incoming, None
+        incoming = self.incoming
+        self.incoming = None
         if incoming is not None:
             incoming.broken = True
             incoming.queue.put_nowait(None)
@@ -187,7 +191,8 @@ class SnapshotReceiver:
         reader = await self._store.latest()
         if reader is None:
             return
-        meta, replica = decode_meta(reader.meta), self._replica
+        meta = decode_meta(reader.meta)
+        replica = self._replica
         if self._stopped or replica.registry.slot >= meta.slot:
             return
         replica.leader_tracker.interrupt()  # this node's pending proposals may be among the entries that it skips

@@ -52,7 +52,9 @@ class SnapshotSender:
     """Sends snapshots for one replica, at most one per peer at a time."""
 
     def __init__(self, replica: SenderOwner, store: SnapshotStore, creator: SnapshotCreator) -> None:
-        self._replica, self._store, self._creator = replica, store, creator
+        self._replica = replica
+        self._store = store
+        self._creator = creator
         self._transfers: dict[NodeId, _Transfer] = {}
         self._catching_up: dict[NodeId, _CatchingUp] = {}
         self._stopped = False
@@ -97,7 +99,8 @@ class SnapshotSender:
     # --- one transfer --------------------------------------------------------------------------------------------------------
 
     async def _send(self, node: NodeId, transfer: _Transfer) -> None:
-        slot, ok = Slot(0), False
+        slot = Slot(0)
+        ok = False
         self._catching_up.pop(node, None)
         try:
             reader = await self._usable_snapshot(node)
@@ -132,7 +135,8 @@ class SnapshotSender:
         return None
 
     async def _stream(self, node: NodeId, transfer: _Transfer, reader: SnapshotReader) -> bool:
-        slot, mesh = reader.slot, self._replica.mesh
+        slot = reader.slot
+        mesh = self._replica.mesh
         transfer.slot = slot
         mesh.post(node, frame(FrameType.SNAPSHOT_BEGIN, SLOT.pack(slot), reader.meta))
         number = 0
@@ -173,7 +177,8 @@ class SnapshotSender:
         for node, peer in list(self._catching_up.items()):
             chosen = self._replica.engine.peer_chosen(node)
             if chosen > peer.chosen:
-                peer.chosen, peer.progressed_s = chosen, now
+                peer.chosen = chosen
+                peer.progressed_s = now
             if tail.is_near(chosen) or now - peer.progressed_s > LOG_PIN_IDLE_MS / 1000:
                 del self._catching_up[node]
                 tail.unpin(node)
