@@ -312,27 +312,24 @@ class ClusterMember:
         """
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
         connected = [hello for hello in others if hello is not None]
+        states = [hello.standing for hello in connected]
         named = Counter([hello.cluster_id for hello in connected if hello.cluster_id])
         is_lost = self.mesh.hello.standing == BootstrapState.LOST
-        if (
-            is_lost
-            or self.config.node not in self._voters
-            or any(hello.standing == BootstrapState.ESTABLISHED for hello in connected)
-        ):
+        is_learner = self.config.node not in self._voters
+        if is_lost or is_learner or BootstrapState.ESTABLISHED in states:
             majority = [cluster_id for cluster_id, voters in named.items() if 2 * voters > len(self._voters)]
             return self._identity(self._fresh_incarnation(), majority[0]) if majority else None
-        if len(connected) < len(others) or len(named) > 1 or any(hello.standing == BootstrapState.LOST for hello in connected):
+        if len(connected) < len(others) or len(named) > 1 or BootstrapState.LOST in states:
             return None
-        begins_with_state = any(hello.standing == BootstrapState.RECOVERED for hello in connected)
+        begins_with_state = BootstrapState.RECOVERED in states
         if not begins_with_state and not self.may_start_empty:
             raise ConfigError(NOTHING_TO_REJOIN)
         if not named and self.config.node == self._voters[0]:
             named[FIRST_CLUSTER_ID + self.env.entropy.below(1 << CLUSTER_ID_BITS)] = 1
-        return (
-            self._identity(RECOVERED_INCARNATION if begins_with_state else INITIAL_INCARNATION, next(iter(named)))
-            if named
-            else None
-        )
+        if not named:
+            return None
+        incarnation = RECOVERED_INCARNATION if begins_with_state else INITIAL_INCARNATION
+        return self._identity(incarnation, next(iter(named)))
 
     def _all_have_identities(self) -> bool:
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]

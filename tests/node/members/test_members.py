@@ -115,7 +115,7 @@ def test_parts_register_serve_and_go_on_over_an_election() -> None:
         await asyncio.sleep(3 * LEASE_S)
         assert [parted.part(number) for number in others] == [part for part in parts if part.node in others]
         assert all(parted.registrations[number].is_confirmed() for number in others)
-        assert parted.part(leader.number).why is FenceReason.SILENT, "its node is gone, and nobody else knows what became of it"
+        assert parted.part(leader.number).fence_reason is FenceReason.SILENT, "its node is gone, and nobody else knows what became of it"
 
     in_simulation(scenario)
 
@@ -137,7 +137,7 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
             site.world.network.cut(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
             site.world.network.cut(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
         await until(lambda: parted.part(number).state is RegistrationState.FENCED)
-        assert parted.part(number).why is FenceReason.SILENT
+        assert parted.part(number).fence_reason is FenceReason.SILENT
         assert LEASE_S * 0.9 <= loop.time() - lost_at <= LEASE_S + 0.5
         assert parted.confirmed[number] <= lost_at + LEASE_S * 2 / 3 + 0.02
         if what == "hangs":
@@ -184,7 +184,7 @@ def test_a_part_whose_process_has_ended_is_fenced_at_once() -> None:
         parted.child(2).kill()
         await cell.site.on(2, lambda: parted.judges[2].process_exited("data", 1))
         await until(lambda: parted.part(2).state is RegistrationState.FENCED)
-        assert parted.part(2).why is FenceReason.ENDED and asyncio.get_running_loop().time() - began < 0.5
+        assert parted.part(2).fence_reason is FenceReason.ENDED and asyncio.get_running_loop().time() - began < 0.5
         await parted.start_part(2, life=2)
         assert (await parted.until_live(2)).incarnation == 2
 
