@@ -143,13 +143,11 @@ def forecast(
     force: bool = False,
     maximum: float | None = None,
 ) -> Forecast:
-    """Forecast a series over a lead time and the horizon after it. A finding reports it if the series is resampled.
+    """Forecast a series over a lead time and the horizon after it. Raises InputError for an unusable history or argument.
 
     `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. `percentile` selects `hold` among the
     simulated peaks. Fewer than `paths` paths are simulated if they would not fit in memory. `force` allows a horizon beyond twice
     the history. `maximum` bounds the series; it defaults to 100 for a percentage and 1 for a ratio.
-
-    Raises InputError for an unusable history (see `prepare_history`) and for invalid arguments.
     """
     _check_arguments(horizon_s, lead_s, levels, percentile, paths)
     finding_log = FindingLog()
