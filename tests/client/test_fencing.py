@@ -125,7 +125,7 @@ def test_server_refuses_a_stale_holder_that_believes_in_itself(connect: Connect,
     two.kazoo.delete(held.path)
     careless = GuardedTransaction(one._context.driver, Careless(held))
     careless.set(f"{path}-data", b"stale")
-    with pytest.raises(LockLost, match="rejected"):
+    with pytest.raises(LockLost, match="refused"):
         careless.commit()
     assert two.kazoo.get(f"{path}-data")[0] == b"0"
 
