@@ -323,11 +323,10 @@ def test_a_failed_direct_write_is_an_error_for_good(tmp_path: Path) -> None:
 HANG = """
 import asyncio, sys, threading
 from pathlib import Path
-from loggos.host import direct
 from loggos.host.disk import HostDisk, SystemCalls, make_directory
 
 class Hangs(SystemCalls):
-    can_join = False
+    has_write_sync = False
     def sync(self, descriptor):
         threading.Event().wait()
 

@@ -46,7 +46,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "consensus/engine.py",
-        "Paxos.note_persist",
+        "Paxos.record_pending_write",
         "self.own_votes = None",
         "pass",
         "The votes are counted again with every later write of the term: bits that are set already. The end of the "
@@ -55,15 +55,15 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "consensus/learner.py",
         "",
-        "_BACKOFF_STEPS_MAX = 16 # beyond any bound on a backoff, and far from a shift that grows",
-        "_BACKOFF_STEPS_MAX = 15 # beyond any bound on a backoff, and far from a shift that grows",
+        "_BACKOFF_STEPS_MAX = 16 # enough to reach any backoff limit, and keeps the shift small",
+        "_BACKOFF_STEPS_MAX = 15 # enough to reach any backoff limit, and keeps the shift small",
         "The bound on the backoff cuts it off long before.",
     ),
     Argued(
         "consensus/types.py",
         "Role",
-        "LEADER = 3 # phase 1 is complete; may still be closing open slots",
-        "LEADER = 4 # phase 1 is complete; may still be closing open slots",
+        "LEADER = 3 # phase 1 is complete; it may still be closing open slots",
+        "LEADER = 4 # phase 1 is complete; it may still be closing open slots",
         "The number of a role is written nowhere; its name is.",
     ),
     Argued(
@@ -97,7 +97,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "storage/journal.py",
-        "Journal._note_hard_state",
+        "Journal._update_hard_state",
         "if hard_state.chosen < self._hard_state.chosen:",
         "if hard_state.chosen <= self._hard_state.chosen:",
         "Puts a value in the place of an equal one.",
@@ -105,8 +105,8 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "storage/journal.py",
         "Journal.__init__",
-        "self._file: File | None = None # of the current segment; None: it takes no more batches",
-        "pass # of the current segment; None: it takes no more batches",
+        "self._file: File | None = None # the current segment's file; None if that segment is sealed",
+        "pass # the current segment's file; None if that segment is sealed",
         "`open_journal` starts the journal before it gives it away, and every start that succeeds sets it.",
     ),
     Argued(
@@ -119,7 +119,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "storage/recovery.py",
-        "Recovery.__init__",
+        "JournalRecovery.__init__",
         "self._successor_bytes = 0 # the size that the segment after the last seal must have",
         "self._successor_bytes = 1 # the size that the segment after the last seal must have",
         "Looked at only after a seal was read, which sets it.",
@@ -133,9 +133,9 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "consensus/progress.py",
-        "Peer.note_answer",
-        "self.furthest, self.waiting_since_ms, self.backoff_ms = furthest, now_ms, 0",
-        "self.furthest, self.waiting_since_ms, self.backoff_ms = furthest, now_ms, 1",
+        "PeerProgress.record_reply",
+        "self.backoff_ms = 0",
+        "self.backoff_ms = 1",
         "Anything up to RETRANSMIT_MS is as good as none: that is waited in any case.",
     ),
     Argued(
@@ -147,7 +147,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "storage/recovery.py",
-        "Recovery._whole_batch",
+        "JournalRecovery._complete_batch",
         "return []",
         "return None",
         "Asked only whether there are any.",
@@ -162,20 +162,20 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "consensus/codec.py",
         "",
-        '13: (ReadGrant, struct.Struct(">qq"), None, False),',
-        '13: (ReadGrant, struct.Struct(">qq"), None, True),',
+        '13: (ReadIndexReply, struct.Struct(">qq"), None, False),',
+        '13: (ReadIndexReply, struct.Struct(">qq"), None, True),',
         "As above.",
     ),
     Argued(
         "consensus/core.py",
-        "Core.attend",
-        "if on and not self.attended:",
+        "Core.set_has_waiters",
+        "if on and not self.has_waiters:",
         "if (on):",
         "What leaves an attended node says so already.",
     ),
     Argued(
         "consensus/election.py",
-        "Election.testimony_count",
+        "Election.promise_count",
         "return 0",
         "return 1",
         "Both are below a quorum; a cell of one voter has no other whose life could change.",
@@ -183,8 +183,8 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "consensus/election.py",
         "Election.on_nack",
-        "if not self.counts(sender, incarnation) or message.promised <= message.ballot:",
-        "if (not self.counts(sender, incarnation)):",
+        "if not self.is_current_voter(sender, incarnation) or message.promised <= message.ballot:",
+        "if (not self.is_current_voter(sender, incarnation)):",
         "Nobody refuses a ballot without having promised a higher one.",
     ),
     Argued(
@@ -196,7 +196,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "consensus/learner.py",
-        "Learner.answers_fetch",
+        "Learner.should_answer_fetch",
         "return last is None or not last.first <= first <= last.last or self.now >= last.sent_ms + last.pause_ms",
         "return last is None or not last.first <= first < last.last or self.now >= last.sent_ms + last.pause_ms",
         "A repeat that lacks the last slot only is answered at once: one slot twice on its way.",
@@ -211,15 +211,15 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "consensus/election.py",
         "Campaign.__init__",
-        "self.first = Slot(0) # of the Prepare",
-        "self.first = Slot(1) # of the Prepare",
+        "self.first = Slot(0) # the first slot that the Prepare covers",
+        "self.first = Slot(1) # the first slot that the Prepare covers",
         "Phase 1 sets it before anybody looks.",
     ),
     Argued(
         "consensus/election.py",
         "Election.count_own_promise",
-        "self.collect(campaign, self.log.since(campaign.first, self.log.last, 1 << 62))",
-        "self.collect(campaign, self.log.since(campaign.first, self.log.last, 1 << 63))",
+        "self.collect_accepted(campaign, self.log.since(campaign.first, self.log.last, 1 << 62))",
+        "self.collect_accepted(campaign, self.log.since(campaign.first, self.log.last, 1 << 63))",
         "No bound, either way.",
     ),
     Argued(
@@ -245,7 +245,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "node/remote/codec.py",
-        "Type",
+        "RemoteFrameType",
         "WELCOME = 16",
         "WELCOME = 15",
         "Both ends of the socket are of one release: any number will do that no other type has.",
@@ -259,9 +259,9 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "node/snapshots/creator.py",
-        "SnapshotMaker.__init__",
-        "self._last_bytes = 0 # of the newest snapshot",
-        "self._last_bytes = 1 # of the newest snapshot",
+        "SnapshotCreator.__init__",
+        "self._last_bytes = 0 # the size of the newest snapshot",
+        "self._last_bytes = 1 # the size of the newest snapshot",
         "One byte more or less before the next snapshot is due.",
     ),
 )

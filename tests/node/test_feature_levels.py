@@ -438,7 +438,7 @@ def test_a_process_that_follows_the_log_stops_where_it_does_not_know_the_rules(i
             with pytest.raises(ConfigError, match="rejected this process: the log of the control process has feature level"):
                 await connect(node, older_copy, name="older")
         await until(lambda: node.fatal)
-        assert f"what the cell applies is of feature level {NEXT}" in str(node.fatal[0]) and older_copy.totals == {}
+        assert f"the log of the control process has feature level {NEXT}" in str(node.fatal[0]) and older_copy.totals == {}
 
     in_simulation(scenario, voters=1)
 
@@ -463,7 +463,7 @@ def test_a_snapshot_carries_the_level() -> None:
     assert other.full_digest() != source.full_digest()
     other.restore(other.snapshot())
     assert other.stamps.level == NEWEST_LEVEL
-    with pytest.raises(ConfigError, match=f"the snapshot of slot 1 is of feature level {NEXT}"):
+    with pytest.raises(ConfigError, match=f"the snapshot of slot 1 has feature level {NEXT}"):
         made(ThisRegistry).restore(source.snapshot())
 
 
@@ -479,7 +479,7 @@ def test_what_was_stamped_lower_comes_under_the_rules_in_force(registry: type[St
 def test_what_is_refused_leaves_no_trace(level: int) -> None:
     it = made(ThisRegistry)
     before = it.full_digest()
-    with pytest.raises(ConfigError, match=f"the entry in slot 1 is of feature level {level}"):
+    with pytest.raises(ConfigError, match=f"the entry in slot 1 has feature level {level}"):
         it.apply(Slot(1), batch(level, b"a=1"))
     assert (it.slot, it.index, it.full_digest()) == (0, 0, before)
 

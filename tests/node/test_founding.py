@@ -70,7 +70,7 @@ def test_nobody_begins_a_cell_over_a_node_that_lost_its_identity(how: str) -> No
         await asyncio.sleep(20)
         assert not any(node.runs for node in cell.nodes.values())
         assert cell.nodes[1].logged("first start waits for voters")[-1] == {"missing": [], "lost": [3], "mend": MEND}
-        why = "no majority of the 3 voters has the same cluster id: none does"
+        why = "no majority of the 3 voters has the same cluster id: none has one"
         assert cell.nodes[3].logged("first start waits for voters")[-1] == {"missing": [], "why": why, "mend": MEND}
         member = cell.nodes[3].member
         assert member is not None and member.mesh.hello.standing == BootstrapState.LOST

@@ -241,7 +241,7 @@ def test_a_machine_that_listens_hears_the_others_over_the_socket() -> None:
         await cell.site.on(1, lambda: ledger_log.propose(LEDGER, b"a=1;b=2"))
         await cell.site.on(1, lambda: echo_log.propose(ECHO, b"c=3"))
         await until(lambda: echo_log.index == 3)
-        assert copy.on_event == node.machines[1].on_event and [event for _, event in copy.on_event] == [Booked([1, 2])]
+        assert copy.heard == node.machines[1].heard and [event for _, event in copy.heard] == [Booked([1, 2])]
         assert copy.totals == {"c": 3}
 
     in_simulation(scenario, voters=1)
@@ -473,8 +473,8 @@ HOSTILE = {
     "another version": (opened(protocol=9), b"log protocol 9"),
     "another cell": (opened(cluster="other"), b"belongs to cluster 'other'"),
     "an unknown machine": (opened(machine=99), b"machine 99"),
-    "a second opening": (opened() + opened(), b"sent OPEN"),
-    "a frame of the cell": (opened() + said(RemoteFrameType.END), b"sent END"),
+    "a second opening": (opened() + opened(), b"unexpected OPEN"),
+    "a frame of the cell": (opened() + said(RemoteFrameType.END), b"unexpected END"),
     "half a run": (opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), RUN[:-1]), b"proposal is malformed"),
     "a run of another machine": (
         opened() + said(RemoteFrameType.PROPOSE, PROPOSE.pack(0, 1), encode_run(LEDGER + 1, NodeId(0), 0, b"a=1")),

@@ -115,7 +115,9 @@ def test_parts_register_serve_and_go_on_over_an_election() -> None:
         await asyncio.sleep(3 * LEASE_S)
         assert [parted.part(number) for number in others] == [part for part in parts if part.node in others]
         assert all(parted.registrations[number].is_confirmed() for number in others)
-        assert parted.part(leader.number).fence_reason is FenceReason.SILENT, "its node is gone, and nobody else knows what became of it"
+        assert parted.part(leader.number).fence_reason is FenceReason.SILENT, (
+            "its node is gone, and nobody else knows what became of it"
+        )
 
     in_simulation(scenario)
 
@@ -143,8 +145,8 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
         if what == "hangs":
             child.resume()
         else:
-            site.world.network.mend(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
-            site.world.network.mend(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
+            site.world.network.restore_link(f"n{number}/data", f"n{number}")  # type: ignore[attr-defined]
+            site.world.network.restore_link(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
         after = await parted.until_live(number)
         assert after.epoch > before.epoch and after.incarnation == before.incarnation
 
