@@ -42,7 +42,7 @@ REPLICAS = "replicas"  # the name of the replication protocol among a registrati
 
 
 class LockBinder(Protocol):
-    """The interface to the locks of the coordination service (app/locks.py)."""
+    """The interface to the locks of the coordination service (app/lock_binding.py)."""
 
     def bind(self, path: bytes, token: int, holder: bytes, answer: Callable[[bool | None], None]) -> None:
         """Bind a lock to `holder`, so that the state machine is notified when the lock is lost.
