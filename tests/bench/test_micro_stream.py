@@ -1,4 +1,4 @@
-"""The small benchmark of brokers in memory runs: it leans on how they are put together."""
+"""The in-memory broker benchmark runs. It depends on the broker's internals, so a refactoring can break it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.process
 def test_it_counts_what_a_batch_costs() -> None:
-    command = [sys.executable, str(ROOT / "bench/micro_stream.py"), "--connections", "6", "--batches", "60", "--rounds", "1"]
+    command = [sys.executable, "-m", "loggos.bench.micro.stream", "--connections", "6", "--batches", "60", "--rounds", "1"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300)
     assert "6 connections, 1 records of 100 bytes: " in done.stdout, done.stderr

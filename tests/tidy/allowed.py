@@ -48,6 +48,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
 
 # The implementations of the Spawner port, and what runs beneath it.
 BARE_TASKS: dict[tuple[str, str], str] = {
+    ("src/loggos/bench/micro/slot.py", "MemorySpawner.spawn"): "the Spawner interface itself, for nodes in memory",
     ("src/loggos/bench/relay.py", "Link.connection_made"): "a helper process of the benchmark; the link holds its task",
     ("src/loggos/balance/pool/background.py", "Background._spawn"): "a pool lives in its user's loop, and reports its tasks",
     ("src/loggos/host/environment.py", "HostSpawner.spawn"): "the Spawner port itself, real",

@@ -5,8 +5,12 @@ Both systems are measured in turn in one run, with the same load generator, sett
 - `coordination`, `failover`, `recovery`, `streams`, `files` and `jobs` are the benchmarks. Each has a `run` that returns a
   `Report`.
 - `loadgen`, `failover_writers` and `population_worker` are the processes that generate load, built on `wire` and `histogram`.
-- `clusters`, `peers` and `hadoop` start the systems under test. `network_faults` delays or partitions their traffic.
+- `clusters`, `peers`, `node_processes` and `hadoop` start the systems under test. `network_faults` delays or partitions their
+  traffic.
 - `report` formats the results, and `host_probe` describes the machine.
 
-The benchmarks must not depend on the internals of Loggos. They start it by its command line, and use only public protocols.
+These benchmarks must not depend on the internals of Loggos. They start it by its command line, and use only public protocols.
+
+`against_releases`, `apply_pairs`, `balance_http`, `farm_tables`, `forecast_calibration` and the modules of `micro` are scripts
+for developers, which may use internals. Run one with `python -m loggos.bench.NAME`.
 """

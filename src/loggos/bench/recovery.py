@@ -27,11 +27,11 @@ from loggos.bench import host_probe, population, wire, workspace
 from loggos.bench.busy_disk import BLOCK_BYTES, busy_disk
 from loggos.bench.clusters import NODES, ClusterError, ProcessPerNode, free_base_port
 from loggos.bench.loadgen import LoadError
+from loggos.bench.node_processes import NodeProcesses
 from loggos.bench.peers import ZooKeeperCluster
 from loggos.bench.population_worker import ZNODES_PER_PARENT
 from loggos.bench.report import Report, Table
 from loggos.host.processes import peak_bytes, reset_peak, rss_bytes
-from loggos.tour.processes import NodeProcesses
 
 COLUMNS: Final = ("system", "what", "seconds", "memory before MiB", "peak MiB", "ratio", "goal")
 PEAK_GOAL: Final = 1.3  # the target for peak memory, relative to that of the running node

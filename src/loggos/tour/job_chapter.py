@@ -19,13 +19,14 @@ from typing import Any, Final
 from loggos.app.ports import WEBHDFS
 from loggos.base.limits import TOUR_WAIT_S
 from loggos.bench.clusters import NODES
+from loggos.bench.node_processes import NodeProcesses
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.jobs.ledger.entries import AttemptFailed, AttemptStarted, JobState, LedgerEntry, TaskCommitted
 from loggos.jobs.model import Job
 from loggos.jobs.records import Counters
 from loggos.tour.job_checks import JobHistory, Lines
 from loggos.tour.job_programs import inverted_index, word_count
-from loggos.tour.processes import NodeProcesses, TourError
+from loggos.tour.processes import TourError
 from loggos.tour.sample_text import TextLine
 from loggos.tour.screen import TourScreen
 

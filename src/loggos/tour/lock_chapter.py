@@ -24,6 +24,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 
 from loggos.base.limits import TOUR_POLL_S, TOUR_WAIT_S
 from loggos.bench.clusters import NODES
+from loggos.bench.node_processes import NodeProcesses
 from loggos.tour.lock_records import (
     COUNTER_PATH,
     LOCK_PATH,
@@ -41,7 +42,7 @@ from loggos.tour.lock_records import (
     WorkerFinished,
     encode_record,
 )
-from loggos.tour.processes import NodeProcesses, TourError, WorkerProcesses
+from loggos.tour.processes import TourError, WorkerProcesses
 from loggos.tour.screen import TourScreen
 
 T = TypeVar("T")

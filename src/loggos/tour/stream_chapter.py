@@ -25,9 +25,10 @@ from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-def
 from loggos.app.ports import DATA, KAFKA
 from loggos.base.limits import TOUR_STOP_DEADLINE_S, TOUR_WAIT_S
 from loggos.bench.clusters import NODES
+from loggos.bench.node_processes import NodeProcesses
 from loggos.host.processes import child_environment
 from loggos.protocols.kafka.client import Kafka
-from loggos.tour.processes import NodeProcesses, TourError
+from loggos.tour.processes import TourError
 from loggos.tour.sample_text import TextLine
 from loggos.tour.screen import TourScreen
 from loggos.tour.stream_checks import BrokerFault, StreamHistory

@@ -1,6 +1,6 @@
 """What applying one operation costs, and what a znode weighs: the coordination machine alone, in this process.
 
-    PYTHONPATH=src python bench/micro_apply.py [--nodes 200000]
+    python -m loggos.bench.micro.apply [--nodes 200000]
 
 Prints microseconds of CPU time per operation (the best of several rounds: noise only adds) for runs of 64 requests and of one,
 with and without replies, and the bytes per znode, the slices of a snapshot, restore and digest over a tree of --nodes znodes.

@@ -1,6 +1,6 @@
 """What a replicated write costs in the interpreter alone: three whole nodes in this process, without a system call per write.
 
-    PYTHONPATH=src python bench/micro_slot.py [--clients 50] [--rounds 7] [--writes 20000]
+    python -m loggos.bench.micro.slot [--clients 50] [--rounds 7] [--writes 20000]
 
 Network and disk are in memory and answer in the next turn of the loop, so that what is left is our own code: doors, service,
 group commit, consensus, journal records, the machines of three nodes. Prints the best of several rounds (noise only adds):
@@ -175,7 +175,7 @@ class MemoryDisk:
         return 1 << 40
 
 
-class Tasks:
+class MemorySpawner:
     def __init__(self) -> None:
         self.tasks: list[asyncio.Task[None]] = []
 
@@ -188,7 +188,7 @@ class Tasks:
 class MemoryWorld:
     def __init__(self, network: MemoryNetwork) -> None:
         self.loop = asyncio.get_running_loop()
-        self.clock, self.entropy, self.network, self.spawner = HostClock(), HostEntropy(), network, Tasks()
+        self.clock, self.entropy, self.network, self.spawner = HostClock(), HostEntropy(), network, MemorySpawner()
         self.disk = MemoryDisk(self.loop)
 
     def descriptors(self) -> None:
@@ -284,7 +284,7 @@ async def measure(clients: int, rounds: int, writes: int) -> None:
     network = MemoryNetwork()
     voters = {str(node): f"{HOST}:{100 + node}" for node in (1, 2, 3)}
     nodes: list[Node] = []
-    worlds = [MemoryWorld(network) for _ in voters]
+    worlds: list[Any] = [MemoryWorld(network) for _ in voters]
 
     def fatal(error: BaseException) -> None:
         raise error

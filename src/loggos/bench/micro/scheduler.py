@@ -1,6 +1,6 @@
 """What deciding costs: the scheduler alone, in this process, on a made-up fleet of 1,000 nodes and 10,000 tasks.
 
-    PYTHONPATH=src python bench/micro_scheduler.py [--nodes 1000] [--tasks 10000] [--score NAME] [--rounds 3]
+    python -m loggos.bench.micro.scheduler [--nodes 1000] [--tasks 10000] [--score NAME] [--rounds 3]
 
 The tasks come in 200 jobs of 40 shapes (CPU only, parts of a GPU, whole GPUs; some bound to a zone), of three priorities, in four
 queues, all at once, and nearly fill the fleet. "placed/s" is one round that places them; "one by one" is a round per job of one

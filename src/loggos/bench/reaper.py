@@ -1,5 +1,5 @@
-"""Kills the tour's nodes if the tour itself is killed. It runs as `python -m loggos.tour.reaper`, and reads one pid per line from
-stdin.
+"""Kills the nodes if the process that started them is killed. It runs as `python -m loggos.bench.reaper`, and reads one pid per
+line from stdin.
 
 When stdin closes, it kills every listed process that is still alive. After a clean shutdown there is none. A pid that another
 process has reused meanwhile is not signalled.

@@ -1,6 +1,6 @@
 """What balancing policies do to latency, beside published theory and an independent sketch; and how fast the kernel is.
 
-    PYTHONPATH=src python bench/farm_tables.py [--seeds 5] [--requests 80000] [--only a|b|d|supermarket|kernel]
+    python -m loggos.bench.farm_tables [--seeds 5] [--requests 80000] [--only a|b|d|supermarket|kernel]
 
 Prints Markdown: the supermarket model against its theory, then 100 equal servers (A), 20 unequal ones behind 10 balancers (B) and
 behind 1 to 30 (D). Latencies are in mean service times, ± is half of the 95 % interval over the seeds, "expected" is what an

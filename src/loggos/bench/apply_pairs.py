@@ -1,6 +1,6 @@
 """What `StateMachineRegistry.apply` costs beside an earlier commit: both apply one recorded log, in turn, in processes of their own.
 
-    .venv/bin/python bench/apply_pairs.py --against COMMIT [--pairs 20] [--batches 1000]
+    python -m loggos.bench.apply_pairs --against COMMIT [--pairs 20] [--batches 1000]
 
 The log is that of a busy cell: 60 sessions of three nodes that write, create, delete and use transactions, a third of them at
 this node, which answers them. Nobody watches, and no other machine hears of coordination. Prints the CPU time of each side, the
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import importlib
 import os
 import random
 import statistics
@@ -23,7 +24,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[3]
 LENGTH = struct.Struct(">I")
 LEVEL = 3  # which both sides know
 ME, NODES, SESSIONS, NAMES = 1, 3, 60, 2000
@@ -99,30 +100,45 @@ def request(kind: str, path: bytes) -> bytes:
 class Service:
     """A follower whose clients wait for replies, and that watches nothing."""
 
-    def wants(self, command: bytes) -> bool:
+    def wants_reply(self, command: bytes) -> bool:
         return True
 
-    def is_attended(self) -> bool:
+    def has_waiters(self) -> bool:
         return True
 
-    def needs_all(self) -> bool:
+    def needs_every_command(self) -> bool:
         return False
 
-    def applied_plainly(self, index: int, plain: Any) -> None: ...
+    def applied_fast(self, index: int, result: Any) -> None: ...
 
     def applied(self, index: int, command: bytes, outcome: Any) -> None: ...
 
     def batch_done(self, index: int) -> None: ...
+
+    # The names that release c2ea9b6 and earlier commits call.
+    wants = wants_reply
+    is_attended = has_waiters
+    needs_all = needs_every_command
+    applied_plainly = applied_fast
+
+
+def load_classes() -> tuple[Any, Any, Any]:
+    """Return the state machine class, the registry class and its subscribe method, under the names that this side has."""
+    registry = importlib.import_module("loggos.node.registry")
+    if hasattr(registry, "Registry"):  # release c2ea9b6 and earlier
+        machine = importlib.import_module("loggos.coordination.machine")
+        return machine.CoordinationMachine, registry.Registry, registry.Registry.follow
+    machine = importlib.import_module("loggos.coordination.state_machine")
+    return machine.CoordinationStateMachine, registry.StateMachineRegistry, registry.StateMachineRegistry.subscribe
 
 
 def apply(path: Path) -> None:
     """Prints the seconds of CPU time that it took, the best of some passes (noise only adds), the last index and the digest."""
     import loggos
     from loggos.base.ids import Slot
-    from loggos.coordination.state_machine import CoordinationStateMachine
-    from loggos.node.registry import StateMachineRegistry
 
     assert loggos.__file__.startswith(os.environ["PYTHONPATH"]), loggos.__file__
+    machine_class, registry_class, subscribe = load_classes()
     data, payloads, at = path.read_bytes(), [], 0
     while at < len(data):
         (length,) = LENGTH.unpack_from(data, at)
@@ -133,10 +149,9 @@ def apply(path: Path) -> None:
     gc.disable()
     took = []
     for _ in range(PASSES):
-        machine = CoordinationStateMachine()
-        registry = StateMachineRegistry([machine], lambda origin, epoch: origin == ME)
-        service: Any = Service()
-        registry.subscribe(machine.ID, service)
+        machine = machine_class()
+        registry = registry_class([machine], lambda origin, epoch: origin == ME)
+        subscribe(registry, machine.ID, Service())
         began = time.process_time()
         for slot, payload in enumerate(payloads, 1):
             registry.apply(Slot(slot), payload)

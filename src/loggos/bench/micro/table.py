@@ -1,6 +1,6 @@
 """What a table of a million records costs, and how long it stops a loop: changes, snapshot, restore and digest.
 
-    PYTHONPATH=src python bench/micro_table.py [--rows 1000000]
+    python -m loggos.bench.micro.table [--rows 1000000]
 
 CPU time, on one core. What comes in steps is told with its longest ones: between two steps a node serves clients.
 """
@@ -22,7 +22,7 @@ from loggos.host.loop import freeze_gc
 SAMPLE = 200_000
 
 
-class Partition(Record):
+class Partition(Record, frozen=True):
     number: int
     topic: str
     leader: int = 0
@@ -30,7 +30,7 @@ class Partition(Record):
     replicas: tuple[int, ...] = ()
 
 
-class Lead(Command, tag=1):
+class Lead(Command, tag=1, frozen=True):
     number: int
     leader: int
 
@@ -89,7 +89,11 @@ def measure(rows: int) -> None:
         for command in commands:
             machine.apply(Index(1), stamps, command, False)
 
-    timed("made and put", rows, lambda: [table.put(Partition(n, "orders", 1, 0, (1, 2, 3))) for n in range(rows)])
+    def insert_all() -> None:
+        for number in range(rows):
+            table.put(Partition(number, "orders", 1, 0, (1, 2, 3)))
+
+    timed("insert", rows, insert_all)
     print(f"{'memory':<30}{(resident_mb() - before_mb) * 1e6 / rows:6.0f} bytes a row")
     timed("found", SAMPLE, lambda: [table.get(number) for number in some])
     timed("changed by a command", SAMPLE, apply_all)

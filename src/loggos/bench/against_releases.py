@@ -1,6 +1,6 @@
 """Measures this checkout against the released commits, in one run and in turns, with the defaults of `loggos up`.
 
-    python -m bench.against_releases [--rounds 3] [--seconds 3] [--only znodes idle streams failover]
+    python -m loggos.bench.against_releases [--rounds 3] [--seconds 3] [--only znodes idle streams failover]
 
 Every measurement gets a fresh three-node cluster, and no other cluster runs meanwhile. The load generators are this checkout's.
 It prints a Markdown table of medians, and exits with 1 if a floor is missed.
@@ -31,7 +31,7 @@ from loggos.bench.report import Report
 from loggos.bench.streams.load import KafkaLoad
 from loggos.bench.streams.peers import LoggosBrokers
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).resolve().parents[3]
 SETTLE_S = 3.0  # a cluster registers its data processes and takes a first snapshot after it starts
 KILLS_PER_ROUND = 7  # one gap varies by a factor of three, with the time that the kernel and the disk take
 Metrics = dict[str, float]

@@ -1,6 +1,6 @@
 """Load balancing over real HTTP: unequal servers on loopback, every policy in turn, Debian's HAProxy beside them.
 
-    PYTHONPATH=src nice -n 19 python bench/balance_http.py [--seconds 20] [--seeds 3] [--load 0.7] [--only prequal,p2c] [--json]
+    nice -n 19 python -m loggos.bench.balance_http [--seconds 20] [--seeds 3] [--load 0.7] [--only prequal,p2c] [--json]
 
 Servers: asyncio HTTP/1.1 on free ports in one process, by default six of speed 1 and two of speed 0.4. Each works on one request
 at a time, in the order of arrival; working is sleeping for the time that the request names, divided by the speed, so queueing is
@@ -314,7 +314,7 @@ async def run(options: argparse.Namespace, names: Sequence[str]) -> dict[str, li
 async def farm(speeds: Sequence[float]) -> AsyncIterator[list[int]]:
     """Ports of fresh servers: no policy inherits the queues of another."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, __file__, "--serve", json.dumps(list(speeds)), stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        sys.executable, "-P", __file__, "--serve", json.dumps(list(speeds)), stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert process.stdout is not None and process.stdin is not None
     try:

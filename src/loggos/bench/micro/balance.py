@@ -1,6 +1,6 @@
 """Decisions per second of every load balancing policy: pick, started, finished, and its probes answered at once, in this process.
 
-    PYTHONPATH=src python bench/micro_balance.py [--seconds 0.3] [--rounds 5]
+    python -m loggos.bench.micro.balance [--seconds 0.3] [--rounds 5]
 
 Prints thousands of decisions per second of CPU time (the best of several rounds: noise only adds) among 10, 100 and 1,000 end
 points, with as many requests on their way as there are end points; then what `update` takes when one end point joins 999. Rows

@@ -1,6 +1,6 @@
 """Measure how often forecasts hold on real series.
 
-    python -m bench.forecast_calibration NAB/data/real* prophet/examples
+    python -m loggos.bench.forecast_calibration NAB/data/real* prophet/examples
 
 The CSV files are sorted by folder name and file name, and dealt out in turn: the first, third, ... form the reporting half, the
 others the tuning half. Constants of the forecast may be chosen on the tuning half only. Each series is cut at fixed shares of its
@@ -12,6 +12,8 @@ The program uses only functions that every release has, so an earlier release ca
 from __future__ import annotations
 
 import argparse
+import importlib
+import importlib.util
 import json
 import sys
 from collections.abc import Iterator, Sequence
@@ -22,7 +24,6 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.planner.forecast.forecast import Forecast, forecast
-from loggos.planner.observe.format_detection import read_file
 from loggos.planner.types import Floats, Series
 
 CUTS = ((0.5, 0.2), (0.65, 0.2), (0.8, 0.2), (0.6, 0.4))  # history and horizon, as shares of the time span
@@ -58,9 +59,18 @@ def files_of(folders: Sequence[Path], half: str) -> list[Path]:
     return found[0::2] if half == "reporting" else found[1::2]
 
 
+def read_series(path: Path) -> Sequence[Series]:
+    """Return the series in a file. The reader's module has another name in release c2ea9b6."""
+    module = "loggos.planner.observe.format_detection"
+    if importlib.util.find_spec(module) is None:
+        module = "loggos.planner.observe.files"
+    series: Sequence[Series] = importlib.import_module(module).read_file(str(path)).series
+    return series
+
+
 def cuts_of(path: Path) -> Iterator[Cut]:
     try:
-        found = read_file(str(path)).series
+        found = read_series(path)
     except InputError as error:
         print(f"{path.stem}: refused: {error}", file=sys.stderr)
         return
@@ -97,7 +107,8 @@ def seasonal_naive(past: Series, times: Floats) -> Floats:
     else:
         season_s = 7 * DAY_S if past.times_s[-1] - past.times_s[0] >= 14 * DAY_S else DAY_S
     seasons_back = np.ceil((times - past.times_s[-1]) / season_s)
-    return np.interp(times - seasons_back * season_s, past.times_s, past.values)
+    values: Floats = np.interp(times - seasons_back * season_s, past.times_s, past.values)
+    return values
 
 
 def compare(cut: Cut, made: Forecast) -> Outcome:

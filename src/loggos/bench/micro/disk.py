@@ -1,6 +1,6 @@
 """What one journal batch costs on the real disk: write and fdatasync as two system calls, and as one.
 
-    PYTHONPATH=src python bench/micro_disk.py [--data DIR] [--batches 400] [--rounds 5] [--asyncio]
+    python -m loggos.bench.micro.disk [--data DIR] [--batches 400] [--rounds 5] [--asyncio]
 
 The ways take turns within each round, so that other load on the machine hits them alike. `busy`: the loop computes for 0.2 ms in
 every turn, as a leader with clients does. Prints medians over the rounds, in microseconds: CPU of this process per batch (busy:

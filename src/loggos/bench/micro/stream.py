@@ -1,8 +1,8 @@
 """What a record costs in the interpreter alone: three brokers in this process, without a system call per batch.
 
-    PYTHONPATH=src python bench/micro_stream.py [--connections 50] [--size 100] [--records 1] [--batches 20000]
+    python -m loggos.bench.micro.stream [--connections 50] [--size 100] [--records 1] [--batches 20000]
 
-As bench/micro_slot.py does it for coordination: network and disk are in memory, and the cell's log is a machine that all brokers
+As loggos.bench.micro.slot does it for coordination: network and disk are in memory, and the cell's log is a machine that all brokers
 share. Prints the best of several rounds: microseconds of CPU time per batch of so many records, acknowledged by all three
 brokers. `--profile` prints where it goes.
 """
@@ -21,12 +21,12 @@ from types import SimpleNamespace
 from typing import Any
 
 from crc32c import crc32c
-from micro_slot import HOST, MemoryNetwork, MemoryWorld, Pipe
 
 from loggos.app.services.streams import Section
 from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, Outcome
+from loggos.bench.micro.slot import HOST, MemoryNetwork, MemoryWorld, Pipe
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.members.state_machine import Address, MembersStateMachine, Registration, RegistrationState

@@ -1,6 +1,6 @@
 """How fast a process that follows the log gets the state, and how long the node's loop is held up meanwhile.
 
-    PYTHONPATH=src python bench/micro_follow.py [--nodes 300000]
+    python -m loggos.bench.micro.follow [--nodes 300000]
 
 One node with a tree of --nodes znodes, and a process that follows its coordination machine over the local socket. Prints the
 megabytes per second from the connection to the restored copy, by the clock and by CPU time, which a busy machine does not
@@ -19,9 +19,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from micro_apply import grow
-
 from loggos.base.ids import NodeId
+from loggos.bench.micro.apply import grow
 from loggos.coordination.lock_binding import ResultCodesCodec
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.host.environment import HostEnvironment
@@ -38,6 +37,10 @@ MACHINE = CoordinationStateMachine.ID
 def silent(event: str, **fields: Any) -> None: ...
 
 
+def fatal(error: BaseException) -> None:
+    sys.exit(str(error))
+
+
 async def follow(path: str) -> None:
     """Prints the seconds until the state is here and the longest turn of this process."""
     with tempfile.TemporaryDirectory() as directory:
@@ -45,7 +48,7 @@ async def follow(path: str) -> None:
         freeze_gc()  # as a node does
         followed = {MACHINE: FollowedMachine(ResultCodesCodec(), StateMachineMirror(machine))}
         world = HostEnvironment(directory)
-        log = RemoteLog(world, path, followed, cluster="bench", node=NodeId(1), name="bench", log=silent, fatal=sys.exit)
+        log = RemoteLog(world, path, followed, cluster="bench", node=NodeId(1), name="bench", log=silent, fatal=fatal)
         began, used = time.monotonic(), time.process_time()
         await log.start()
         print(time.monotonic() - began, time.process_time() - used, turns.longest_s, len(machine.tree.nodes), flush=True)
@@ -75,14 +78,14 @@ async def serve(nodes: int) -> None:
             port: int = free.getsockname()[1]
         voters = {"1": f"127.0.0.1:{port}"}
         config = NodeConfig(id=1, voters=voters, data=directory, cluster="bench", ports=Ports(peer=port), insecure=True)
-        member = ClusterMember(config, world, lambda: [machine], silent, sys.exit)
+        member = ClusterMember(config, world, lambda: [machine], silent, fatal)
         servers: list[LogServer] = []
         codecs = {MACHINE: ResultCodesCodec()}
         attach = lambda replica: servers.append(LogServer(world, replica, [MACHINE], codecs, cluster="bench", log=silent))
         await member.start(attach)
         await servers[0].start(place)
         turns, used = Turns(), time.process_time()
-        command = [sys.executable, __file__, "--follow", place]
+        command = [sys.executable, "-m", "loggos.bench.micro.follow", "--follow", place]
         child = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
         said, _ = await child.communicate()
         seconds, cpu_s, longest_s, held = map(float, said.split())
