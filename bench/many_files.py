@@ -1,8 +1,9 @@
-"""A node that holds many small files: their memory in both of its processes, and what a restart takes.
+"""Measures one node with many small files: the memory of both of its processes, and the time to restart.
 
     python -m bench.many_files [--files 1000000] [--record bench/RESULTS.md]
 
-One node. Files of 1 KB, a thousand to a folder, are each created by a request of their own over 256 connections.
+The files have 1 KB each, with 1,000 per directory. Each is created by its own request, over 256 connections. The script uses
+the test suite's clusters, so it runs only in a checkout.
 """
 
 from __future__ import annotations
@@ -24,7 +25,14 @@ from loggos.bench import host_probe, report
 from loggos.host.loop import run
 
 CONNECTIONS, BODY, DEADLINE_S = 256, bytes(1_000), 600
-COLUMNS = ("step", "seconds", "bytes a file, cell's process", "bytes a file, data process", "block files", "MB in them")
+COLUMNS = (
+    "step",
+    "seconds",
+    "bytes per file, control process",
+    "bytes per file, data process",
+    "block files",
+    "MB in block files",
+)
 
 
 def path_of(number: int) -> str:
@@ -32,6 +40,7 @@ def path_of(number: int) -> str:
 
 
 async def fill(port: int, count: int) -> None:
+    """Create `count` files over WebHDFS."""
     numbers = iter(range(count))
 
     async def client() -> None:
@@ -47,34 +56,38 @@ async def fill(port: int, count: int) -> None:
 
 
 class Steps:
+    """Runs the steps of the benchmark, and collects one table row for each."""
+
     def __init__(self, stores: Stores, count: int) -> None:
         self.stores, self.node, self.count = stores, stores[1], count
         self.rows: list[tuple[str, ...]] = []
-        eventually("it stores", stores.is_recovered)
+        eventually("the node can store files", stores.is_recovered)
         self.empty = [process.memory_info().rss for process in self.processes()]
 
     def processes(self) -> list[psutil.Process]:
+        """Return the node's control process and its data process."""
         assert self.node.process is not None
-        cell = psutil.Process(self.node.process.pid)
-        return [cell, *cell.children()]
+        control = psutil.Process(self.node.process.pid)
+        return [control, *control.children()]
 
     def run(self) -> None:
         ask, node = self.stores.ask, self.node
         is_served = lambda: ask(1, "GET", path_of(self.count - 1), "OPEN") == (200, BODY)
         node.stop()
         self.step("start without files", node.start, self.stores.is_recovered)
-        self.step("create them", lambda: run(lambda: fill(node.ports.zookeeper + WEBHDFS, self.count)), is_served)
+        self.step("create the files", lambda: run(lambda: fill(node.ports.zookeeper + WEBHDFS, self.count)), is_served)
         self.step("served after SIGKILL of the data process", self.processes()[1].kill, is_served)
         self.step("fsck", lambda: None, lambda: json.loads(ask(1, "GET", "/", "FSCK")[1])["Fsck"]["files"] == self.count)
         node.kill()
         self.step("served after SIGKILL of the node", node.start, is_served)
-        self.step("delete: the reply", lambda: None, lambda: ask(1, "DELETE", "/many", "DELETE&recursive=true")[0] == 200)
-        self.step("delete: the space is back", lambda: None, lambda: not self.blocks())
+        self.step("delete: response", lambda: None, lambda: ask(1, "DELETE", "/many", "DELETE&recursive=true")[0] == 200)
+        self.step("delete: space reclaimed", lambda: None, lambda: not self.blocks())
 
     def blocks(self) -> list[Path]:
         return list((self.node.data / "data" / "blocks").iterdir())
 
     def step(self, name: str, begin: Callable[[], object], is_done: Callable[[], bool]) -> None:
+        """Call `begin`, wait for `is_done`, and record the time, memory and block files."""
         began = time.monotonic()
         begin()
         eventually(name, is_done, DEADLINE_S)
@@ -90,11 +103,11 @@ def main() -> None:
     parser.add_argument("--record", type=Path)
     options = parser.parse_args()
     result = report.Report(f"files: {options.files:,} of 1 KB on one node")
-    with tempfile.TemporaryDirectory() as folder, Stores.running(Path(folder), nodes=1) as stores:
-        result.facts |= host_probe.machine_facts(Path(folder))
+    with tempfile.TemporaryDirectory() as directory, Stores.running(Path(directory), nodes=1) as stores:
+        result.facts |= host_probe.machine_facts(Path(directory))
         steps = Steps(stores, options.files)
         result.tables.append(report.Table("Resident memory above that of the empty node", COLUMNS, steps.rows))
-        result.notes.append("the node is killed in a lull; one that is killed under load applies up to 8 MB of journal, too")
+        result.notes.append("the node is killed while idle; a node that is killed under load also replays up to 8 MB of journal")
         try:
             steps.run()
         finally:

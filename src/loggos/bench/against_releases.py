@@ -1,9 +1,9 @@
-"""Measures this checkout against the released commits, in one run and in turns, with the defaults of `loggos up`.
+"""Compares this checkout with the released commits, alternating between them in one run, with the defaults of `loggos up`.
 
     python -m loggos.bench.against_releases [--rounds 3] [--seconds 3] [--only znodes idle streams failover]
 
-Every measurement gets a fresh three-node cluster, and no other cluster runs meanwhile. The load generators are this checkout's.
-It prints a Markdown table of medians, and exits with 1 if a floor is missed.
+Each measurement gets a fresh three-node cluster, and no other cluster runs meanwhile. Both sides use this checkout's load
+generators. The script needs a git checkout. It prints a Markdown table of medians, and exits with 1 if a limit is missed.
 """
 
 from __future__ import annotations
@@ -33,21 +33,22 @@ from loggos.bench.streams.peers import LoggosBrokers
 
 ROOT = Path(__file__).resolve().parents[3]
 SETTLE_S = 3.0  # a cluster registers its data processes and takes a first snapshot after it starts
-KILLS_PER_ROUND = 7  # one gap varies by a factor of three, with the time that the kernel and the disk take
+KILLS_PER_ROUND = 7  # one gap varies by a factor of three, depending on kernel and disk latency
 Metrics = dict[str, float]
 
 
 class Limit(NamedTuple):
-    """The ratio to the release that a metric must reach."""
+    """The minimum or maximum ratio of a metric to its value in the release."""
 
     ratio: float
     is_maximum: bool = False
 
     def holds(self, ratio: float) -> bool:
+        """Return whether a measured ratio is within the limit."""
         return ratio <= self.ratio if self.is_maximum else ratio >= self.ratio
 
 
-FLOORS = {
+LIMITS = {
     "znode writes/s, 50 clients": Limit(0.8),
     "idle CPU of three nodes, % of a core": Limit(0.6, is_maximum=True),
     "broker CPU at 1,000 single records/s, % of a core": Limit(1.0, is_maximum=True),
@@ -75,6 +76,7 @@ class Brokers(LoggosBrokers):
 
 @contextmanager
 def running_brokers(source: Path, directory: Path) -> Iterator[Brokers]:
+    """Start a cluster from `source`, wait for it to settle, and stop it on exit."""
     brokers = Brokers(directory, free_base_port([]))
     brokers.source = source
     try:
@@ -85,21 +87,23 @@ def running_brokers(source: Path, directory: Path) -> Iterator[Brokers]:
         brokers.stop()
 
 
-def znodes(source: Path, directory: Path, seconds: float) -> Metrics:
+def measure_znodes(source: Path, directory: Path, seconds: float) -> Metrics:
+    """Measure the znode write rate of 50 clients."""
     nodes = Nodes(directory)
     nodes.source = source
     try:
         nodes.start()
         nodes.leader()
-        plan = LoadSpec(
+        spec = LoadSpec(
             addresses=nodes.addresses, operation="setData", clients=50, depth=1, warmup_s=2.0, seconds=seconds, root="/b"
         )
-        return {"znode writes/s, 50 clients": run_load(nodes, plan)["ops_per_s"]}
+        return {"znode writes/s, 50 clients": run_load(nodes, spec)["ops_per_s"]}
     finally:
         nodes.stop()
 
 
-def idle(source: Path, directory: Path, seconds: float) -> Metrics:
+def measure_idle(source: Path, directory: Path, seconds: float) -> Metrics:
+    """Measure the CPU usage of an idle cluster."""
     with running_brokers(source, directory) as brokers:
         window_s = 3 * seconds  # the system reports CPU time in steps of 10 ms
         before_s = brokers.cpu_s()
@@ -107,7 +111,8 @@ def idle(source: Path, directory: Path, seconds: float) -> Metrics:
         return {"idle CPU of three nodes, % of a core": 100 * (brokers.cpu_s() - before_s) / window_s}
 
 
-def streams(source: Path, directory: Path, seconds: float) -> Metrics:
+def measure_streams(source: Path, directory: Path, seconds: float) -> Metrics:
+    """Measure broker CPU at a low rate, then produce and consume throughput."""
     with running_brokers(source, directory) as brokers:
         load = KafkaLoad(brokers.servers, seconds, brokers.cpu_s)
         before_s = brokers.cpu_s()
@@ -122,7 +127,8 @@ def streams(source: Path, directory: Path, seconds: float) -> Metrics:
         return metrics
 
 
-def failovers(source: Path, directory: Path, seconds: float) -> Metrics:
+def measure_failover(source: Path, directory: Path, seconds: float) -> Metrics:
+    """Measure the gaps in znode writes and in acknowledged records after a node is killed."""
     nodes = Nodes(directory / "nodes", revive=True)
     nodes.source = source
     measured, report = failover.FailoverResult(nodes), Report("failover")
@@ -138,15 +144,15 @@ def failovers(source: Path, directory: Path, seconds: float) -> Metrics:
 
 Measurement = Callable[[Path, Path, float], Metrics]
 MEASUREMENTS: dict[str, tuple[Measurement, str]] = {
-    "znodes": (znodes, "a63df9d"),  # the release without data processes
-    "idle": (idle, "c2ea9b6"),
-    "streams": (streams, "c2ea9b6"),
-    "failover": (failovers, "c2ea9b6"),
+    "znodes": (measure_znodes, "a63df9d"),  # the release without data processes
+    "idle": (measure_idle, "c2ea9b6"),
+    "streams": (measure_streams, "c2ea9b6"),
+    "failover": (measure_failover, "c2ea9b6"),
 }
 
 
 def unpack(commit: str, directory: Path) -> Path:
-    """The compiled source of a commit."""
+    """Extract and compile the source of a commit, and return its `src` directory."""
     archive = subprocess.run(["git", "archive", commit, "src"], cwd=ROOT, capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(archive)) as packed:
         packed.extractall(directory, filter="data")
@@ -155,7 +161,7 @@ def unpack(commit: str, directory: Path) -> Path:
 
 
 def compare(measure: Measurement, release: Path, rounds: int, seconds: float) -> dict[str, tuple[list[float], list[float]]]:
-    """The values of each metric: for this checkout, and for the release. The side that goes first alternates."""
+    """Return each metric's values for this checkout and for the release. The side that runs first alternates."""
     values: dict[str, tuple[list[float], list[float]]] = {}
     for number in range(rounds):
         sides = [(0, ROOT / "src"), (1, release)]
@@ -167,6 +173,7 @@ def compare(measure: Measurement, release: Path, rounds: int, seconds: float) ->
 
 
 def summary(values: list[float]) -> str:
+    """Format the median and the range."""
     digits = 0 if min(values) >= 100 else 1
     return f"{statistics.median(values):,.{digits}f} ({min(values):,.{digits}f}–{max(values):,.{digits}f})"
 
@@ -187,7 +194,7 @@ def main() -> int:
         for name, (ours, released) in values.items():
             ratio = statistics.median(ours) / statistics.median(released)
             floor = ""
-            if limit := FLOORS.get(name):
+            if limit := LIMITS.get(name):
                 is_missed = is_missed or not limit.holds(ratio)
                 floor = f"{'≤' if limit.is_maximum else '≥'} {limit.ratio:g}: {'met' if limit.holds(ratio) else 'MISSED'}"
             print(f"| {name} | {summary(ours)} | {summary(released)} | {commit} | {ratio:.2f} | {floor} |", flush=True)

@@ -1,10 +1,15 @@
-"""What `StateMachineRegistry.apply` costs beside an earlier commit: both apply one recorded log, in turn, in processes of their own.
+"""Compares the CPU cost of `StateMachineRegistry.apply` with that of an earlier commit.
 
     python -m loggos.bench.apply_pairs --against COMMIT [--pairs 20] [--batches 1000]
 
-The log is that of a busy cell: 60 sessions of three nodes that write, create, delete and use transactions, a third of them at
-this node, which answers them. Nobody watches, and no other machine hears of coordination. Prints the CPU time of each side, the
-ratio of the medians, and the median of the ratios within the pairs. Exit code 1: this side costs more than `--most` percent more.
+Both sides apply the same recorded log, alternately and in separate processes. The log models a busy cluster: 60 sessions on
+three nodes set, create and delete znodes, and some commands hold several requests. A third of the sessions belong to this
+node, which builds their replies. There are no watches, and no other state machine subscribes to coordination events.
+
+The script needs a git checkout. It prints each side's CPU time, the ratio of the medians and the median of the per-pair
+ratios. It exits with 1 if this checkout is more than `--most` percent slower.
+
+The earlier commit's code runs this file too, so Loggos is imported only inside functions.
 """
 
 from __future__ import annotations
@@ -26,8 +31,8 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[3]
 LENGTH = struct.Struct(">I")
-LEVEL = 3  # which both sides know
-ME, NODES, SESSIONS, NAMES = 1, 3, 60, 2000
+LEVEL = 3  # a feature level that both sides support
+THIS_NODE, NODES, SESSIONS, NAMES = 1, 3, 60, 2000
 EPOCH = 0
 PASSES = 5
 
@@ -36,12 +41,12 @@ PASSES = 5
 
 
 def record(path: Path, batches: int) -> None:
-    """Made with this side's own codec; what it says has not changed since the oldest level."""
+    """Write the log with this checkout's codec. The encoding is the same at every feature level."""
     from loggos.base.ids import NodeId, SessionId, Stamps
     from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_requests
     from loggos.node.batch import encode_batch, encode_run
 
-    draw = random.Random(7)
+    rng = random.Random(7)
     attaches = [
         encode_run(MACHINE_ID, NodeId(node), EPOCH, encode_attach(SessionId(0), NodeId(node), 1, 40_000, bytes(16), "10.0.0.1"))
         for node in (1 + number % NODES for number in range(SESSIONS))
@@ -56,32 +61,33 @@ def record(path: Path, batches: int) -> None:
 
     with path.open("wb") as file:
         names = [b"/node-%05d" % number for number in range(NAMES)]
-        firsts = [command(0, [request("create", name) for name in names[at : at + 100]]) for at in range(0, NAMES, 100)]
-        for number, runs in enumerate([attaches, firsts, *_load(draw, batches, command, names)], 1):
+        creates = [command(0, [request("create", name) for name in names[at : at + 100]]) for at in range(0, NAMES, 100)]
+        for number, runs in enumerate([attaches, creates, *_workload(rng, batches, command, names)], 1):
             payload = encode_batch(Stamps(1_700_000_000_000 + number, number, LEVEL), runs)
             file.write(LENGTH.pack(len(payload)) + payload)
 
 
-def _load(draw: random.Random, batches: int, command: Any, names: list[bytes]) -> Iterator[list[bytes]]:
-    """Of ten commands seven write one value, one several; one makes a node and one takes it away."""
-    made: list[bytes] = []
+def _workload(rng: random.Random, batches: int, command: Any, names: list[bytes]) -> Iterator[list[bytes]]:
+    """Yield batches of commands. Of ten commands, 7 set one znode, 1 sets five, 1 creates a znode and 1 deletes one."""
+    created: list[bytes] = []
     for number in range(batches):
         runs = []
-        for session in draw.sample(range(SESSIONS), 20):
-            kind = draw.randrange(10)
-            if kind == 0 or (kind == 1 and not made):
-                made.append(b"/made-%d-%d" % (number, session))
-                runs.append(command(session, [request("create", made[-1])]))
+        for session in rng.sample(range(SESSIONS), 20):
+            kind = rng.randrange(10)
+            if kind == 0 or (kind == 1 and not created):
+                created.append(b"/made-%d-%d" % (number, session))
+                runs.append(command(session, [request("create", created[-1])]))
             elif kind == 1:
-                runs.append(command(session, [request("delete", made.pop())]))
+                runs.append(command(session, [request("delete", created.pop())]))
             elif kind == 2:
-                runs.append(command(session, [request("set", name) for name in draw.sample(names, 5)]))
+                runs.append(command(session, [request("set", name) for name in rng.sample(names, 5)]))
             else:
-                runs.append(command(session, [request("set", draw.choice(names))]))
+                runs.append(command(session, [request("set", rng.choice(names))]))
         yield runs
 
 
 def request(kind: str, path: bytes) -> bytes:
+    """Encode a ZooKeeper "create", "set" or "delete" request."""
     from loggos.coordination.zookeeper import codec
 
     any_version = codec.INT32.pack(-1)
@@ -97,8 +103,8 @@ def request(kind: str, path: bytes) -> bytes:
 # --- applying ----------------------------------------------------------------------------------------------------------------
 
 
-class Service:
-    """A follower whose clients wait for replies, and that watches nothing."""
+class StubListener:
+    """A log listener whose clients wait for replies and have no watches."""
 
     def wants_reply(self, command: bytes) -> bool:
         return True
@@ -133,7 +139,7 @@ def load_classes() -> tuple[Any, Any, Any]:
 
 
 def apply(path: Path) -> None:
-    """Prints the seconds of CPU time that it took, the best of some passes (noise only adds), the last index and the digest."""
+    """Apply the log, and print the CPU seconds of the fastest pass, the last index and the digest."""
     import loggos
     from loggos.base.ids import Slot
 
@@ -150,17 +156,18 @@ def apply(path: Path) -> None:
     took = []
     for _ in range(PASSES):
         machine = machine_class()
-        registry = registry_class([machine], lambda origin, epoch: origin == ME)
-        subscribe(registry, machine.ID, Service())
+        registry = registry_class([machine], lambda origin, epoch: origin == THIS_NODE)
+        subscribe(registry, machine.ID, StubListener())
         began = time.process_time()
         for slot, payload in enumerate(payloads, 1):
             registry.apply(Slot(slot), payload)
         took.append(time.process_time() - began)
-        assert len(machine.tree.nodes) > NAMES, "its commands were refused"
+        assert len(machine.tree.nodes) > NAMES, "the state machine rejected the recorded commands"
     print(min(took), registry.index, registry.rolling_digest)
 
 
-def timed(source: Path, log: Path) -> tuple[float, str]:
+def time_apply(source: Path, log: Path) -> tuple[float, str]:
+    """Apply the log with the code in `source`, and return the CPU seconds and the resulting index and digest."""
     environment = {**os.environ, "PYTHONPATH": str(source), "PYTHONHASHSEED": "0"}
     command = [sys.executable, "-P", __file__, "--apply", str(log)]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
@@ -169,9 +176,9 @@ def timed(source: Path, log: Path) -> tuple[float, str]:
 
 
 def compare(against: str, pairs: int, batches: int) -> float:
-    """Percent by which this side's median is above the other's."""
-    with tempfile.TemporaryDirectory(prefix="loggos-apply-") as place:
-        other, log = Path(place) / "other", Path(place) / "log"
+    """Return by how many percent this checkout's median exceeds that of the commit `against`."""
+    with tempfile.TemporaryDirectory(prefix="loggos-apply-") as directory:
+        other, log = Path(directory) / "other", Path(directory) / "log"
         other.mkdir()
         packed = subprocess.run(["git", "archive", against, "--", "src"], cwd=ROOT, capture_output=True, check=True).stdout
         subprocess.run(["tar", "-x"], cwd=other, input=packed, check=True)
@@ -181,11 +188,11 @@ def compare(against: str, pairs: int, batches: int) -> float:
         states = set()
         for number in range(pairs):
             for name in sorted(sides, reverse=bool(number % 2)):
-                seconds, state = timed(sides[name], log)
+                seconds, state = time_apply(sides[name], log)
                 took[name].append(seconds)
                 states.add(state)
     if len(states) != 1:
-        raise SystemExit(f"they come to different results: {sorted(states)}")
+        raise SystemExit(f"the two sides reached different states: {sorted(states)}")
     for name, times in took.items():
         print(f"{name:<10} median {statistics.median(times):.3f} s, best {min(times):.3f} s of {pairs}")
     ratios = [mine / theirs for mine, theirs in zip(*took.values(), strict=True)]
@@ -196,17 +203,17 @@ def compare(against: str, pairs: int, batches: int) -> float:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--against", help="a commit")
+    parser.add_argument("--against", help="the commit to compare with")
     parser.add_argument("--pairs", type=int, default=20)
     parser.add_argument("--batches", type=int, default=1000)
-    parser.add_argument("--most", type=float, default=3.0, help="percent that this side may cost more")
+    parser.add_argument("--most", type=float, default=3.0, help="allowed slowdown in percent [default: 3]")
     parser.add_argument("--apply", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.apply is not None:
         apply(options.apply)
         return 0
     if not options.against:
-        parser.error("--against COMMIT says what to compare with")
+        parser.error("--against COMMIT is required")
     return int(compare(options.against, options.pairs, options.batches) > options.most)
 
 

@@ -1,16 +1,19 @@
-"""Load balancing over real HTTP: unequal servers on loopback, every policy in turn, Debian's HAProxy beside them.
+"""Compares the load balancing policies and HAProxy over real HTTP, with servers of unequal speed on loopback.
 
     nice -n 19 python -m loggos.bench.balance_http [--seconds 20] [--seeds 3] [--load 0.7] [--only prequal,p2c] [--json]
 
-Servers: asyncio HTTP/1.1 on free ports in one process, by default six of speed 1 and two of speed 0.4. Each works on one request
-at a time, in the order of arrival; working is sleeping for the time that the request names, divided by the speed, so queueing is
-real and costs no CPU. Each answer carries the load report of `loggos.balance.middleware`; the probe path answers at once.
-Clients: one process with several pools that know nothing of each other (`--balancers`); HAProxy has as many back ends, each with
-counts of its own, in one process. Arrivals are Poisson and open loop; times of arrival, balancers and amounts of work are drawn
-once per seed, so every policy gets the very same requests. Latency is measured from the moment a request was due.
-The generator's lag (how late a request really left) is watched: a run in which its p99 passes `--lag-max` measures the machine
-and not the policy. It is repeated, whatever its result, up to REPEATS_MAX times, and the run with the least lag counts. The table
-says how many were disturbed, and what the lag was.
+The servers are asyncio HTTP/1.1 servers on free ports in one process: by default six of speed 1 and two of speed 0.4. Each
+handles one request at a time, in arrival order. It sleeps for the time given in the request divided by its speed, so queueing
+is real but costs no CPU. Each response carries the load report of `loggos.balance.middleware`. The probe path responds
+immediately.
+
+The client is one process with several independent pools (`--balancers`). HAProxy runs as one process with the same number of
+backends, each with its own counters. Arrivals are Poisson and open loop. Arrival times, balancers and amounts of work are
+drawn once per seed, so every policy gets the same requests. Latency is measured from the time at which a request was due.
+
+The generator's lag is how late it sends a request. If the p99 lag exceeds `--lag-max`, the run measures the machine rather
+than the policy. Such a run is repeated up to REPEATS_MAX times, regardless of its result, and the run with the lowest lag
+counts. The table shows the lag and the number of disturbed runs.
 """
 
 from __future__ import annotations
@@ -39,12 +42,12 @@ from loggos.balance.middleware import HEADER, PROBE_PATH, LoadMeter, parse_repor
 HOST = "127.0.0.1"
 ANSWER_TIMEOUT_S = 60.0
 REPEATS_MAX = 5
-DRAIN_S = 0.5  # between two runs, so that no queue of one is left to the next
+DRAIN_S = 0.5  # pause between runs, so that the queues drain
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
-    """One way of balancing."""
+class PolicyVariant:
+    """A policy with its options, which is one row of the results."""
 
     title: str
     policy: str
@@ -52,15 +55,15 @@ class Row:
     probes: bool = False
 
 
-ROWS = {
-    "round_robin": Row("round robin", "round_robin"),
-    "random": Row("random", "random"),
-    "p2c": Row("P2C, local counts", "p2c"),
-    "least_request": Row("least request, local counts", "least_request"),
-    "peak_ewma": Row("peak EWMA", "peak_ewma"),
-    "p2c_reported": Row("P2C, reported with answers", "p2c", {"load": "reported"}),
-    "p2c_probed": Row("P2C, reported, probed", "p2c", {"load": "reported", "probe": True}, True),
-    "prequal": Row("Prequal", "prequal", {}, True),
+VARIANTS = {
+    "round_robin": PolicyVariant("round robin", "round_robin"),
+    "random": PolicyVariant("random", "random"),
+    "p2c": PolicyVariant("P2C, local counts", "p2c"),
+    "least_request": PolicyVariant("least request, local counts", "least_request"),
+    "peak_ewma": PolicyVariant("peak EWMA", "peak_ewma"),
+    "p2c_reported": PolicyVariant("P2C, reported in responses", "p2c", {"load": "reported"}),
+    "p2c_probed": PolicyVariant("P2C, reported, probed", "p2c", {"load": "reported", "probe": True}, True),
+    "prequal": PolicyVariant("Prequal", "prequal", {}, True),
 }
 HAPROXY = {"haproxy_random2": "random(2)", "haproxy_leastconn": "leastconn"}
 
@@ -69,10 +72,10 @@ HAPROXY = {"haproxy_random2": "random(2)", "haproxy_leastconn": "leastconn"}
 
 
 class Worker:
-    """One server: one request at a time, first come, first served.
+    """A server that handles one request at a time, in arrival order.
 
-    When a request will be done is known when it arrives; a loop that wakes late delays that one answer and not those behind it:
-    a busy machine does not make servers slower than they are said to be.
+    A request's completion time is computed on arrival. If the event loop wakes late, only that response is delayed and not the
+    queue behind it, so a busy machine does not slow the server below its configured speed.
     """
 
     def __init__(self, speed: float) -> None:
@@ -81,11 +84,13 @@ class Worker:
         self._free_at_s = 0.0
 
     async def work(self, work_s: float) -> None:
+        """Wait until the earlier requests and this one are complete."""
         now_s = time.monotonic()
         self._free_at_s = max(self._free_at_s, now_s) + work_s / self.speed
         await asyncio.sleep(self._free_at_s - now_s)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one connection until it closes."""
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
             while True:
                 head = await reader.readuntil(b"\r\n\r\n")
@@ -102,7 +107,7 @@ class Worker:
 
 
 async def serve(speeds: Sequence[float]) -> None:
-    """The server process: prints its ports as JSON, ends with its standard input."""
+    """Run the server process: print the ports as JSON, and serve until stdin closes."""
     servers = [await asyncio.start_server(Worker(speed).serve, HOST, 0, backlog=1024) for speed in speeds]
     sys.stdout.write(json.dumps([server.sockets[0].getsockname()[1] for server in servers]) + "\n")
     sys.stdout.flush()
@@ -113,13 +118,13 @@ async def serve(speeds: Sequence[float]) -> None:
 
 
 class Client:
-    """GETs on kept connections: no more HTTP than the servers here need."""
+    """A minimal HTTP client that sends GET requests on keep-alive connections."""
 
     def __init__(self) -> None:
         self._idle: dict[str, deque[tuple[asyncio.StreamReader, asyncio.StreamWriter]]] = {}
 
     async def get(self, address: str, work_s: float) -> str | None:
-        """The load report that came with the answer."""
+        """Send a request, and return the load report from the response."""
         idle = self._idle.setdefault(address, deque())
         if idle:
             reader, writer = idle.pop()
@@ -146,6 +151,8 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class Request:
+    """A planned request: when it is due, which balancer sends it, and how much work it is."""
+
     due_s: float
     balancer: int
     work_s: float
@@ -153,35 +160,36 @@ class Request:
 
 @dataclass(slots=True)
 class Result:
-    """Latencies and lags in seconds, without the warm-up; requests per server."""
+    """The latencies and lags of one run in seconds, excluding the warm-up."""
 
     latencies_s: list[float] = field(default_factory=list)
     lags_s: list[float] = field(default_factory=list)
     failures: int = 0
-    repeats: int = 0  # how many runs had been disturbed before this one
+    repeats: int = 0  # the number of disturbed runs before this one
 
     def lag_p99_s(self) -> float:
         return percentile(self.lags_s, 0.99)
 
 
-def requests(seed: int, rate_s: float, seconds: float, balancers: int, mean_s: float) -> list[Request]:
-    """The same for every policy."""
-    dice = random.Random(seed)
+def draw_requests(seed: int, rate_s: float, seconds: float, balancers: int, mean_s: float) -> list[Request]:
+    """Draw the requests of one seed, which are the same for every policy."""
+    rng = random.Random(seed)
     drawn, now_s = [], 0.0
     while now_s < seconds:
-        now_s += dice.expovariate(rate_s)
-        drawn.append(Request(now_s, dice.randrange(balancers), dice.expovariate(1 / mean_s)))
+        now_s += rng.expovariate(rate_s)
+        drawn.append(Request(now_s, rng.randrange(balancers), rng.expovariate(1 / mean_s)))
     return drawn
 
 
-async def through_pool(pool: Pool, client: Client, request: Request) -> None:
+async def send_through_pool(pool: Pool, client: Client, request: Request) -> None:
+    """Send a request to the endpoint that the pool picks, and pass the load report back to the pool."""
     lease = pool.lease()
     async with lease as endpoint:
         lease.report(parse_report(await client.get(endpoint.name, request.work_s)))
 
 
-async def load(targets: Sequence[Pool | str], drawn: Sequence[Request], warm_up_s: float, result: Result) -> None:
-    """Sends every request when it is due, whatever became of the others."""
+async def send_all(targets: Sequence[Pool | str], drawn: Sequence[Request], warm_up_s: float, result: Result) -> None:
+    """Send each request when it is due, without waiting for earlier ones."""
     client = Client()
     begin_s = time.monotonic() + 0.05
 
@@ -191,7 +199,7 @@ async def load(targets: Sequence[Pool | str], drawn: Sequence[Request], warm_up_
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 if isinstance(target, Pool):
-                    await through_pool(target, client, request)
+                    await send_through_pool(target, client, request)
                 else:
                     await client.get(target, request.work_s)
         except (OSError, EOFError):
@@ -214,12 +222,12 @@ async def load(targets: Sequence[Pool | str], drawn: Sequence[Request], warm_up_
 
 
 def haproxy_config(algorithm: str, ports: Sequence[int], servers: Sequence[int]) -> str:
-    """As many listeners as there are balancers, each with counts of its own; one thread."""
+    """Return a single-threaded configuration with one listener per balancer, each with its own counters."""
     lines = ["global", "  nbthread 1", "  maxconn 4000", "defaults", "  mode http", "  option http-keep-alive"]
     lines += [f"  timeout {what} 60s" for what in ("client", "server", "connect", "queue")]
     for number, port in enumerate(ports):
         lines += [f"listen balancer{number}", f"  bind {HOST}:{port}", f"  balance {algorithm}"]
-        lines += [f"  server s{place} {HOST}:{server}" for place, server in enumerate(servers)]
+        lines += [f"  server s{index} {HOST}:{server}" for index, server in enumerate(servers)]
     return "\n".join(lines) + "\n"
 
 
@@ -235,7 +243,7 @@ def free_ports(count: int) -> list[int]:
 
 @contextlib.asynccontextmanager
 async def haproxy(algorithm: str, balancers: int, servers: Sequence[int]) -> AsyncIterator[list[str]]:
-    """Addresses of a HAProxy that runs as long as this is entered."""
+    """Run HAProxy for the duration of the context, and yield its addresses."""
     ports = free_ports(balancers)
     with tempfile.NamedTemporaryFile("w", suffix=".cfg", encoding="ascii") as config:
         config.write(haproxy_config(algorithm, ports, servers))
@@ -243,7 +251,7 @@ async def haproxy(algorithm: str, balancers: int, servers: Sequence[int]) -> Asy
         process = await asyncio.create_subprocess_exec("haproxy", "-db", "-q", "-f", config.name)
         try:
             for port in ports:
-                await reachable(port)
+                await wait_for_port(port)
             yield [f"{HOST}:{port}" for port in ports]
         finally:
             with contextlib.suppress(ProcessLookupError):
@@ -251,7 +259,8 @@ async def haproxy(algorithm: str, balancers: int, servers: Sequence[int]) -> Asy
             await process.wait()
 
 
-async def reachable(port: int) -> None:
+async def wait_for_port(port: int) -> None:
+    """Wait up to 4 s for a port to accept connections."""
     for _ in range(200):
         with contextlib.suppress(OSError):
             _, writer = await asyncio.open_connection(HOST, port)
@@ -267,12 +276,12 @@ async def reachable(port: int) -> None:
 async def measure(
     name: str, drawn: Sequence[Request], servers: Sequence[int], options: argparse.Namespace, result: Result
 ) -> None:
-    """One policy, one seed."""
+    """Measure one policy with one seed's requests."""
     if name in HAPROXY:
         async with haproxy(HAPROXY[name], options.balancers, servers) as addresses:
-            await load(addresses, drawn, options.warm_up, result)
+            await send_all(addresses, drawn, options.warm_up, result)
         return
-    row = ROWS[name]
+    row = VARIANTS[name]
     pools = [
         Pool(
             [f"{HOST}:{port}" for port in servers],
@@ -285,24 +294,24 @@ async def measure(
         for number in range(options.balancers)
     ]
     try:
-        await load(pools, drawn, options.warm_up, result)
+        await send_all(pools, drawn, options.warm_up, result)
     finally:
         for pool in pools:
             await pool.aclose()
 
 
 async def run(options: argparse.Namespace, names: Sequence[str]) -> dict[str, list[Result]]:
-    """Every policy under every seed; policies alternate within a seed."""
+    """Measure every policy with every seed. The policies alternate within a seed."""
     results: dict[str, list[Result]] = {name: [] for name in names}
     speeds = [1.0] * options.fast + [options.slow_speed] * options.slow
     rate_s = options.load * sum(speeds) / options.mean
     for seed in range(options.seeds):
-        drawn = requests(seed, rate_s, options.seconds, options.balancers, options.mean)
+        drawn = draw_requests(seed, rate_s, options.seconds, options.balancers, options.mean)
         for name in names:
             tries: list[Result] = []
             while not tries or (tries[-1].lag_p99_s() > options.lag_max and len(tries) <= REPEATS_MAX):
                 tries.append(Result(repeats=len(tries)))
-                async with farm(speeds) as servers:
+                async with running_servers(speeds) as servers:
                     await measure(name, drawn, servers, options, tries[-1])
                 sys.stderr.write(f"seed {seed}: {name}: {summary([tries[-1]])}\n")
                 await asyncio.sleep(DRAIN_S)
@@ -311,8 +320,8 @@ async def run(options: argparse.Namespace, names: Sequence[str]) -> dict[str, li
 
 
 @contextlib.asynccontextmanager
-async def farm(speeds: Sequence[float]) -> AsyncIterator[list[int]]:
-    """Ports of fresh servers: no policy inherits the queues of another."""
+async def running_servers(speeds: Sequence[float]) -> AsyncIterator[list[int]]:
+    """Start fresh servers and yield their ports, so that no policy inherits another's queues."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-P", __file__, "--serve", json.dumps(list(speeds)), stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
@@ -330,7 +339,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def summary(results: Sequence[Result]) -> dict[str, float]:
-    """Milliseconds over all seeds; p99 of the seeds from best to worst."""
+    """Return statistics in milliseconds over all seeds, with the best and worst p99 of a single seed."""
     latencies = [value * 1e3 for result in results for value in result.latencies_s]
     by_seed = sorted(percentile(result.latencies_s, 0.99) * 1e3 for result in results)
     return {
@@ -347,8 +356,8 @@ def summary(results: Sequence[Result]) -> dict[str, float]:
     }
 
 
-def table(results: Mapping[str, list[Result]], options: argparse.Namespace) -> str:
-    """Markdown, with the facts of the machine."""
+def format_table(results: Mapping[str, list[Result]], options: argparse.Namespace) -> str:
+    """Format the results as Markdown, with a description of the machine."""
     load_1 = " ".join(f"{value:.2f}" for value in os.getloadavg())
     lines = [
         f"- machine: {os.cpu_count()} cores, {platform.system()} {platform.release()} {platform.machine()}, "
@@ -362,7 +371,7 @@ def table(results: Mapping[str, list[Result]], options: argparse.Namespace) -> s
     ]
     for name, row in results.items():
         s = summary(row)
-        title = f"HAProxy {HAPROXY[name]}" if name in HAPROXY else ROWS[name].title
+        title = f"HAProxy {HAPROXY[name]}" if name in HAPROXY else VARIANTS[name].title
         lines.append(
             f"| {title} | {s['mean']} | {s['p50']} | {s['p99']} | {s['p99_best']}–{s['p99_worst']} | {s['p999']} "
             f"| {s['requests']:.0f} | {s['failures']:.0f} | {s['lag_p99']} | {s['repeats']:.0f} |"
@@ -370,40 +379,40 @@ def table(results: Mapping[str, list[Result]], options: argparse.Namespace) -> s
     return "\n".join(lines)
 
 
-def arguments() -> argparse.Namespace:
+def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--warm-up", type=float, default=3.0)
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--load", type=float, default=0.7)
-    parser.add_argument("--mean", type=float, default=0.03, help="seconds of work of a request, on the average")
+    parser.add_argument("--mean", type=float, default=0.03, help="mean work per request in seconds")
     parser.add_argument("--fast", type=int, default=6)
     parser.add_argument("--slow", type=int, default=2)
     parser.add_argument("--slow-speed", type=float, default=0.4)
     parser.add_argument("--balancers", type=int, default=10)
-    parser.add_argument("--lag-max", type=float, default=0.02, help="seconds of lag (p99) beyond which a run is repeated")
-    parser.add_argument("--only", help=f"some of {','.join([*ROWS, *HAPROXY])}")
+    parser.add_argument("--lag-max", type=float, default=0.02, help="repeat a run whose p99 lag exceeds this many seconds")
+    parser.add_argument("--only", help=f"a comma-separated subset of {','.join([*VARIANTS, *HAPROXY])}")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     return parser.parse_args()
 
 
 def main() -> None:
-    options = arguments()
+    options = parse_arguments()
     if options.serve:
         uvloop.run(serve(json.loads(options.serve)))
         return
-    names = options.only.split(",") if options.only else [*ROWS, *HAPROXY]
-    if unknown := [name for name in names if name not in ROWS and name not in HAPROXY]:
-        sys.exit(f"--only {','.join(unknown)}: there is {', '.join([*ROWS, *HAPROXY])}")
+    names = options.only.split(",") if options.only else [*VARIANTS, *HAPROXY]
+    if unknown := [name for name in names if name not in VARIANTS and name not in HAPROXY]:
+        sys.exit(f"--only {','.join(unknown)}: unknown policy; choose from {', '.join([*VARIANTS, *HAPROXY])}")
     if shutil.which("haproxy") is None:
-        sys.stderr.write("HAProxy is not installed (apt install haproxy): its rows are left out\n")
+        sys.stderr.write("HAProxy is not installed (apt install haproxy): skipping its rows\n")
         names = [name for name in names if name not in HAPROXY]
     results = uvloop.run(run(options, names))
     if options.json:
         print(json.dumps({name: summary(row) for name, row in results.items()}))
     else:
-        print(table(results, options))
+        print(format_table(results, options))
 
 
 if __name__ == "__main__":

@@ -174,7 +174,7 @@ def measure(item: FailoverResult, options: FailoverOptions, report: Report) -> N
             run_rounds(item, net, options)
         if producer:
             rate = producer["records"] / producer["seconds"]
-            report.facts["beside Loggos' writers"] = f"a producer sent {rate:,.0f} records of 1 KB a second to the same nodes"
+            report.facts["background load on Loggos"] = f"a producer sent {rate:,.0f} records of 1 KB a second to the same nodes"
 
 
 def _flooded(cluster: Cluster) -> AbstractContextManager[dict[str, float]]:

@@ -1,10 +1,11 @@
-"""What balancing policies do to latency, beside published theory and an independent sketch; and how fast the kernel is.
+"""Simulates the latency of the balancing policies, and measures the speed of the simulation kernel.
 
     python -m loggos.bench.farm_tables [--seeds 5] [--requests 80000] [--only a|b|d|supermarket|kernel]
 
-Prints Markdown: the supermarket model against its theory, then 100 equal servers (A), 20 unequal ones behind 10 balancers (B) and
-behind 1 to 30 (D). Latencies are in mean service times, ± is half of the 95 % interval over the seeds, "expected" is what an
-independent sketch of the same scenario gave. Simulated figures depend on the seeds alone; those of the kernel on the machine.
+The Markdown tables cover the supermarket model compared with its published theory, 100 equal servers (A), and 20 unequal
+servers behind 10 balancers (B) or behind 1 to 30 (D). Latencies are in mean service times, and ± is half of the 95 %
+confidence interval over the seeds. "Expected" is the result of an independent prototype of the same scenario. Simulated
+results depend only on the seeds; the kernel's speed depends on the machine.
 """
 
 from __future__ import annotations
@@ -44,23 +45,28 @@ EXPECTED_D = {1: "13.4/7.4", 3: "19.1/12.2", 10: "32.5/25.5", 30: "65.7/55.5"}
 
 
 def streams(seed: object) -> RandomStreams:
+    """Return independent random streams derived from a seed."""
     return lambda purpose: random.Random(f"{seed} {purpose}")
 
 
 def policy(name: str, **options: object) -> ChooserFactory:
-    return lambda dice: make(name, dice, **options)
+    """Return a factory for the named policy."""
+    return lambda rng: make(name, rng, **options)
 
 
-def over_seeds(scenario: FarmScenario, of: ChooserFactory, seeds: int) -> tuple[LatencySummary, list[FarmResult]]:
-    results = [run(scenario, of, streams(seed)) for seed in range(1, seeds + 1)]
+def over_seeds(scenario: FarmScenario, factory: ChooserFactory, seeds: int) -> tuple[LatencySummary, list[FarmResult]]:
+    """Run a scenario once per seed, and return the summary and the individual results."""
+    results = [run(scenario, factory, streams(seed)) for seed in range(1, seeds + 1)]
     return summary(results), results
 
 
 def cells(found: LatencySummary) -> str:
+    """Format the latencies as table cells."""
     return f"{found.mean} | {found.p50} | {found.p99} | {found.p999}"
 
 
 def table_a(seeds: int, requests: int) -> Iterator[str]:
+    """Yield the table for equal servers."""
     yield "## A. 100 equal servers, one balancer, load 0.90\n"
     yield "| policy | mean | p50 | p99 | p99.9 | expected mean |"
     yield "|---|---|---|---|---|---|"
@@ -71,16 +77,17 @@ def table_a(seeds: int, requests: int) -> Iterator[str]:
 
 
 def table_b(seeds: int, requests: int) -> Iterator[str]:
+    """Yield the tables for unequal servers, at two loads."""
     for column, load in ((2, 0.7), (3, 0.9)):
         yield f"\n## B. 20 servers, 15 of speed 1.0 and 5 of 0.4, 10 balancers, load {load:.2f}\n"
         yield "| policy | mean | p50 | p99 | p99.9 | busy fast/slow | expected mean/p50/p99/p99.9 |"
         yield "|---|---|---|---|---|---|---|"
         for row in EXPECTED_B:
             name, options = row[:2]
-            told = " ".join(f"{option}={value}" for option, value in options.items())
+            settings = " ".join(f"{option}={value}" for option, value in options.items())
             servers = unequal_servers(oracle_weights="weighted" in name)
             yield row_b(
-                f"{name} {told}", FarmScenario(servers, 10, load), policy(name, **options), seeds, requests, str(row[column])
+                f"{name} {settings}", FarmScenario(servers, 10, load), policy(name, **options), seeds, requests, str(row[column])
             )
         one = FarmScenario(unequal_servers(), 1, load)
         yield row_b("p2c, exact global counts", one, policy("p2c"), seeds, requests, "")
@@ -90,15 +97,16 @@ def table_b(seeds: int, requests: int) -> Iterator[str]:
 JSQ = {0.7: "1.29/.82/7.4/13.7", 0.9: "1.83/1.23/9.8/17.3"}
 
 
-def row_b(title: str, scenario: FarmScenario, of: ChooserFactory, seeds: int, requests: int, expected: str) -> str:
+def row_b(title: str, scenario: FarmScenario, factory: ChooserFactory, seeds: int, requests: int, expected: str) -> str:
     sized = FarmScenario(scenario.servers, scenario.balancers, scenario.load, requests=requests, warm_up=requests // 10)
-    found, results = over_seeds(sized, of, seeds)
+    found, results = over_seeds(sized, factory, seeds)
     fast = mean([mean(result.utilisation[:15]) for result in results])
     slow = mean([mean(result.utilisation[15:]) for result in results])
     return f"| {title} | {cells(found)} | {fast:.2f}/{slow:.2f} | {expected} |"
 
 
 def table_d(seeds: int, requests: int) -> Iterator[str]:
+    """Yield the table of p99 latency by number of balancers."""
     yield "\n## D. The same servers behind more balancers, load 0.70: p99\n"
     yield "| balancers | p2c, local counts | least_request, local counts | prequal | expected p2c/least request |"
     yield "|---|---|---|---|---|"
@@ -109,8 +117,9 @@ def table_d(seeds: int, requests: int) -> Iterator[str]:
 
 
 def table_supermarket(seeds: int, requests: int) -> Iterator[str]:
+    """Yield the table that compares the supermarket model with its theory."""
     yield "## Supermarket model: mean time, from the theory's fixed point\n"
-    yield "| load | d | measured | theory | off by |"
+    yield "| load | d | measured | theory | deviation |"
     yield "|---|---|---|---|---|"
     for load in (0.5, 0.7, 0.8, 0.9, 0.95, 0.99):
         for d in (1, 2, 3):
@@ -121,24 +130,25 @@ def table_supermarket(seeds: int, requests: int) -> Iterator[str]:
 
 
 def supermarket_mean(load: float, d: int, seed: int, requests: int) -> float:
-    of = streams(f"{load} {d} {seed}")
+    factory = streams(f"{load} {d} {seed}")
     times = supermarket(
-        make("p2c", of("policy"), d=d),
+        make("p2c", factory("policy"), d=d),
         servers=4_000 if d == 1 else 20_000,
         load=load,
         requests=2 * requests,
-        arrivals=of("arrivals"),
-        works=of("works"),
+        arrivals=factory("arrivals"),
+        works=factory("works"),
         equilibrium=d,
     )
     return mean(times)
 
 
 def table_kernel(seeds: int, requests: int) -> Iterator[str]:
-    yield "\n## Kernel: events a second of CPU time\n"
-    yield "| what | events | events/s |"
+    """Yield the table of the kernel's event rates."""
+    yield "\n## Kernel: events per CPU second\n"
+    yield "| workload | events | events/s |"
     yield "|---|---|---|"
-    yield measured_row("bare events that plan the next one", bare_events)
+    yield measured_row("bare events that schedule the next one", bare_events)
     yield measured_row("M/M/1, first come first served", partial(queue_events, FifoStation))
     yield measured_row("M/M/1, processor sharing", partial(queue_events, ProcessorSharingStation))
     scenario = FarmScenario(unequal_servers(), 10, requests=requests, warm_up=requests // 10)
@@ -146,9 +156,10 @@ def table_kernel(seeds: int, requests: int) -> Iterator[str]:
         yield measured_row(f"farm B under {name}", partial(farm_events, scenario, name))
 
 
-def measured_row(title: str, events_of: Callable[[], int]) -> str:
+def measured_row(title: str, simulate: Callable[[], int]) -> str:
+    """Time a function that returns its number of events, and format the row."""
     started_s = time.process_time()
-    events = events_of()
+    events = simulate()
     passed_s = time.process_time() - started_s
     return f"| {title} | {events:,} | {events / passed_s:,.0f} |"
 
@@ -156,12 +167,12 @@ def measured_row(title: str, events_of: Callable[[], int]) -> str:
 def bare_events(count: int = 1_000_000) -> int:
     kernel = Kernel()
 
-    def again(left: int) -> None:
+    def reschedule(left: int) -> None:
         if left:
-            kernel.after(1.0, again, left - 1)
+            kernel.after(1.0, reschedule, left - 1)
 
     for _ in range(10):
-        kernel.at(0.0, again, count // 10 - 1)
+        kernel.at(0.0, reschedule, count // 10 - 1)
     return kernel.run()
 
 
@@ -181,10 +192,10 @@ TABLES = {"supermarket": table_supermarket, "a": table_a, "b": table_b, "d": tab
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Latency under the balancing policies, beside theory.")
+    parser = argparse.ArgumentParser(description="Compare the simulated latency of the balancing policies with theory.")
     parser.add_argument("--seeds", type=int, default=5)
-    parser.add_argument("--requests", type=int, default=80_000, help="per run")
-    parser.add_argument("--only", choices=list(TABLES), help="one table")
+    parser.add_argument("--requests", type=int, default=80_000, help="requests per run")
+    parser.add_argument("--only", choices=list(TABLES), help="print only this table")
     options = parser.parse_args()
     for name in [options.only] if options.only else TABLES:
         for line in TABLES[name](options.seeds, options.requests):

@@ -1,12 +1,12 @@
-"""Measure how often forecasts hold on real series.
+"""Measures how often forecasts hold on real series.
 
     python -m loggos.bench.forecast_calibration NAB/data/real* prophet/examples
 
-The CSV files are sorted by folder name and file name, and dealt out in turn: the first, third, ... form the reporting half, the
-others the tuning half. Constants of the forecast may be chosen on the tuning half only. Each series is cut at fixed shares of its
-time span, forecast from the part before the cut with the defaults of `forecast`, and compared with the part after it.
+The CSV files are sorted by directory and file name, and assigned alternately: the first, third, ... form the reporting half,
+the others the tuning half. Constants of the forecast may be chosen on the tuning half only. Each series is cut at fixed shares
+of its time span, forecast from the part before the cut with the defaults of `forecast`, and compared with the part after it.
 
-The program uses only functions that every release has, so an earlier release can be measured with its own interpreter.
+To measure an earlier release, run this file by its path with that release's interpreter (`python -P FILE`).
 """
 
 from __future__ import annotations
@@ -41,8 +41,11 @@ class Cut(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """One forecast against what came. `headroom`: the capacity to hold over the actual peak, minus 1. `error`: the mean absolute
-    error over that of the seasonal naive forecast."""
+    """A forecast compared with the actual values.
+
+    `headroom` is the recommended capacity divided by the actual peak, minus 1. `error` is the mean absolute error divided by
+    that of the seasonal naive forecast.
+    """
 
     name: str
     held: bool
@@ -53,8 +56,9 @@ class Outcome(NamedTuple):
     error: float
 
 
-def files_of(folders: Sequence[Path], half: str) -> list[Path]:
-    found = [path for folder in folders for path in folder.glob("*.csv") if COPIES not in path.name]
+def files_of(directories: Sequence[Path], half: str) -> list[Path]:
+    """Return the CSV files of the reporting or the tuning half."""
+    found = [path for directory in directories for path in directory.glob("*.csv") if COPIES not in path.name]
     found.sort(key=lambda path: (path.parent.name == "examples", path.parent.name, path.name))
     return found[0::2] if half == "reporting" else found[1::2]
 
@@ -69,10 +73,11 @@ def read_series(path: Path) -> Sequence[Series]:
 
 
 def cuts_of(path: Path) -> Iterator[Cut]:
+    """Yield every cut of every series in a file. An unreadable file is reported on stderr and skipped."""
     try:
         found = read_series(path)
     except InputError as error:
-        print(f"{path.stem}: refused: {error}", file=sys.stderr)
+        print(f"{path.stem}: skipped: {error}", file=sys.stderr)
         return
     for series in found:
         times = series.times_s
@@ -93,10 +98,10 @@ def on_steps(future: Series, times: Floats) -> Floats:
     """Return the highest actual value in each step of a forecast, and NaN for a step without one."""
     step_s = float(times[1] - times[0])
     starts_steps = times[0] % step_s == 0  # a resampled history is labelled by the start of each step
-    places = np.floor((future.times_s - times[0]) / step_s + (0.0 if starts_steps else 0.5)).astype(np.int64)
-    inside = (places >= 0) & (places < len(times))
+    indexes = np.floor((future.times_s - times[0]) / step_s + (0.0 if starts_steps else 0.5)).astype(np.int64)
+    inside = (indexes >= 0) & (indexes < len(times))
     actual = np.full(len(times), np.nan)
-    np.fmax.at(actual, places[inside], future.values[inside])
+    np.fmax.at(actual, indexes[inside], future.values[inside])
     return actual
 
 
@@ -111,21 +116,25 @@ def seasonal_naive(past: Series, times: Floats) -> Floats:
     return values
 
 
-def compare(cut: Cut, made: Forecast) -> Outcome:
-    times = made.median.times_s
+def compare(cut: Cut, predicted: Forecast) -> Outcome:
+    """Compare a forecast with the values after the cut."""
+    times = predicted.median.times_s
     actual = on_steps(cut.future, times)
     known = np.isfinite(actual)
     peak = float(cut.future.values.max())
     in_80, in_95 = (
-        float(((low.values <= actual) & (actual <= high.values))[known].mean()) for low, high in made.intervals.values()
+        float(((low.values <= actual) & (actual <= high.values))[known].mean()) for low, high in predicted.intervals.values()
     )
-    error = np.abs(actual - made.median.values)[known].mean() / np.abs(actual - seasonal_naive(cut.past, times))[known].mean()
-    hold = made.peak.hold.value
-    in_range = made.peak.range.low <= peak <= made.peak.range.high
+    error = (
+        np.abs(actual - predicted.median.values)[known].mean() / np.abs(actual - seasonal_naive(cut.past, times))[known].mean()
+    )
+    hold = predicted.peak.hold.value
+    in_range = predicted.peak.range.low <= peak <= predicted.peak.range.high
     return Outcome(cut.name, peak <= hold, hold / peak - 1, in_range, in_80, in_95, float(error))
 
 
 def summary(outcomes: Sequence[Outcome]) -> dict[str, float]:
+    """Aggregate the outcomes of all cuts."""
     headroom = [outcome.headroom for outcome in outcomes]
     return {
         "series": len({outcome.name.rpartition(":")[0] for outcome in outcomes}),
@@ -142,20 +151,20 @@ def summary(outcomes: Sequence[Outcome]) -> dict[str, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measure how often forecasts hold on real series.")
-    parser.add_argument("folders", nargs="+", type=Path, help="folders with CSV files of series")
+    parser.add_argument("directories", nargs="+", type=Path, help="directories with CSV files of series")
     parser.add_argument("--half", choices=("reporting", "tuning"), default="reporting", help="[default: reporting]")
     arguments = parser.parse_args()
     outcomes = []
-    for path in files_of(arguments.folders, arguments.half):
+    for path in files_of(arguments.directories, arguments.half):
         for cut in cuts_of(path):
             try:
                 outcomes.append(compare(cut, forecast(cut.past, cut.horizon_s, seed=1)))
             except InputError as error:
-                print(f"{cut.name}: refused: {error}", file=sys.stderr)
+                print(f"{cut.name}: skipped: {error}", file=sys.stderr)
             else:
                 print(json.dumps(outcomes[-1]._asdict()), file=sys.stderr)
     if not outcomes:
-        parser.error("the folders hold no CSV file that can be forecast")
+        parser.error("the directories contain no CSV file that can be forecast")
     print(json.dumps(summary(outcomes), indent=1))
 
 

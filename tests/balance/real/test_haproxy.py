@@ -1,6 +1,6 @@
 """HAProxy and ours together: load reports pass through it, our probe path is its health check, a pool balances over proxies.
 
-Function only; how they compare is loggos.bench.balance_http's business.
+These tests check behaviour only. `loggos.bench.balance_http` compares performance.
 """
 
 from __future__ import annotations

@@ -132,6 +132,6 @@ def _fill_report(report: Report, systems: list[MeasuredSystem], kinds: list[File
             rates = " and ".join([f"{amount / each.median(name, 1):,.0f}" for each in systems])
             rows.append(row(f"{name}: CPU ms", [each.median(name, 0) * 1e3 for each in systems], floor, f"{rates} {unit}"))
     memory = [sum(map(tree_bytes, each.one_node)) / load.MB for each in systems]
-    rows.append(row("MB of the busiest node; of NameNode and one DataNode", memory, 4))
+    rows.append(row("memory in MB: the busiest node; NameNode and one DataNode", memory, 4))
     report.tables.append(Table("For one file", ("what", *[each.label for each in systems], "ratio", "floor", "rates"), rows))
     report.data["files"] = {each.label: dict(each.rounds) for each in systems}

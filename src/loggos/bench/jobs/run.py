@@ -160,7 +160,7 @@ def run(options: workspace.SuiteOptions) -> Report:
     with workspace.directory(workspace.Systems(data=options.data)) as home:
         report.facts |= host_probe.machine_facts(home)
         report.facts["method"] = (
-            f"whole commands; medians of {options.repeats} rounds in turns; Hadoop, Spark, Dask and mrjob once"
+            f"whole commands; medians of {options.repeats} alternating rounds; Hadoop, Spark, Dask and mrjob once"
         )
         report.notes += host_probe.warnings()
         compileall.compile_dir(HERE.parents[2], quiet=2)  # pip precompiles modules, but a checkout may not have

@@ -1,9 +1,10 @@
-"""What applying one operation costs, and what a znode weighs: the coordination machine alone, in this process.
+"""Measures the coordination state machine alone: CPU time per operation, and memory per znode.
 
     python -m loggos.bench.micro.apply [--nodes 200000]
 
-Prints microseconds of CPU time per operation (the best of several rounds: noise only adds) for runs of 64 requests and of one,
-with and without replies, and the bytes per znode, the slices of a snapshot, restore and digest over a tree of --nodes znodes.
+It prints microseconds per operation for commands of 64 requests and of 1, with and without replies. Each result is the best of
+several rounds, because noise only adds time. For a tree of --nodes znodes, it then prints the bytes per znode and the time of
+a snapshot, a digest and a restore.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from loggos.host.loop import freeze_gc
 from loggos.node.feature_levels import NEWEST_LEVEL
 
 VALUE = b"v" * 100
-OPEN = codec.encode_acl([codec.Acl(codec.PERM_ALL, b"world", b"anyone")])
+OPEN_ACL = codec.encode_acl([codec.Acl(codec.PERM_ALL, b"world", b"anyone")])
 ROUNDS = 7
 
 
@@ -32,7 +33,7 @@ def set_data(xid: int, path: bytes) -> bytes:
 
 
 def create(xid: int, path: bytes, flags: int = 0) -> bytes:
-    body = codec.encode_buffer(path) + codec.encode_buffer(VALUE) + OPEN + codec.INT32.pack(flags)
+    body = codec.encode_buffer(path) + codec.encode_buffer(VALUE) + OPEN_ACL + codec.INT32.pack(flags)
     return codec.encode_request(xid, codec.OP_CREATE, body)
 
 
@@ -40,8 +41,8 @@ def delete(xid: int, path: bytes) -> bytes:
     return codec.encode_request(xid, codec.OP_DELETE, codec.encode_buffer(path) + codec.INT32.pack(-1))
 
 
-class Bench:
-    """A machine with one session, and the numbers its commands need."""
+class Driver:
+    """A state machine with one session, and the index and sequence number for its next command."""
 
     def __init__(self) -> None:
         self.machine = CoordinationStateMachine()
@@ -52,7 +53,7 @@ class Bench:
         self.session = attached.session
 
     def commands(self, frames: list[bytes], size: int) -> list[bytes]:
-        """The frames as commands of `size` each."""
+        """Group the frames into commands of `size` requests."""
         commands = []
         for at in range(0, len(frames), size):
             run = frames[at : at + size]
@@ -60,42 +61,43 @@ class Bench:
             self.sequence += len(run)
         return commands
 
-    def apply(self, commands: list[bytes], answer: bool) -> float:
-        """Seconds that applying them took. Every operation must succeed."""
+    def apply(self, commands: list[bytes], with_replies: bool) -> float:
+        """Apply the commands, and return the CPU seconds. Every operation must succeed."""
         apply, stamps = self.machine.apply, Stamps(1_700_000_000_000 + self.index, 1, NEWEST_LEVEL)
         began = time.process_time()
         for command in commands:
-            outcome = apply(self.index + 1, stamps, command, answer)
+            outcome = apply(self.index + 1, stamps, command, with_replies)
             self.index += len(outcome.codes)
             assert not any(outcome.codes) and outcome.codes, outcome
         return time.process_time() - began
 
 
 def measure_operations() -> None:
-    bench = Bench()
+    driver = Driver()
     paths = [b"/bench/node-%06d" % number for number in range(10_000)]
-    bench.apply(bench.commands([create(1, b"/bench"), *(create(1, path) for path in paths)], 64), False)
+    driver.apply(driver.commands([create(1, b"/bench"), *(create(1, path) for path in paths)], 64), False)
     print(f"{'operation':<12}{'per command':>12}{'replies':>9}{'us/op':>9}")
     for name, make in (("setData", set_data), ("create", create), ("delete", delete)):
         for size in (64, 1):
-            for answer in (False, True):
-                best = min(round_of(bench, name, make, paths, size, answer) for _ in range(ROUNDS))
-                print(f"{name:<12}{size:>12}{'yes' if answer else 'no':>9}{best:>9.2f}")
+            for with_replies in (False, True):
+                best = min(time_round(driver, name, make, paths, size, with_replies) for _ in range(ROUNDS))
+                print(f"{name:<12}{size:>12}{'yes' if with_replies else 'no':>9}{best:>9.2f}")
 
 
-def round_of(bench: Bench, name: str, make: object, paths: list[bytes], size: int, answer: bool) -> float:
-    """Microseconds per operation over all paths; the tree is left as it was."""
+def time_round(driver: Driver, name: str, make: object, paths: list[bytes], size: int, with_replies: bool) -> float:
+    """Run one operation on all paths, and return microseconds per operation. The set of znodes is the same afterwards."""
     assert callable(make)
-    every = 64
+    setup_size = 64
     if name == "create":
-        bench.apply(bench.commands([delete(1, path) for path in paths], every), False)
-    took = bench.apply(bench.commands([make(7, path) for path in paths], size), answer)
+        driver.apply(driver.commands([delete(1, path) for path in paths], setup_size), False)
+    took = driver.apply(driver.commands([make(7, path) for path in paths], size), with_replies)
     if name == "delete":
-        bench.apply(bench.commands([create(1, path) for path in paths], every), False)
+        driver.apply(driver.commands([create(1, path) for path in paths], setup_size), False)
     return took * 1e6 / len(paths)
 
 
 def slice_times(chunks: Iterator[bytes]) -> tuple[list[bytes], list[float]]:
+    """Return the slices of a snapshot, and the CPU seconds that each took."""
     slices: list[bytes] = []
     times: list[float] = []
     while True:
@@ -108,7 +110,7 @@ def slice_times(chunks: Iterator[bytes]) -> tuple[list[bytes], list[float]]:
 
 
 def step_times(machine: CoordinationStateMachine, slices: list[bytes]) -> list[float]:
-    """Seconds of each step of a restore, the last one among them that puts the state in its place."""
+    """Return the CPU seconds of each step of a restore, including the last, which installs the state."""
     steps = machine.restore_steps(slices)
     times: list[float] = []
     while True:
@@ -121,35 +123,37 @@ def step_times(machine: CoordinationStateMachine, slices: list[bytes]) -> list[f
         times.append(time.process_time() - began)
 
 
-def grow(nodes: int) -> Bench:
-    """A machine with that many znodes, about 1,000 below each parent; every command of the log has its own time stamp."""
-    bench = Bench()
-    tops = nodes // 1000 + 1
-    bench.apply(bench.commands([create(1, b"/d%04d" % top) for top in range(tops)], 64), False)
+def build_tree(nodes: int) -> Driver:
+    """Build a tree of `nodes` znodes, about 1,000 per parent. Each call of `Driver.apply` uses its own timestamp."""
+    driver = Driver()
+    parents = nodes // 1000 + 1
+    driver.apply(driver.commands([create(1, b"/d%04d" % parent) for parent in range(parents)], 64), False)
     for first in range(0, nodes, 1000):
         names = range(first, min(nodes, first + 1000))
-        bench.apply(bench.commands([create(1, b"/d%04d/node-%09d" % (number % tops, number)) for number in names], 1000), False)
-    return bench
+        driver.apply(
+            driver.commands([create(1, b"/d%04d/node-%09d" % (number % parents, number)) for number in names], 1000), False
+        )
+    return driver
 
 
 def measure_memory(nodes: int) -> None:
     tracemalloc.start()
-    bench = grow(nodes)
+    driver = build_tree(nodes)
     gc.collect()
     print(f"{tracemalloc.get_traced_memory()[0] / nodes:.0f} bytes per znode ({nodes} znodes, 100-byte values, 21-byte paths)")
     tracemalloc.stop()
-    del bench
+    del driver
 
 
 def measure_snapshot(nodes: int) -> None:
-    bench = grow(nodes)
+    driver = build_tree(nodes)
     gc.collect()
     gc.freeze()
-    slices, times = slice_times(bench.machine.snapshot())
+    slices, times = slice_times(driver.machine.snapshot())
     total = sum(map(len, slices))
     print(f"snapshot: {total / 1e6:.1f} MB in {len(slices)} slices, {sum(times):.2f} s; longest slice {max(times) * 1e3:.2f} ms")
     began = time.process_time()
-    digest = bench.machine.digest()
+    digest = driver.machine.digest()
     print(f"digest: {time.process_time() - began:.2f} s")
     other = CoordinationStateMachine()
     freeze_gc()  # as a node does

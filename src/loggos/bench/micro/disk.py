@@ -1,10 +1,10 @@
-"""What one journal batch costs on the real disk: write and fdatasync as two system calls, and as one.
+"""Measures the cost of one journal batch on a real disk, with write and fdatasync as two system calls and as one.
 
     python -m loggos.bench.micro.disk [--data DIR] [--batches 400] [--rounds 5] [--asyncio]
 
-The ways take turns within each round, so that other load on the machine hits them alike. `busy`: the loop computes for 0.2 ms in
-every turn, as a leader with clients does. Prints medians over the rounds, in microseconds: CPU of this process per batch (busy:
-with what the loop computes meanwhile), and p50 and p99 of the time from write_sync to its result.
+The variants alternate within each round, so that other load on the machine affects them equally. In the `busy` rows, the event
+loop computes for 0.2 ms in every iteration, like a leader with clients. The script prints medians over the rounds in
+microseconds: this process's CPU time per batch (including that computation), and the p50 and p99 latency of `write_sync`.
 """
 
 from __future__ import annotations
@@ -23,31 +23,34 @@ from loggos.host.loop import run
 BATCH = [b"h" * 40, b"e" * 300, b"\0" * 172]
 SEGMENT_BYTES = 4 << 20
 SPIN_S = 0.0002
-Figures = tuple[float, float, float]
+Timings = tuple[float, float, float]
 
 
 class SeparateCalls(SystemCalls):
+    """System calls that write and sync separately."""
+
     has_write_sync = False
 
 
-WAYS: dict[str, type[SystemCalls]] = {"two calls": SeparateCalls, "one call": SystemCalls}
+VARIANTS: dict[str, type[SystemCalls]] = {"two calls": SeparateCalls, "one call": SystemCalls}
 
 
 class Spinner:
-    """Keeps the loop busy."""
+    """Keeps the event loop busy."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop, self.is_on = loop, True
 
-    def turn(self) -> None:
+    def spin(self) -> None:
         until = time.perf_counter() + SPIN_S
         while time.perf_counter() < until:
             pass
         if self.is_on:
-            self.loop.call_soon(self.turn)
+            self.loop.call_soon(self.spin)
 
 
-async def measure(disk: Disk, batches: int) -> Figures:
+async def measure(disk: Disk, batches: int) -> Timings:
+    """Write and sync the batches, and return the CPU time per batch and the p50 and p99 latency, in microseconds."""
     file = await disk.open("segment", create=True)
     await file.write(0, [bytes(SEGMENT_BYTES)])
     await file.sync()
@@ -64,12 +67,13 @@ async def measure(disk: Disk, batches: int) -> Figures:
     return cpu / batches * 1e6, times[batches // 2] * 1e6, times[batches * 99 // 100] * 1e6
 
 
-async def one(calls: SystemCalls, root: Path, batches: int, is_busy: bool) -> Figures:
+async def measure_variant(calls: SystemCalls, root: Path, batches: int, is_busy: bool) -> Timings:
+    """Measure one variant with an idle or a busy event loop."""
     loop = asyncio.get_running_loop()
     disk, spinner = HostDisk(root, loop, calls), Spinner(loop)
     try:
         if is_busy:
-            spinner.turn()
+            spinner.spin()
         return await measure(disk, batches)
     finally:
         spinner.is_on = False
@@ -81,17 +85,17 @@ def main() -> None:
     parser.add_argument("--data", type=Path, default=None, help="a directory on the disk to measure")
     parser.add_argument("--batches", type=int, default=400)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--asyncio", action="store_true", help="asyncio's own loop instead of uvloop")
+    parser.add_argument("--asyncio", action="store_true", help="use asyncio's event loop instead of uvloop")
     options = parser.parse_args()
-    found: dict[tuple[str, str], list[Figures]] = {}
+    found: dict[tuple[str, str], list[Timings]] = {}
     with tempfile.TemporaryDirectory(dir=options.data) as parent:
         root = Path(parent) / "data"
         for _ in range(options.rounds):
             for load in ("idle", "busy"):
-                for name, make in WAYS.items():
-                    figures = run(lambda: one(make(), root, options.batches, load == "busy"), not options.asyncio)  # noqa: B023
-                    found.setdefault((load, name), []).append(figures)
-    print(f"{'loop':5} {'way':10} {'CPU us':>8} {'p50 us':>8} {'p99 us':>8}")
+                for name, make in VARIANTS.items():
+                    timings = run(lambda: measure_variant(make(), root, options.batches, load == "busy"), not options.asyncio)  # noqa: B023
+                    found.setdefault((load, name), []).append(timings)
+    print(f"{'loop':5} {'variant':10} {'CPU us':>8} {'p50 us':>8} {'p99 us':>8}")
     for (load, name), rows in found.items():
         print(f"{load:5} {name:10} " + " ".join(f"{statistics.median(column):8.0f}" for column in zip(*rows, strict=True)))
 

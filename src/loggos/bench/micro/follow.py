@@ -1,10 +1,10 @@
-"""How fast a process that follows the log gets the state, and how long the node's loop is held up meanwhile.
+"""Measures how fast a process that follows the log receives the state, and how long the event loops stall meanwhile.
 
     python -m loggos.bench.micro.follow [--nodes 300000]
 
-One node with a tree of --nodes znodes, and a process that follows its coordination machine over the local socket. Prints the
-megabytes per second from the connection to the restored copy, by the clock and by CPU time, which a busy machine does not
-spoil, and the longest turn of either loop.
+One node holds a tree of --nodes znodes, and a second process mirrors its coordination state machine over the local socket. The
+script prints the MB/s from connecting to the restored state, both by wall time and by CPU time, which other load does not
+distort. It also prints the longest iteration of each event loop.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from loggos.base.ids import NodeId
-from loggos.bench.micro.apply import grow
+from loggos.bench.micro.apply import build_tree
 from loggos.coordination.lock_binding import ResultCodesCodec
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.host.environment import HostEnvironment
@@ -42,20 +42,20 @@ def fatal(error: BaseException) -> None:
 
 
 async def follow(path: str) -> None:
-    """Prints the seconds until the state is here and the longest turn of this process."""
+    """Mirror the state, and print the wall and CPU seconds, the longest loop iteration and the number of znodes."""
     with tempfile.TemporaryDirectory() as directory:
-        machine, turns = CoordinationStateMachine(), Turns()
+        machine, stalls = CoordinationStateMachine(), StallMonitor()
         freeze_gc()  # as a node does
         followed = {MACHINE: FollowedMachine(ResultCodesCodec(), StateMachineMirror(machine))}
-        world = HostEnvironment(directory)
-        log = RemoteLog(world, path, followed, cluster="bench", node=NodeId(1), name="bench", log=silent, fatal=fatal)
+        env = HostEnvironment(directory)
+        log = RemoteLog(env, path, followed, cluster="bench", node=NodeId(1), name="bench", log=silent, fatal=fatal)
         began, used = time.monotonic(), time.process_time()
         await log.start()
-        print(time.monotonic() - began, time.process_time() - used, turns.longest_s, len(machine.tree.nodes), flush=True)
+        print(time.monotonic() - began, time.process_time() - used, stalls.longest_s, len(machine.tree.nodes), flush=True)
 
 
-class Turns:
-    """Watches the loop."""
+class StallMonitor:
+    """Records the longest iteration of the event loop."""
 
     def __init__(self) -> None:
         self.longest_s = 0.0
@@ -69,34 +69,35 @@ class Turns:
 
 
 async def serve(nodes: int) -> None:
-    machine = grow(nodes).machine
+    """Run the node, start the following process, and print the results."""
+    machine = build_tree(nodes).machine
     size_bytes = sum(map(len, machine.snapshot()))
     freeze_gc()
     with tempfile.TemporaryDirectory() as directory:
-        world, place = HostEnvironment(Path(directory) / "data"), str(Path(directory) / "log.sock")
+        env, socket_path = HostEnvironment(Path(directory) / "data"), str(Path(directory) / "log.sock")
         with socket.create_server(("127.0.0.1", 0)) as free:
             port: int = free.getsockname()[1]
         voters = {"1": f"127.0.0.1:{port}"}
         config = NodeConfig(id=1, voters=voters, data=directory, cluster="bench", ports=Ports(peer=port), insecure=True)
-        member = ClusterMember(config, world, lambda: [machine], silent, fatal)
+        member = ClusterMember(config, env, lambda: [machine], silent, fatal)
         servers: list[LogServer] = []
         codecs = {MACHINE: ResultCodesCodec()}
-        attach = lambda replica: servers.append(LogServer(world, replica, [MACHINE], codecs, cluster="bench", log=silent))
+        attach = lambda replica: servers.append(LogServer(env, replica, [MACHINE], codecs, cluster="bench", log=silent))
         await member.start(attach)
-        await servers[0].start(place)
-        turns, used = Turns(), time.process_time()
-        command = [sys.executable, "-m", "loggos.bench.micro.follow", "--follow", place]
+        await servers[0].start(socket_path)
+        stalls, used = StallMonitor(), time.process_time()
+        command = [sys.executable, "-m", "loggos.bench.micro.follow", "--follow", socket_path]
         child = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
-        said, _ = await child.communicate()
-        seconds, cpu_s, longest_s, held = map(float, said.split())
-        assert held == len(machine.tree.nodes)
+        output, _ = await child.communicate()
+        seconds, cpu_s, longest_s, received = map(float, output.split())
+        assert received == len(machine.tree.nodes)
         megabytes = size_bytes / 1e6
         print(f"{megabytes:.1f} MB in {seconds:.2f} s: {megabytes / seconds:.0f} MB/s")
         print(f"MB per second of CPU: node {megabytes / (time.process_time() - used):.0f}, process {megabytes / cpu_s:.0f}")
-        print(f"longest turn: node {turns.longest_s * 1e3:.1f} ms, process {longest_s * 1e3:.1f} ms")
+        print(f"longest loop iteration: node {stalls.longest_s * 1e3:.1f} ms, process {longest_s * 1e3:.1f} ms")
         servers[0].stop()
         member.stop()
-        await world.close()
+        await env.close()
 
 
 def main() -> None:

@@ -1,11 +1,12 @@
-"""What a replicated write costs in the interpreter alone: three whole nodes in this process, without a system call per write.
+"""Measures the interpreter's cost of a replicated write, with three complete nodes in one process and no system call per
+write.
 
     python -m loggos.bench.micro.slot [--clients 50] [--rounds 7] [--writes 20000]
 
-Network and disk are in memory and answer in the next turn of the loop, so that what is left is our own code: doors, service,
-group commit, consensus, journal records, the machines of three nodes. Prints the best of several rounds (noise only adds):
-microseconds of CPU time per write and per slot, all three nodes together. What sockets, the disk and the journal's thread cost
-comes on top and is seen by `loggos bench coordination`.
+The network and the disk are in memory, and complete in the next event loop iteration. What remains is Loggos's own code on
+three nodes: listeners, service, group commit, consensus, journal records and state machines. The script prints the CPU
+microseconds per write and per slot for all nodes together, best of several rounds. Sockets, the disk and the journal's thread
+add to this; `loggos bench coordination` includes them.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ VALUE = b"v" * 100
 
 
 class Pipe(asyncio.Transport):
-    """One end of a connection in memory. What is written in a turn arrives at the other end in the next one, joined."""
+    """One end of an in-memory connection. The writes of one loop iteration arrive as one chunk in the next."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, port: int) -> None:
         super().__init__({"peername": (HOST, port)})
@@ -86,7 +87,7 @@ class MemoryServer:
 
 
 class MemoryNetwork:
-    """ports.Network, for all nodes of this process."""
+    """An in-memory `Network` that all nodes in this process share."""
 
     def __init__(self) -> None:
         self.factories: dict[int, ProtocolFactory] = {}
@@ -111,10 +112,10 @@ class MemoryNetwork:
         return near, ours
 
     async def listen_local(self, path: str, factory: ProtocolFactory) -> MemoryServer:
-        raise OSError("no local sockets here")
+        raise OSError("the in-memory network has no local sockets")
 
     async def connect_local(self, path: str, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        raise OSError("no local sockets here")
+        raise OSError("the in-memory network has no local sockets")
 
 
 class MemoryFile:
@@ -185,7 +186,9 @@ class MemorySpawner:
         return task
 
 
-class MemoryWorld:
+class MemoryEnvironment:
+    """The parts of `Environment` that a node needs here, with an in-memory network and disk."""
+
     def __init__(self, network: MemoryNetwork) -> None:
         self.loop = asyncio.get_running_loop()
         self.clock, self.entropy, self.network, self.spawner = HostClock(), HostEntropy(), network, MemorySpawner()
@@ -196,12 +199,12 @@ class MemoryWorld:
 
 
 class Writer(asyncio.Protocol):
-    """A client that writes one value after another, each when the last is answered."""
+    """A client that sends its next write when the previous one is acknowledged."""
 
-    def __init__(self, path: bytes, crowd: Crowd) -> None:
-        self._path, self._crowd = path, crowd
+    def __init__(self, path: bytes, group: WriterGroup) -> None:
+        self._path, self._group = path, group
         self._transport: asyncio.Transport
-        self._steps = [self._make, self._begin]
+        self._steps = [self._create_znode, self._join]
         body = codec.encode_buffer(path) + codec.encode_buffer(VALUE) + codec.INT32.pack(-1)
         self._frame = codec.encode_request(1, codec.OP_SET_DATA, body)
 
@@ -209,13 +212,13 @@ class Writer(asyncio.Protocol):
         self._transport = transport
         transport.write(wire.connect_request(30_000))
 
-    def _make(self) -> None:
+    def _create_znode(self) -> None:
         acl = codec.encode_acl([codec.Acl(codec.PERM_ALL, b"world", b"anyone")])
         body = codec.encode_buffer(self._path) + codec.encode_buffer(VALUE) + acl + codec.INT32.pack(0)
         self._transport.write(codec.encode_request(1, codec.OP_CREATE, body))
 
-    def _begin(self) -> None:
-        self._crowd.joined(self)
+    def _join(self) -> None:
+        self._group.joined(self)
 
     def write(self) -> None:
         self._transport.write(self._frame)
@@ -223,18 +226,18 @@ class Writer(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._steps:
             self._steps.pop(0)()
-        elif self._crowd.answered():
+        elif self._group.acknowledge():
             self._transport.write(self._frame)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._crowd.failed("a node hung up on a writer: its leader changed, perhaps because the machine is busy; run it again")
+        self._group.failed("a node closed a connection after a leader change; the machine may be busy, so try again")
 
 
-class Crowd:
-    """The writers of a run: how many writes are left."""
+class WriterGroup:
+    """The writers of a run, and the number of writes that remain."""
 
     def __init__(self, writers: int) -> None:
-        self._absent = writers
+        self._not_joined = writers
         self.writers: list[Writer] = []
         self.left = 0
         self._in_flight = 0
@@ -243,12 +246,12 @@ class Crowd:
 
     def joined(self, writer: Writer) -> None:
         self.writers.append(writer)
-        self._absent -= 1
-        if not self._absent:
+        self._not_joined -= 1
+        if not self._not_joined:
             self.event.set()
 
-    def answered(self) -> bool:
-        """A write was answered. True: write once more."""
+    def acknowledge(self) -> bool:
+        """Count an acknowledged write, and return whether the writer should send another."""
         self.left -= 1
         if self.left >= 0:
             return True
@@ -257,15 +260,15 @@ class Crowd:
             self.event.set()
         return False
 
-    def failed(self, why: str) -> None:
-        self._failure = why
+    def failed(self, reason: str) -> None:
+        self._failure = reason
         self.event.set()
 
     async def wait(self) -> None:
-        """For the end of what was begun; SystemExit if it cannot come."""
+        """Wait until the current phase ends. Raises SystemExit if a writer lost its connection."""
         await self.event.wait()
         if self._failure:
-            raise SystemExit(f"micro_slot: {self._failure}")
+            raise SystemExit(f"micro.slot: {self._failure}")
 
     async def run(self, writes: int) -> None:
         self.event.clear()
@@ -275,8 +278,8 @@ class Crowd:
         await self.wait()
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    while not condition():  # noqa: ASYNC110 - what is waited for has no event
+async def wait_until(condition: Callable[[], bool]) -> None:
+    while not condition():  # noqa: ASYNC110 - the condition has no event to wait on
         await asyncio.sleep(0.01)
 
 
@@ -284,33 +287,33 @@ async def measure(clients: int, rounds: int, writes: int) -> None:
     network = MemoryNetwork()
     voters = {str(node): f"{HOST}:{100 + node}" for node in (1, 2, 3)}
     nodes: list[Node] = []
-    worlds: list[Any] = [MemoryWorld(network) for _ in voters]
+    envs: list[Any] = [MemoryEnvironment(network) for _ in voters]
 
     def fatal(error: BaseException) -> None:
         raise error
 
-    async def begin(number: int) -> None:
+    async def start_one(number: int) -> None:
         config = NodeConfig(id=number, voters=voters, data="", ports=Ports(zookeeper=200 + number))
-        nodes.append(await start_node(config, worlds[number - 1], lambda *_, **__: None, fatal))
+        nodes.append(await start_node(config, envs[number - 1], lambda *_, **__: None, fatal))
 
-    await asyncio.gather(*(begin(number) for number in (1, 2, 3)))
-    await until(lambda: all(node.is_serving for node in nodes))
-    crowd = Crowd(clients)
+    await asyncio.gather(*(start_one(number) for number in (1, 2, 3)))
+    await wait_until(lambda: all(node.is_serving for node in nodes))
+    group = WriterGroup(clients)
     for number in range(clients):
-        await network.connect(HOST, 201 + number % 3, lambda number=number: Writer(b"/c%04d" % number, crowd))  # type: ignore[misc]
-    await crowd.wait()
+        await network.connect(HOST, 201 + number % 3, lambda number=number: Writer(b"/c%04d" % number, group))  # type: ignore[misc]
+    await group.wait()
     freeze_gc()
-    await crowd.run(writes)
+    await group.run(writes)
     best = (1e9, 0.0)
     for _ in range(rounds):
         first = nodes[0].member.replica.registry.slot  # type: ignore[union-attr]
         began = time.process_time()
-        await crowd.run(writes)
+        await group.run(writes)
         took = time.process_time() - began
         slots = nodes[0].member.replica.registry.slot - first  # type: ignore[union-attr]
         best = min(best, (took / writes * 1e6, took / slots * 1e6))
     print(f"{clients} clients: {best[0]:.2f} us per write, {best[1]:.0f} us per slot ({best[1] / best[0]:.1f} writes each)")
-    os._exit(0)  # nodes in memory need no farewell
+    os._exit(0)  # in-memory nodes need no clean shutdown
 
 
 def main() -> None:

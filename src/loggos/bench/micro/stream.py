@@ -1,10 +1,10 @@
-"""What a record costs in the interpreter alone: three brokers in this process, without a system call per batch.
+"""Measures the interpreter's cost of a record batch, with three brokers in one process and no system call per batch.
 
     python -m loggos.bench.micro.stream [--connections 50] [--size 100] [--records 1] [--batches 20000]
 
-As loggos.bench.micro.slot does it for coordination: network and disk are in memory, and the cell's log is a machine that all brokers
-share. Prints the best of several rounds: microseconds of CPU time per batch of so many records, acknowledged by all three
-brokers. `--profile` prints where it goes.
+As in `micro.slot`, the network and the disk are in memory. The replicated log is replaced by one state machine that all
+brokers share. The script prints the CPU microseconds per batch of --records records that all three brokers acknowledged, best
+of several rounds. `--profile` also prints a profile.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from loggos.app.services.streams import Section
 from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, Outcome
-from loggos.bench.micro.slot import HOST, MemoryNetwork, MemoryWorld, Pipe
+from loggos.bench.micro.slot import HOST, MemoryEnvironment, MemoryNetwork, Pipe
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.members.state_machine import Address, MembersStateMachine, Registration, RegistrationState
@@ -42,7 +42,7 @@ BROKERS = (1, 2, 3)
 
 
 class BufferedPipe(Pipe):
-    """Also for protocols that bring their own buffer."""
+    """A pipe that also supports protocols that provide their own receive buffer."""
 
     def _deliver(self) -> None:
         protocol: Any = self.other._protocol
@@ -73,8 +73,10 @@ class BufferedNetwork(MemoryNetwork):
         return near, ours
 
 
-class Cell:
-    """The log, as a machine that all brokers share: a command is applied at once, and told in the next turn."""
+class SharedLog:
+    """A stand-in for the replicated log. It applies a command immediately, and notifies the brokers in the next loop
+    iteration.
+    """
 
     def __init__(self) -> None:
         self.machine, self.members = StreamsMachine(), MembersStateMachine()
@@ -84,10 +86,10 @@ class Cell:
     def propose(self, machine: int, command: bytes, answer: Callable[[Outcome], None] = lambda _: None, **_: Any) -> None:
         self.index += 1
         outcome = self.machine.apply(Index(self.index), STAMPS, command, True)
-        asyncio.get_running_loop().call_soon(self._tell, answer, outcome)
+        asyncio.get_running_loop().call_soon(self._notify, answer, outcome)
 
-    def _tell(self, answer: Callable[[Outcome], None], outcome: Outcome) -> None:
-        keys = list(self.machine.topics.partitions.keys())  # a watch is for one follower, and here are three
+    def _notify(self, answer: Callable[[Outcome], None], outcome: Outcome) -> None:
+        keys = list(self.machine.topics.partitions.keys())  # a table watch serves one listener, but there are three
         answer(outcome)
         for broker in self.brokers:
             broker._reconcile(keys)
@@ -99,44 +101,49 @@ class Cell:
 
     cluster_ms = leader = 0
 
-    def site(self, node: int, network: MemoryNetwork) -> Any:
-        async def ask(command: Command) -> Outcome:
+    def service_context(self, node: int, network: MemoryNetwork) -> Any:
+        """Return a stand-in for a broker's `ServiceContext`."""
+
+        async def propose_and_wait(command: Command) -> Outcome:
             done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
             self.propose(3, command.encoded(), done.set_result)
             return await done
 
         config = NodeConfig(id=node, voters={str(node): f"{HOST}:1"}, data="", ports=Ports())
         return SimpleNamespace(
-            config=config, section=Section(), env=MemoryWorld(network), log=self, machine=self.machine,
-            members=self.members, registration=SimpleNamespace(epoch=node, directory=node), propose=ask,
+            config=config, section=Section(), env=MemoryEnvironment(network), log=self, machine=self.machine,
+            members=self.members, registration=SimpleNamespace(epoch=node, directory=node), propose=propose_and_wait,
         )  # fmt: skip
 
 
-async def start(cell: Cell, network: MemoryNetwork) -> None:
+async def start(shared_log: SharedLog, network: MemoryNetwork) -> None:
+    """Register and start three brokers."""
     for node in BROKERS:
         addresses = (Address("kafka", f"{HOST}:{100 + node}"), Address(REPLICAS, f"{HOST}:{200 + node}"))
-        cell.members.registrations.put(Registration(node, "data", node, node, 1, RegistrationState.LIVE, addresses=addresses))
-        cell.machine.topics.handle_event(RegistrationLive(node, "data", node, node))
+        shared_log.members.registrations.put(
+            Registration(node, "data", node, node, 1, RegistrationState.LIVE, addresses=addresses)
+        )
+        shared_log.machine.topics.handle_event(RegistrationLive(node, "data", node, node))
     for node in BROKERS:
-        broker = Broker(cell.site(node, network))
-        cell.brokers.append(broker)
+        broker = Broker(shared_log.service_context(node, network))
+        shared_log.brokers.append(broker)
         await broker.open()
         await network.listen(HOST, 100 + node, KafkaServer(broker).connection)
         await network.listen(HOST, 200 + node, broker.accept_leader)
 
 
 def batch(records: int, size: int) -> bytes:
-    """As a producer sends it; its records are never looked at."""
+    """Encode a record batch as a producer would. The records are zero bytes, because nothing decodes them here."""
     body = bytes(records * size)
     checked = HEADER.pack(0, 0, 0, 2, 0, 0, records - 1, 0, 0, -1, -1, -1, records)[21:] + body
     return struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c(checked)) + checked
 
 
 class Producer(asyncio.Protocol):
-    """Sends one batch after another, each when the last is acknowledged."""
+    """A client that sends its next batch when the previous one is acknowledged."""
 
-    def __init__(self, frame: bytes, crowd: Crowd) -> None:
-        self._frame, self._crowd = frame, crowd
+    def __init__(self, frame: bytes, group: ProducerGroup) -> None:
+        self._frame, self._group = frame, group
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
@@ -145,28 +152,31 @@ class Producer(asyncio.Protocol):
         self._transport.write(self._frame)
 
     def data_received(self, data: bytes) -> None:
-        if self._crowd.answered():
+        if self._group.acknowledge():
             self._transport.write(self._frame)
 
 
-class Crowd:
+class ProducerGroup:
+    """The producers of a run, and the number of batches that remain."""
+
     def __init__(self) -> None:
         self.producers: list[Producer] = []
-        self.left = self._out = 0
+        self.left = self._in_flight = 0
         self._done = asyncio.Event()
 
-    def answered(self) -> bool:
+    def acknowledge(self) -> bool:
+        """Count an acknowledged batch, and return whether the producer should send another."""
         self.left -= 1
         if self.left >= 0:
             return True
-        self._out -= 1
-        if not self._out:
+        self._in_flight -= 1
+        if not self._in_flight:
             self._done.set()
         return False
 
     async def run(self, batches: int) -> None:
         self._done.clear()
-        self.left, self._out = batches - len(self.producers), len(self.producers)
+        self.left, self._in_flight = batches - len(self.producers), len(self.producers)
         for producer in self.producers:
             producer.send()
         await self._done.wait()
@@ -180,18 +190,18 @@ def produce_frame(partition: int, records: bytes) -> bytes:
 
 
 async def measure(options: argparse.Namespace) -> None:
-    cell, network, crowd = Cell(), BufferedNetwork(), Crowd()
-    await start(cell, network)
-    await cell.brokers[0].create_topic(TopicSpec("t", options.partitions, 3))
-    rows = {row.number: row.leader for row in cell.machine.topics.partitions}
+    shared_log, network, group = SharedLog(), BufferedNetwork(), ProducerGroup()
+    await start(shared_log, network)
+    await shared_log.brokers[0].create_topic(TopicSpec("t", options.partitions, 3))
+    rows = {row.number: row.leader for row in shared_log.machine.topics.partitions}
     records = batch(options.records, options.size)
     for number in range(options.connections):
         partition = number % options.partitions
-        producer = Producer(produce_frame(partition, records), crowd)
+        producer = Producer(produce_frame(partition, records), group)
         await network.connect(HOST, 100 + rows[partition], lambda producer=producer: producer)
-        crowd.producers.append(producer)
+        group.producers.append(producer)
     await asyncio.sleep(0.2)
-    await crowd.run(options.batches)
+    await group.run(options.batches)
     freeze_gc()
     best = 1e9
     profile = cProfile.Profile()
@@ -199,7 +209,7 @@ async def measure(options: argparse.Namespace) -> None:
         began = time.process_time()
         if options.profile:
             profile.enable()
-        await crowd.run(options.batches)
+        await group.run(options.batches)
         profile.disable()
         best = min(best, (time.process_time() - began) / options.batches * 1e6)
     print(f"{options.connections} connections, {options.records} records of {options.size} bytes: {best:.2f} us per batch")

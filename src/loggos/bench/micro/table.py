@@ -1,8 +1,9 @@
-"""What a table of a million records costs, and how long it stops a loop: changes, snapshot, restore and digest.
+"""Measures a table of a million records: changes, snapshot, restore and digest.
 
     python -m loggos.bench.micro.table [--rows 1000000]
 
-CPU time, on one core. What comes in steps is told with its longest ones: between two steps a node serves clients.
+Times are CPU time on one core. For incremental operations the longest steps are shown too, because a node can serve clients
+only between steps.
 """
 
 from __future__ import annotations
@@ -30,25 +31,30 @@ class Partition(Record, frozen=True):
     replicas: tuple[int, ...] = ()
 
 
-class Lead(Command, tag=1, frozen=True):
+class SetLeader(Command, tag=1, frozen=True):
+    """The command that changes a partition's leader."""
+
     number: int
     leader: int
 
 
 class Partitions(TableStateMachine):
+    """A state machine with one table."""
+
     ID = 99
 
     def __init__(self) -> None:
         self.partitions = Table(Partition, lambda partition: partition.number)
-        super().__init__((self.partitions,), {Lead: self._lead})
+        super().__init__((self.partitions,), {SetLeader: self._set_leader})
 
-    def _lead(self, command: Lead, index: Index, stamps: Stamps) -> int:
+    def _set_leader(self, command: SetLeader, index: Index, stamps: Stamps) -> int:
         row = self.partitions[command.number]
         self.partitions.put(Partition(row.number, row.topic, command.leader, row.epoch + 1, row.replicas))
         return row.epoch
 
 
 def resident_mb() -> float:
+    """Return this process's resident memory in MB, or NaN without /proc."""
     try:
         return int(Path("/proc/self/statm").read_text().split()[1]) * 4096 / 1e6
     except OSError:
@@ -56,14 +62,15 @@ def resident_mb() -> float:
 
 
 def timed(name: str, count: int, work: Callable[[], object]) -> None:
+    """Run `work`, and print its CPU time per row."""
     began = time.process_time()
     work()
-    print(f"{name:<30}{(time.process_time() - began) / count * 1e6:6.2f} µs a row")
+    print(f"{name:<30}{(time.process_time() - began) / count * 1e6:6.2f} µs per row")
 
 
 def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
-    """Take all steps, and tell the longest ones."""
-    pieces, lengths, is_over = [], [], False
+    """Run all steps, print the time per row and the longest steps, and return the yielded values and the return value."""
+    pieces, durations_ms, is_over = [], [], False
     while not is_over:
         began = time.process_time()
         try:
@@ -71,18 +78,18 @@ def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
         except StopIteration as stop:
             pieces.append(stop.value)
             is_over = True
-        lengths.append((time.process_time() - began) * 1000)
-    lengths.sort()
-    most = f"99 of 100 steps within {lengths[int(len(lengths) * 0.99)]:.1f} ms, the longest {lengths[-1]:.0f} ms"
-    print(f"{name:<30}{sum(lengths) / count * 1000:6.2f} µs a row; {most}")
+        durations_ms.append((time.process_time() - began) * 1000)
+    durations_ms.sort()
+    longest = f"step p99 {durations_ms[int(len(durations_ms) * 0.99)]:.1f} ms, max {durations_ms[-1]:.0f} ms"
+    print(f"{name:<30}{sum(durations_ms) / count * 1000:6.2f} µs per row; {longest}")
     return pieces
 
 
 def measure(rows: int) -> None:
     freeze_gc()
     before_mb, machine = resident_mb(), Partitions()
-    table, some = machine.partitions, [random.randrange(rows) for _ in range(SAMPLE)]
-    commands = [Lead(number, 5).encoded() for number in some]
+    table, sample = machine.partitions, [random.randrange(rows) for _ in range(SAMPLE)]
+    commands = [SetLeader(number, 5).encoded() for number in sample]
     stamps = Stamps(0, 0, 4)
 
     def apply_all() -> None:
@@ -94,13 +101,13 @@ def measure(rows: int) -> None:
             table.put(Partition(number, "orders", 1, 0, (1, 2, 3)))
 
     timed("insert", rows, insert_all)
-    print(f"{'memory':<30}{(resident_mb() - before_mb) * 1e6 / rows:6.0f} bytes a row")
-    timed("found", SAMPLE, lambda: [table.get(number) for number in some])
-    timed("changed by a command", SAMPLE, apply_all)
+    print(f"{'memory':<30}{(resident_mb() - before_mb) * 1e6 / rows:6.0f} bytes per row")
+    timed("lookup", SAMPLE, lambda: [table.get(number) for number in sample])
+    timed("update by a command", SAMPLE, apply_all)
     chunks = stepped("snapshot", rows, machine.snapshot())[:-1]
     walk = machine.snapshot()
     next(walk)
-    timed("changed beside a snapshot", SAMPLE, apply_all)
+    timed("update during a snapshot", SAMPLE, apply_all)
     other = Partitions()
     stepped("restore", rows, other.restore_steps(chunks))[-1]()
     stepped("digest", rows, machine.digest_steps())

@@ -2,8 +2,8 @@
 
 The models assume that the future has the same distribution as the past. Real loads change their level, and break their record
 peaks more often and by more than resampled noise does. The constants here were tuned on one half of the series in
-loggos.bench.forecast_calibration. `MEASURED_COVERAGE` is the result on the other half: measure it again when a model or a constant
-changes.
+`loggos.bench.forecast_calibration`. `MEASURED_COVERAGE` is the result on the other half: measure it again when a model or a
+constant changes.
 """
 
 from __future__ import annotations
