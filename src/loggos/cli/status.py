@@ -104,7 +104,7 @@ def node_status(address: str, timeout_s: float) -> dict[str, Any]:
 def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
     """Return the address and health of each service of a node that responds."""
     found = {"zookeeper": (entry["address"], READ_ONLY if "writes_refused" in entry else OK)}
-    own = next((each for each in document.get("parts", ()) if each["node"] == document.get("node")), {})
+    own: dict[str, Any] = next((each for each in document.get("parts", ()) if each["node"] == document.get("node")), {})
     addresses = {name: settings[name] for name in _CLIENT_PROTOCOLS if name in settings} | own.get("addresses", {})
     state = own.get("state", "live")
     is_down = entry.get("crash_looping") or state == "fenced"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import re
 import time
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
@@ -311,7 +311,7 @@ def _setfattr(
 
     Example: loggos fs setfattr -n user.source -v crm /data/orders.csv
     """
-    options = {"xattr.name": remove or name, "xattr.value": value, "flag": "CREATE,REPLACE"}
+    options: dict[str, Any] = {"xattr.name": remove or name, "xattr.value": value, "flag": "CREATE,REPLACE"}
     shell.for_each(paths, lambda path, _: shell.api.once("REMOVEXATTR" if remove else "SETXATTR", path, **options))
 
 
