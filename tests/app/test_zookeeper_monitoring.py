@@ -20,7 +20,7 @@ CONFIG = NodeConfig(
 def replica(leader: int, chosen: dict[int, int], up: tuple[int, ...]) -> Any:
     return SimpleNamespace(
         leader=leader,
-        leading=SimpleNamespace(leads_s=2.5),
+        leader_tracker=SimpleNamespace(term_elapsed_s=2.5),
         status=SimpleNamespace(chosen=1_000),
         mesh=SimpleNamespace(is_up=lambda node: node in up),
         engine=SimpleNamespace(peer_chosen=lambda node: chosen.get(node, 0)),

@@ -2,7 +2,7 @@
 
     @pytest.mark.parametrize("check", CHECKS)
     def test_tables(check: Check) -> None:
-        check(MembersMachine, commands())  # a strategy of encoded commands, of which many meet the same rows
+        check(MembersStateMachine, commands())  # a strategy of encoded commands, of which many meet the same rows
 
 `machine` is made without arguments. Chunks are small here, so that commands come between them.
 """

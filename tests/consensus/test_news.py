@@ -1,4 +1,4 @@
-"""`has_news` is what tells a driver that it need not ask `ready`: whenever `ready` would give something, it must have said so.
+"""`has_ready` is what tells a driver that it need not ask `ready`: whenever `ready` would give something, it must have said so.
 
 The other way round is not required, only wished for: that news turns out to be none is a turn in vain, not a loss. It may be
 so where a leader is closing open slots, where barriers wait for a round, where everybody left unattended is not told, and where
@@ -24,7 +24,7 @@ STEPS = 1_500
 
 
 class Checked(Paxos):
-    """Asks for effects whatever `has_news` says, and compares."""
+    """Asks for effects whatever `has_ready` says, and compares."""
 
     asks_anyway = False
     # "full"; "empty": asked in vain although there was said to be news; "silent": there was said to be nothing, and was nothing

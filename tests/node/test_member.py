@@ -344,7 +344,7 @@ def test_the_only_voter_refuses_to_start_without_its_identity() -> None:
         host.device.root.entries.pop("identity.json")
         before = contents(host)
         cell.start(1)
-        assert "missing beside journal/" in await failure(cell) and contents(host) == before
+        assert "missing, but journal/" in await failure(cell) and contents(host) == before
 
     in_simulation(scenario, voters=1)
 

@@ -1,8 +1,8 @@
 """The BIND command, which ties another service's work to a lock, and the events that coordination sends to other state machines.
 
 Only coordination knows whether a lock is still held, so a service proposes BIND here. The other state machines receive
-`LockBound` at the same index, and `LockGone` when the lock's znode is deleted (base/events.py). Each of them keeps its own record
-of what is bound, by the lock's fencing token.
+`LockBound` at the same index, and `LockReleased` when the lock's znode is deleted (base/events.py). Each of them keeps its own
+record of what is bound, by the lock's fencing token.
 """
 
 from __future__ import annotations

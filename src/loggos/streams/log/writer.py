@@ -188,8 +188,8 @@ class PartitionWriter:
     def _track_cached(self, log: PartitionLog, end: int, size: int) -> None:
         """Add a write to the cache that all partitions share, and evict the oldest ones beyond its size.
 
-        Batches above a leader's high watermark stay longer, up to STREAMS_UNSAFE_TIMES the size, because followers still need
-        them.
+        Batches above a leader's high watermark stay longer, up to STREAMS_UNREPLICATED_FACTOR times the size, because followers
+        still need them.
         """
         self._recent.append((log, end, size))
         self._recent_bytes += size

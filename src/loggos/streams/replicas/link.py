@@ -84,7 +84,7 @@ class ReplicaLink(asyncio.Protocol):
         self._idle_checks = 0
         self._reconnect_checks = REPLICA_LAG_CHECKS_MAX  # the connection is replaced after this many checks without progress
         self._error = ""  # why a connection failed since the follower last made progress
-        self.unreachable = ""  # the same, once that has lasted for REPLICA_IDLE_LOOKS_MAX checks
+        self.unreachable = ""  # the same, once that has lasted for REPLICA_STALL_CHECKS_MAX checks
         self._reading: dict[RemoteReplica, None] = {}  # a task reads their files, or waits for its turn
         self._env = env
         self._address = address
