@@ -242,5 +242,5 @@ class OutputWriter:
 
     @property
     def made(self) -> OutputFile:
-        """The description of the file for the task's commit."""
+        """Return the record of this output file that the task's commit stores."""
         return OutputFile(self._stored_as, self.name, self.size, self._crc)

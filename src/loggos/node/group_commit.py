@@ -52,7 +52,7 @@ class GroupCommit:
         self._is_timer_set = False
 
     def record_proposal(self) -> None:
-        """Record that the queued runs, or as many as fit in a slot, are about to be proposed."""
+        """Record that the leader is about to propose the queued commands, or as many as fit in one slot."""
         self._proposed_s = self._clock.monotonic()
         self._proposed_runs = self._outbox.queue_runs
 

@@ -223,7 +223,7 @@ class StateMachineRegistry:
         self.rolling_digest = digest
 
     def _stamps_of(self, slot: Slot, payload: bytes) -> Stamps:
-        """Return the stamps that hold from this batch on. Neither the cluster time nor the level ever decreases."""
+        """Return the clocks and the feature level that apply from this batch on. Cluster time and level never decrease."""
         before, (wall_ms, cluster_ms, level) = self.stamps, decode_stamps(payload)
         if level > before.level or before.level == NO_LEVEL:
             check_level_known(level, self.levels, f"the entry in slot {slot}")

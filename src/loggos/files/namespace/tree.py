@@ -181,7 +181,7 @@ class InodeTree:
         self._add_usage((*directories[:-1], parent), new[0] - old[0], new[1] - old[1], new[2] - old[2], new[3] - old[3])
 
     def put_siblings(self, resolved: ResolvedPath, files: Iterable[tuple[bytes, File]], now_ms: int) -> None:
-        """Add several files to the parent of `resolved`. Their name prefixes must be unused, and the path must not be shared."""
+        """Add several files to the parent of `resolved`. Their names must be free, and no snapshot may share the path."""
         parent = resolved.directories[-1]
         count = 0
         length = 0
