@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
+import psutil
 import pytest
 
 from loggos.cli.exit_codes import Situation
+from loggos.cli.ports import free_base
 from loggos.cli.probe import UnreachableError, require_brokers, require_cluster
+from loggos.host.child import lock_holders
 from loggos.testing import Cluster, start_cluster
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, loggos_json
 from tests.interop.cluster import eventually
@@ -72,6 +78,30 @@ def test_status_shows_every_service(cluster: Cluster) -> None:
     assert (found["zookeeper"]["address"], found["kafka"]["address"]) == (cluster.hosts, cluster.kafka)
     rows = [line.split() for line in loggos("status", "--cluster", cluster.hosts).stdout.decode().splitlines()]
     assert all(["1", name, service["address"], "ok"] in rows for name, service in found.items())
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/locks"), reason="the system does not list the holders of locks")
+def test_status_shows_a_hung_data_process_and_its_recovery(tmp_path: Path) -> None:
+    """With `loggos up`, because the nodes of loggos.testing run their services in one process."""
+    base = free_base("127.0.0.1", 1, start=29_110)
+    status = [*LOGGOS, "status", "--cluster", f"127.0.0.1:{base}"]
+
+    def kafka_is(health: bytes) -> bool:
+        done = subprocess.run(status, capture_output=True, env=environment(), timeout=DEADLINE_S, check=False)
+        return re.search(rb"kafka +\S+ +(%s)" % health, done.stdout) is not None
+
+    up = [*LOGGOS, "up", "--nodes", "1", "--data", str(tmp_path), "--base-port", str(base), "--json"]
+    with subprocess.Popen(up, stdout=subprocess.PIPE, env=environment()) as process, ExitStack() as cleanup:
+        cleanup.callback(process.terminate)
+        assert process.stdout is not None and process.stdout.readline()
+        (data_process,) = map(psutil.Process, lock_holders(str(tmp_path / "node1" / "data")))
+        data_process.suspend()
+        try:
+            eventually("Kafka is not healthy", lambda: kafka_is(b"down|unreachable"))
+        finally:
+            with suppress(psutil.NoSuchProcess):  # the node replaces a data process that hangs
+                data_process.resume()
+        eventually("Kafka is healthy again", lambda: kafka_is(b"ok"))
 
 
 def test_a_wrong_port_is_named(cluster: Cluster) -> None:
