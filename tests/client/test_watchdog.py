@@ -33,7 +33,7 @@ class Held:
 
 @pytest.fixture
 def keeper():
-    state = {"epoch": 0, "breaks": 0, "connected": True, "closed": False}
+    state = {"epoch": 0, "disconnects": 0, "connected": True, "closed": False}
     session = SimpleNamespace(changed=threading.Condition(), operation_timeout_s=DEADLINE_S, **state)
     keeper = LockWatchdog(session)
     yield keeper
