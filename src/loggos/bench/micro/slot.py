@@ -175,6 +175,9 @@ class MemoryDisk:
     async def free_bytes(self) -> int:
         return 1 << 40
 
+    async def volume_bytes(self) -> int:
+        return 1 << 41
+
 
 class MemorySpawner:
     def __init__(self) -> None:
