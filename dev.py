@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""The script for all development tasks: `python3 dev.py tour | test | test-all | test-full | check | docs | sim | bench | venv`.
+"""Runs all development tasks: `python3 dev.py tour | test | test-all | test-full | check | docs | sim | bench | venv`.
 
-Standard library only. It sets up .venv by itself (no root, no compiler, no make) and does so again only when pyproject.toml,
-constraints.txt or the interpreter changed. Every failure is one clear line and a non-zero exit code.
-It knows nothing of Loggos but its command line. Syntax and annotations stay readable for Python 3.6, so that a Python that is
-too old is told so instead of failing on this file.
+The script needs only the standard library, and uses Loggos only through its command line. It sets up .venv without root, a
+compiler or make, and updates it only when pyproject.toml, constraints.txt or the interpreter changes. Every failure prints one
+line and exits with a non-zero code.
+
+Keep the syntax and annotations valid in Python 3.6, so that an old Python reports the required version instead of a syntax
+error.
 """
 
 import compileall
@@ -20,30 +22,30 @@ ROOT = os.path.dirname(os.path.abspath(__file__))
 PYTHON_MIN = (3, 11)
 PURE_SOURCES = "hdfs,docopt"  # published without wheels
 EXTRAS = "dev"
-TEST_PROCESSES_MAX = 4  # more would only wait for the one disk that real nodes sync to
+TEST_PROCESSES_MAX = 4  # more processes would only wait for the disk that real nodes sync to
 TIERS = {"quick": "not slow and not full", "slow": "slow and not full", "all": "not full"}  # as pytest's -m; see tests/tiers.py
 SERIAL_OPTIONS = {"-s", "--capture=no", "--pdb", "--trace", "--collect-only", "--co"}
-STAMP_VERSION = "1"  # raise it when set-up itself changes
+STAMP_VERSION = "1"  # increment when the setup procedure changes
 PIP = ["-m", "pip", "--disable-pip-version-check", "--no-input"]
 NO_PIP = (
-    "this Python has neither ensurepip nor pip, so no .venv can be made; "
+    "cannot create .venv: this Python has neither ensurepip nor pip; "
     "install python3-venv (Debian, Ubuntu: apt-get install python3-venv) or any Python >= 3.11 with pip, and run this again"
 )
 
 
 class DevError(Exception):
-    """What went wrong and how to mend it, in one line."""
+    """A failure with a one-line message that states the cause and the fix."""
 
 
-def say(text: "str") -> None:
+def print_status(text: "str") -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-# --- a Python that is new enough -----------------------------------------------------------------------------------------
+# --- the Python version --------------------------------------------------------------------------------------------------
 
 
 def ensure_python() -> None:
-    """Go on, under another interpreter of this machine if this one is too old."""
+    """If this Python is too old, run the script again with a newer one from the PATH. Raises DevError if there is none."""
     if sys.version_info[:2] >= PYTHON_MIN:
         return
     for minor in range(20, PYTHON_MIN[1] - 1, -1):
@@ -51,7 +53,7 @@ def ensure_python() -> None:
         if found and subprocess.call([found, "-c", ""], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) == 0:
             os.execv(found, [found, os.path.abspath(__file__), *sys.argv[1:]])
     raise DevError(
-        "Python %d.%d or newer is needed; this is %d.%d, and no newer one is on the PATH" % (*PYTHON_MIN, *sys.version_info[:2])
+        "Python %d.%d or newer is required; this is %d.%d, and no newer one is on the PATH" % (*PYTHON_MIN, *sys.version_info[:2])
     )
 
 
@@ -59,7 +61,7 @@ def ensure_python() -> None:
 
 
 class Venv:
-    """`.venv` of a checkout: made when absent or broken, filled when its stamp is not that of the files it was filled from."""
+    """The `.venv` of a checkout. It is created if missing or broken, and its packages are reinstalled if its stamp is stale."""
 
     def __init__(self, root: "str" = ROOT, python: "str" = sys.executable) -> None:
         self.root, self.base = root, python
@@ -68,14 +70,14 @@ class Venv:
         self.python = os.path.join(self.bin, "python")
         self.stamp_path = os.path.join(self.path, "loggos-stamp")
         self.constraints = os.path.join(root, "constraints.txt")
-        self.log = ""  # what the last command printed
+        self.log = ""  # the output of the last command
 
     def ensure(self) -> None:
-        """Ready to use after this; instant when nothing changed."""
+        """Make the environment ready for use. Returns immediately if nothing has changed."""
         if self.is_current():
             return
         with self.locked():
-            if not self.is_current():  # another dev.py may have been faster
+            if not self.is_current():  # another dev.py may have built it while this one waited
                 self.build()
 
     def is_current(self) -> "bool":
@@ -86,7 +88,7 @@ class Venv:
             return False
 
     def stamp(self) -> "str":
-        """Changes whenever what set-up would install changes, and when the checkout moves (scripts hold its path)."""
+        """Return a fingerprint of the requirements and of the checkout's path, which the installed scripts contain."""
         digest = hashlib.sha256()
         for name in ("pyproject.toml", "constraints.txt"):
             with open(os.path.join(self.root, name), "rb") as source:
@@ -95,7 +97,7 @@ class Venv:
 
     @contextlib.contextmanager
     def locked(self):  # type: ignore[no-untyped-def]
-        """One set-up at a time per checkout."""
+        """Hold a lock that allows one setup at a time per checkout."""
         try:
             import fcntl
         except ImportError:  # not POSIX
@@ -111,17 +113,17 @@ class Venv:
     def build(self) -> None:
         started = time.monotonic()
         if not os.access(self.root, os.W_OK):
-            raise DevError("%s is not writable, so no .venv can be made in it; use a checkout of your own" % self.root)
-        say("dev.py: setting up .venv (once; a minute or so)")
+            raise DevError("cannot create .venv: %s is not writable; use a checkout that you own" % self.root)
+        print_status("dev.py: setting up .venv (needed once; takes about a minute)")
         if self.is_moved() or not self.has_pip():
             self.create()
         self.install()
         with open(self.stamp_path, "w", encoding="utf-8") as stamp:
             stamp.write(self.stamp())
-        say("dev.py: .venv is ready after %.0f s" % (time.monotonic() - started))
+        print_status("dev.py: .venv is ready after %.0f s" % (time.monotonic() - started))
 
     def is_moved(self) -> "bool":
-        """Was it filled in another place? Its scripts would still run the Python of that place."""
+        """Return whether the environment was set up at another path, whose Python its scripts would still run."""
         try:
             with open(self.stamp_path, encoding="utf-8") as stamp:
                 return not stamp.read().endswith(" " + os.path.realpath(self.root))
@@ -133,17 +135,17 @@ class Venv:
         return os.path.exists(self.python) and self.run([self.python, "-c", check])
 
     def create(self) -> None:
-        """Try each way of making a virtual environment with pip in it, the usual one first."""
+        """Create a virtual environment with pip. Several methods are tried, the usual one first."""
         reasons = []
-        for way in (self.by_venv, self.by_virtualenv, self.by_system_pip, self.by_fetched_virtualenv):
+        for method in (self.by_venv, self.by_virtualenv, self.by_system_pip, self.by_fetched_virtualenv):
             self.clear()
-            if way() and self.has_pip():
+            if method() and self.has_pip():
                 return
-            reasons.append(self.told())
+            reasons.append(self.error_line())
         self.clear()
         if not self.run([self.base, *PIP, "--version"]):
             raise DevError(NO_PIP)
-        raise DevError("no .venv could be made with %s; venv said: %s; pip said: %s" % (self.base, reasons[0], reasons[-1]))
+        raise DevError("cannot create .venv with %s; venv: %s; pip: %s" % (self.base, reasons[0], reasons[-1]))
 
     def by_venv(self) -> "bool":
         return self.run([self.base, "-m", "venv", self.path])
@@ -155,7 +157,7 @@ class Venv:
         return tool is not None and self.run([tool, "--quiet", "--python", self.base, self.path])
 
     def by_system_pip(self) -> "bool":
-        """ensurepip is missing (Debian without python3-venv), but pip is there: it can put a pip into a bare environment."""
+        """Install pip into a bare environment with the system's pip. Debian without python3-venv has no ensurepip."""
         if not self.run([self.base, "-m", "venv", "--without-pip", self.path]):
             return False
         if not self.run([self.python, "-c", "import sysconfig; print(sysconfig.get_paths()['purelib'])"]):
@@ -164,7 +166,7 @@ class Venv:
         return self.run([self.base, *fetch])
 
     def by_fetched_virtualenv(self) -> "bool":
-        """The venv module is missing, but pip is there: fetch virtualenv next to the environment and use it once."""
+        """Install virtualenv into a temporary directory and run it, for a Python that has pip but no venv module."""
         tools = self.path + "-tools"
         try:
             fetch = [self.base, *PIP, "install", "--quiet", "--target", tools, "--constraint", self.constraints, "virtualenv"]
@@ -181,9 +183,9 @@ class Venv:
             shutil.rmtree(self.path)
 
     def install(self) -> None:
-        """Everything at the tested versions, wheels or pure Python (no compiler), then the checkout itself, editable."""
+        """Install the pinned dependencies without a compiler, then the checkout itself in editable mode."""
         with contextlib.suppress(FileNotFoundError):
-            os.remove(self.stamp_path)  # from here until the end it is not what any stamp says
+            os.remove(self.stamp_path)  # an interrupted installation must not look current
         pip = [self.python, *PIP, "install", "--quiet", "--no-compile", "--constraint", self.constraints]
         project = "%s[%s]" % (self.root, EXTRAS)
         for arguments in (["--only-binary", ":all:", "setuptools"],
@@ -192,14 +194,14 @@ class Venv:
                 with open(os.path.join(self.path, "setup.log"), "w", encoding="utf-8") as log:
                     log.write(self.log)
                 raise DevError(
-                    "the dependencies could not be installed (is a package index reachable?): %s; more in .venv/setup.log"
-                    % self.told()
+                    "cannot install the dependencies: %s; check that a package index is reachable, and see .venv/setup.log"
+                    % self.error_line()
                 )
-        # pip would compile on one core, and the packages' own tests too. A failure here only makes imports slower.
+        # pip would compile on one core and include the packages' tests. A failure here only makes imports slower.
         self.run([self.python, "-m", "compileall", "-qq", "-j", "0", "-x", r"site-packages.*[/\\]tests[/\\]", self.path])
 
     def run(self, command: "list[str]", **environment: "str") -> "bool":
-        """Run it, keep what it printed, and say whether it succeeded."""
+        """Run a command, store its output in `log`, and return whether it succeeded."""
         variables = {k: v for k, v in os.environ.items() if k not in ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV")}
         variables.update(environment)
         try:
@@ -216,8 +218,8 @@ class Venv:
     def last_line(self) -> "str":
         return ([line.strip() for line in self.log.splitlines() if line.strip()] or ["nothing"])[-1]
 
-    def told(self) -> "str":
-        """The line of the output that tells most: its first error, else its last line."""
+    def error_line(self) -> "str":
+        """Return the first error line of the last command's output, or else its last line."""
         errors = [line.strip() for line in self.log.splitlines() if line.startswith("ERROR:")]
         return (errors or [self.last_line()])[0]
 
@@ -226,13 +228,13 @@ class Venv:
 
 
 def compile_source() -> None:
-    """Without cached bytecode, each of the many processes to come would compile the source and the tests for itself."""
+    """Cache the source's bytecode, and let child processes cache theirs, so that each process need not compile again."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     compileall.compile_dir(os.path.join(ROOT, "src"), quiet=2)
 
 
-def hand_over(command: "list[str]") -> "int":
-    """Become the command, so that signals and the exit code are its own."""
+def exec_command(command: "list[str]") -> "int":
+    """Replace this process with the command, so that it receives signals and sets the exit code directly."""
     compile_source()
     sys.stdout.flush()
     sys.stderr.flush()
@@ -261,7 +263,7 @@ def check_steps(venv: "Venv") -> "list[tuple[str, list[str]]]":
 
 
 def full_steps(venv: "Venv") -> "list[tuple[str, list[str]]]":
-    """What `test-full` runs, one row a step. A step that does not exist yet fails: nothing here passes by being absent."""
+    """Return the name and command of each step of `test-full`. A step whose program is missing fails; it is never skipped."""
     return [
         *check_steps(venv),
         ("tour", loggos(venv, "tour")),
@@ -274,14 +276,17 @@ def full_steps(venv: "Venv") -> "list[tuple[str, list[str]]]":
 
 
 def run_steps(steps: "list[tuple[str, list[str]]]", together: "bool") -> "int":
-    """Run every step, the rest too when one fails; a table at the end. `together`: at once, and silent when they pass."""
+    """Run all steps, even after a failure, and print a summary table. Return 1 if any step failed.
+
+    If `together` is true, the steps run concurrently and only the output of failed steps is shown.
+    """
     rows = []
     started = time.monotonic()
     compile_source()
     running = [(name, command, start(command) if together else None) for name, command in steps]
     for name, command, process in running:
         if process is None:
-            say("\n== %s: %s" % (name, shown(command)))
+            print_status("\n== %s: %s" % (name, format_command(command)))
             begun = time.monotonic()
             code = subprocess.call(command, cwd=ROOT)
             rows.append((name, code, "%6.1f s" % (time.monotonic() - begun)))
@@ -289,14 +294,15 @@ def run_steps(steps: "list[tuple[str, list[str]]]", together: "bool") -> "int":
         output = process.communicate()[0]
         rows.append((name, process.returncode, ""))
         if process.returncode:
-            say("\n== %s: %s\n%s" % (name, shown(command), output.rstrip()))
+            print_status("\n== %s: %s\n%s" % (name, format_command(command), output.rstrip()))
         elif output.startswith("SKIPPED"):
-            say("%s: %s" % (name, output.rstrip()))
-    say("")
+            print_status("%s: %s" % (name, output.rstrip()))
+    print_status("")
     for name, code, took in rows:
-        say("  %-10s %-8s %s" % (name, "ok" if code == 0 else "FAILED", took))
+        print_status("  %-10s %-8s %s" % (name, "ok" if code == 0 else "FAILED", took))
     failed = sum(1 for row in rows if row[1])
-    say("%s in %.0f s" % ("%d of %d failed" % (failed, len(rows)) if failed else "all passed", time.monotonic() - started))
+    verdict = "%d of %d failed" % (failed, len(rows)) if failed else "all passed"
+    print_status("%s in %.0f s" % (verdict, time.monotonic() - started))
     return 1 if failed else 0
 
 
@@ -307,7 +313,7 @@ def start(command: "list[str]") -> "subprocess.Popen[str]":
     )
 
 
-def shown(command: "list[str]") -> "str":
+def format_command(command: "list[str]") -> "str":
     return " ".join(os.path.relpath(part, ROOT) if part.startswith(ROOT) else part for part in command)
 
 
@@ -317,21 +323,21 @@ def do_venv(venv: "Venv", arguments: "list[str]") -> "int":
 
 
 def do_tour(venv: "Venv", arguments: "list[str]") -> "int":
-    return hand_over(loggos(venv, "tour", *arguments))
+    return exec_command(loggos(venv, "tour", *arguments))
 
 
 def do_sim(venv: "Venv", arguments: "list[str]") -> "int":
-    return hand_over(loggos(venv, "sim", *arguments))
+    return exec_command(loggos(venv, "sim", *arguments))
 
 
 def do_bench(venv: "Venv", arguments: "list[str]") -> "int":
-    return hand_over(loggos(venv, "bench", *arguments))
+    return exec_command(loggos(venv, "bench", *arguments))
 
 
 def test_arguments(tier: "str", arguments: "list[str]", cores: "int") -> "list[str]":
-    """The arguments for pytest: the tests of `tier`, in parallel, followed by the user's own, which take precedence.
+    """Return the arguments for pytest: the tests of `tier`, in parallel, then the user's arguments, which take precedence.
 
-    A test that is named with `::` runs whatever its tier. It runs in one process, as do runs that need the terminal.
+    A test that is named with `::` runs regardless of its tier. It runs in one process, as do runs that need the terminal.
     """
     if any("::" in argument for argument in arguments):
         return arguments
@@ -347,13 +353,13 @@ def test_arguments(tier: "str", arguments: "list[str]", cores: "int") -> "list[s
 
 
 def do_test(venv: "Venv", arguments: "list[str]") -> "int":
-    return hand_over(pytest(venv, *test_arguments("quick", arguments, os.cpu_count() or 1)))
+    return exec_command(pytest(venv, *test_arguments("quick", arguments, os.cpu_count() or 1)))
 
 
 def do_test_all(venv: "Venv", arguments: "list[str]") -> "int":
     tier = "slow" if "--slow-only" in arguments else "all"
     arguments = [argument for argument in arguments if argument != "--slow-only"]
-    return hand_over(pytest(venv, *test_arguments(tier, arguments, os.cpu_count() or 1)))
+    return exec_command(pytest(venv, *test_arguments(tier, arguments, os.cpu_count() or 1)))
 
 
 def do_test_full(venv: "Venv", arguments: "list[str]") -> "int":
@@ -361,7 +367,7 @@ def do_test_full(venv: "Venv", arguments: "list[str]") -> "int":
     names = [name for name, _ in steps]
     unknown = [name for name in arguments if name not in names]
     if unknown:
-        raise DevError("test-full has no step %r; it has: %s" % (unknown[0], ", ".join(names)))
+        raise DevError("test-full has no step %r; choose from: %s" % (unknown[0], ", ".join(names)))
     return run_steps([step for step in steps if not arguments or step[0] in arguments], together=False)
 
 
@@ -374,15 +380,15 @@ def do_docs(venv: "Venv", arguments: "list[str]") -> "int":
 
 
 COMMANDS = {
-    "tour": (do_tour, "the guided tour: a real three-node cluster on this machine, faults included"),
-    "test": (do_test, "the quick tests, which need only Python; arguments go to pytest"),
-    "test-all": (do_test_all, "the quick and the slow tests; --slow-only omits the quick ones; other arguments go to pytest"),
-    "test-full": (do_test_full, "everything: check, tour, all tests, 300 seeds, mutation; or only the steps named"),
-    "check": (do_check, "ruff, mypy --strict, the layers, the tidy rules; under a minute"),
+    "tour": (do_tour, "run the guided tour: a three-node cluster on this machine, with injected faults"),
+    "test": (do_test, "run the quick tests, which need only Python; arguments go to pytest"),
+    "test-all": (do_test_all, "run the quick and slow tests (--slow-only: just the slow); other arguments go to pytest"),
+    "test-full": (do_test_full, "run check, tour, all tests, 300 seeds and mutation tests, or only the named steps"),
+    "check": (do_check, "run ruff, mypy --strict, and the layer, API and tidy checks; takes under a minute"),
     "docs": (do_docs, "generate the commands, configuration, metrics and Python API pages in docs/reference"),
-    "sim": (do_sim, "`loggos sim`: explore seeds in the simulator; arguments are passed on"),
-    "bench": (do_bench, "`loggos bench`: side by side with a peer; arguments are passed on"),
-    "venv": (do_venv, "only set up .venv, and print where it is"),
+    "sim": (do_sim, "run `loggos sim` with the given arguments, to explore seeds in the simulator"),
+    "bench": (do_bench, "run `loggos bench` with the given arguments, to compare Loggos with another system"),
+    "venv": (do_venv, "set up .venv and print its path"),
 }
 
 
@@ -396,7 +402,7 @@ def main(arguments: "list[str]") -> "int":
         print(usage())
         return 0
     if not arguments or arguments[0] not in COMMANDS:
-        say(usage() if not arguments else "dev.py: no command %r; one of: %s" % (arguments[0], ", ".join(COMMANDS)))
+        print_status(usage() if not arguments else "dev.py: unknown command %r; choose from: %s" % (arguments[0], ", ".join(COMMANDS)))
         return 2
     try:
         ensure_python()
@@ -404,9 +410,9 @@ def main(arguments: "list[str]") -> "int":
         venv.ensure()
         return COMMANDS[arguments[0]][0](venv, arguments[1:])
     except DevError as error:
-        say("dev.py: %s" % error)
+        print_status("dev.py: %s" % error)
     except OSError as error:
-        say("dev.py: %s" % error)
+        print_status("dev.py: %s" % error)
     except KeyboardInterrupt:
         return 130
     return 1

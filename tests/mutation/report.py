@@ -99,8 +99,8 @@ def markdown(results: Sequence[Result], command: str, commit: str, reason: Reaso
         [
             TITLE + ", ".join(f"`{package}/`" for package in sorted({result.file.split("/")[0] for result in results})),
             "",
-            "Each mutant is one small wrong change to the code; the tests should notice it. How mutants are made: `mutator.py`;",
-            "which tests judge them: `plan.py`; why a survivor may be none: `argued.py`. Written by the command itself.",
+            "A mutant is a small wrong change to the code that the tests should detect. `mutator.py` generates the mutants,",
+            "`plan.py` selects their tests, and `argued.py` explains the harmless survivors. This command generates this page:",
             "",
             f"    {command}",
             "",

@@ -49,9 +49,9 @@ def table(catches: Sequence[Catch], first: int, seeds: int) -> str:
         f"`python -m tests.sim.planted --first {first} --seeds {seeds} --write` writes this page. {found} of {len(catches)} were "
         f"found, in {sum(catch.tried for catch in catches)} seeds and {cpu_s:.0f} s of CPU.",
         "",
-        f"**{60 * found / cpu_s:.1f} planted bugs found in a minute of CPU.**",
+        f"**{60 * found / cpu_s:.1f} planted bugs found per CPU minute.**",
         "",
-        "| bug | rule of safety | seeds needed | CPU s | scenario that found it | what it broke |",
+        "| bug | safety rule | seeds needed | CPU s | scenario that found it | violated checks |",
         "| --- | --- | --- | --- | --- | --- |",
     ]
     for bug, _, tried, seed, scenario, rules, _, spent_s in catches:
