@@ -402,7 +402,7 @@ def main(arguments: "list[str]") -> "int":
         print(usage())
         return 0
     if not arguments or arguments[0] not in COMMANDS:
-        print_status(usage() if not arguments else "dev.py: unknown command %r; choose from: %s" % (arguments[0], ", ".join(COMMANDS)))
+        print_status(usage() if not arguments else "dev.py: unknown command %r; use: %s" % (arguments[0], ", ".join(COMMANDS)))
         return 2
     try:
         ensure_python()

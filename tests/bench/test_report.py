@@ -72,7 +72,7 @@ def test_a_record_holds_the_newest_figures_of_a_command_once(tmp_path: Path) -> 
 
 def test_a_place_that_cannot_be_written_to_is_told_before_measuring(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main.main(["failover", "--record", str(tmp_path / "none" / "RESULTS.md")]) == 2
-    assert "there is no such directory" in capsys.readouterr().err
+    assert "its directory does not exist" in capsys.readouterr().err
 
 
 def test_a_problem_makes_the_exit_code_one() -> None:
@@ -137,7 +137,7 @@ def test_openmetrics_gives_percentiles_of_the_fdatasync_histogram() -> None:
 
 def test_impossible_orders_are_refused_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert main.main(["coordination", "--peer", "none", "--skip-loggos"]) == 2
-    assert capsys.readouterr().err == "loggos bench: nothing to measure: Loggos is skipped and there is no peer\n"
+    assert capsys.readouterr().err == "loggos: nothing to measure: Loggos is skipped and there is no peer\n"
     with pytest.raises(ConfigError, match="choose among set50"):
         coordination.run(coordination.CoordinationOptions(only=("nothing",)))
     with pytest.raises(ConfigError, match="choose among kill"):
