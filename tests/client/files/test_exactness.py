@@ -112,6 +112,27 @@ def test_appended_text_has_one_byte_order_mark(fs, top, encoding):
     assert fs.cat(f"{top}/f") == "row\nrow\nlast\n".encode(encoding)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
+def test_written_text_begins_with_its_byte_order_mark(fs, top, encoding):
+    for opener in (fs.open, lambda *arguments, **options: OpenFile(fs, *arguments, **options)):
+        for compression in (None, "gzip"):
+            with opener(f"{top}/f", "w", encoding=encoding, compression=compression) as file:
+                assert not file.seekable() or compression
+                file.write("one\n")
+                file.write("two\n")
+            with fs.open(f"{top}/f", "rb", compression=compression) as file:
+                assert file.read() == "one\ntwo\n".encode(encoding)
+
+
+@pytest.mark.slow
+def test_pandas_writes_utf_16_with_its_byte_order_mark(fs, top):
+    import pandas as pd
+
+    with fs.open(f"{top}/f", "wb") as file:
+        pd.DataFrame({"n": [1]}).to_csv(file, encoding="utf-16", index=False)
+    assert fs.cat(f"{top}/f") == "n\n1\n".encode("utf-16")
+
+
 def test_an_archive_of_fsspecs_zip_file_system_is_written(fs, top):
     archive = ZipFileSystem(fs.unstrip_protocol(f"{top}/a.zip"), mode="w")
     archive.pipe("member", b"content")

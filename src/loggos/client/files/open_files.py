@@ -27,6 +27,7 @@ from loggos.client.files.webhdfs import FileStatus, WebHdfs
 _logger = logging.getLogger("loggos.client")
 # Packages whose wrappers close the file beneath them without passing on the exception of a `with` block.
 _WRAPPERS: Final = ("fsspec", "pandas", "pyarrow", "gzip", "bz2", "lzma", "zipfile", "tarfile", "codecs", "compression")
+_TEXT_OPENERS: Final = ("loggos.client.files.filesystem", "fsspec.core", "pandas.io.common")  # they wrap a file for text
 
 
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
@@ -79,6 +80,10 @@ class _Output(io.BufferedIOBase):
 
     def writable(self) -> bool:
         return True
+
+    def seekable(self) -> bool:
+        """Return False, except to a text wrapper, which omits the byte-order mark of UTF-16 and UTF-32 on an unseekable file."""
+        return sys._getframe(1).f_globals.get("__name__") in _TEXT_OPENERS
 
     def tell(self) -> int:
         return self._position
@@ -285,6 +290,10 @@ class CompressingWriter(_Output):
         self._compressor = compressor
         self._file = file
         file.wrapper = weakref.ref(self)
+
+    def seekable(self) -> bool:
+        """Return True only to a text wrapper, and only for a new file: an append must not repeat the byte-order mark."""
+        return isinstance(self._file, Writer) and sys._getframe(1).f_globals.get("__name__") in _TEXT_OPENERS
 
     def write(self, data: Any) -> int:
         """Compress the data and return its uncompressed length."""
