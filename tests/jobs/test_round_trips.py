@@ -208,6 +208,27 @@ def test_arrays_are_whole_wherever_they_are(output):
 
 
 @pytest.mark.slow
+def test_any_index_of_pandas_is_written():
+    import pandas as pd
+
+    frame = pd.DataFrame({"n": [7, 7, 9], "day": pd.to_datetime(["2025-01-01", "2025-01-02", "2025-02-01"])})
+    fields = [
+        frame.groupby(frame["day"].dt.to_period("M"))["n"].sum(),
+        frame.groupby(pd.cut(frame["n"], [0, 8, 10]), observed=True)[["day"]].count(),
+        frame.groupby("n").agg({"n": "count"}),
+        frame[["n"]].set_index("n", drop=False),
+        frame[["n"]].assign(k="a").set_index("n", drop=False).set_index("k", append=True)[:1],
+    ]
+    assert list(map(json.loads, ENCODERS["text"](pytest.fail)(fields).splitlines())) == [
+        {"2025-01": 14, "2025-02": 9},
+        [{"n": "(0, 8]", "day": 2}, {"n": "(8, 10]", "day": 1}],
+        [{"n_index": 7, "n": 2}, {"n_index": 9, "n": 1}],
+        [{"n": 7}, {"n": 7}, {"n": 9}],
+        [{"k": "a", "n": 7}],
+    ]
+
+
+@pytest.mark.slow
 def test_labels_and_missing_values_of_pandas_are_written():
     import pandas as pd
 

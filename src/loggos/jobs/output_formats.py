@@ -43,6 +43,20 @@ def _with_labels(value: Any) -> Any:
     return value.to_dict() if value.index.is_unique else list(value.items())
 
 
+def _index_as_columns(frame: Any) -> Any:
+    """Move a DataFrame's index into its columns. A level is left out if the column of its name holds the same values."""
+    names = list(frame.index.names)
+    levels = []
+    for level, name in enumerate(names):
+        if name is not None and name in frame.columns:
+            column = frame[name]
+            if column.ndim == 1 and column.equals(frame.index.get_level_values(level).to_series(index=frame.index)):
+                continue
+            names[level] = f"{name}_index"
+        levels.append(level)
+    return frame.rename_axis(names).reset_index(levels) if levels else frame
+
+
 def _whole_text(value: object) -> str:
     """Like str(), but a numpy array inside the value, such as a field of a dataclass, keeps all its numbers."""
     text = str(value)
@@ -71,7 +85,7 @@ def _plain(value: Any) -> Any:
         return None
     if isinstance(value, datetime.date | datetime.timedelta) and hasattr(value, "isoformat"):  # pandas' subclasses
         return value.isoformat()
-    if isinstance(value, complex):
+    if isinstance(value, complex) or (type(value).__name__ in ("Period", "Interval") and "pandas" in type(value).__module__):
         return str(value)
     if type(value).__module__ == "numpy" and getattr(value, "dtype", "") == "datetime64[ns]":  # tolist() would give integers
         return value.astype(str).tolist()
@@ -80,8 +94,7 @@ def _plain(value: Any) -> Any:
             return getattr(value, method)()
     if _is_array(value):
         if hasattr(value, "columns"):  # a DataFrame of pandas
-            has_own_labels = _has_labels(value) and not all(name in value.columns for name in value.index.names)
-            return (value.reset_index() if has_own_labels else value).to_dict("records")
+            return (_index_as_columns(value) if _has_labels(value) else value).to_dict("records")
         return (value.toarray() if hasattr(value, "toarray") else value.__array__()).tolist()
     raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
 
