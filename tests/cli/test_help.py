@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 import typer.main
+from typer.testing import CliRunner
 
 from loggos.__main__ import TOOLS
 from loggos.cli.main import COMMANDS, build_app
@@ -69,3 +70,8 @@ def test_the_shell_completes(typed: str, offered: str) -> None:
 def test_a_script_installed_by_an_earlier_release_has_the_tools() -> None:
     script = [sys.executable, "-c", "from loggos.cli.entry import main; main()", "sim", "--help"]
     assert b"--seeds" in subprocess.run(script, env=environment(), capture_output=True, check=True).stdout
+
+
+@pytest.mark.parametrize("words", [["sim"], ["bench", "files"]])
+def test_the_tools_take_the_short_help_flag(words: list[str]) -> None:
+    assert CliRunner().invoke(build_app(TOOLS, words), [*words, "-h"]).exit_code == 0

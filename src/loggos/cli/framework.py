@@ -18,6 +18,7 @@ from typer.core import TyperGroup
 DEFAULT_CLUSTER: Final = "127.0.0.1:2181"
 CLUSTER_VARIABLE: Final = "LOGGOS_CLUSTER"
 ADDRESSES: Final = "HOST:PORT[,…]"
+SHORT_HELP: Final = {"help_option_names": ["-h", "--help"]}  # only for the tools: in Hadoop's syntax, -h has other meanings
 PASS_THROUGH: Final = {"allow_extra_args": True, "ignore_unknown_options": True}  # for options in Hadoop's syntax
 
 ClusterOption = Annotated[

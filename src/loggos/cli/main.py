@@ -20,7 +20,7 @@ from loggos import __version__
 from loggos.base.errors import LoggosError
 from loggos.cli.entry import Command
 from loggos.cli.exit_codes import ExitCode, Situation, situation_of, warn
-from loggos.cli.framework import CommandGroup, narrowed, use_terminal_style
+from loggos.cli.framework import SHORT_HELP, CommandGroup, narrowed, use_terminal_style
 
 _CLUSTER, _DATA, _PLANNING = "Run a cluster", "Use a cluster", "Plan capacity"
 COMMANDS: Final = (
@@ -71,11 +71,16 @@ def build_app(tools: Sequence[Command] = (), words: Sequence[str] | None = None)
     for command in named or commands:
         module, _, name = command.target.partition(":")
         target = getattr(import_module(module), name) if named or words is None else _placeholder
+        settings = SHORT_HELP if command in tools else None
         if isinstance(target, typer.Typer):
             group = narrowed(target, words[1:] if words else ())
-            app.add_typer(group, name=command.name, short_help=command.summary, rich_help_panel=command.panel)
+            app.add_typer(
+                group, name=command.name, short_help=command.summary, rich_help_panel=command.panel, context_settings=settings
+            )
         else:
-            app.command(command.name, short_help=command.summary, rich_help_panel=command.panel)(target)
+            app.command(command.name, short_help=command.summary, rich_help_panel=command.panel, context_settings=settings)(
+                target
+            )
     return app
 
 
