@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import random
 from importlib import import_module
 
 import pytest
 
 import loggos.client
 from loggos.balance.adapters.http import HEADER, verdict
+from loggos.balance.policies import POLICIES
 from loggos.base.moved_modules import MOVED_MODULES
+from loggos.fleet.scheduler.fleet import Fleet
+from loggos.fleet.scheduler.node_state import FreeResources
+from loggos.fleet.scheduler.specs import ResourceRequest
+from loggos.jobs.ledger.entries import JobState
 from tests.release.public_api import SourceTree, breaking_changes, documented, lost_paths
 
 
@@ -56,3 +62,18 @@ def test_the_check_finds_a_class_whose_module_moved() -> None:
     old = package("old", "class C: ...")
     assert lost_paths(old, package("new", "class C: ..."), {"p": ["*"]}) == ["p.old.C"]
     assert lost_paths(old, old, {"p": ["*"]}) == []
+
+
+@pytest.mark.parametrize("name", POLICIES)
+def test_a_policy_class_takes_its_generator_by_keyword(name: str) -> None:
+    build: type = POLICIES[name]
+    assert isinstance(build(dice=random.Random(0)), POLICIES[name])
+
+
+def test_objects_that_are_passed_to_code_of_users_keep_their_former_methods() -> None:
+    free, shape = FreeResources((), (1000,)), Fleet().shape(ResourceRequest(gpus=1))
+    assert free.options(shape) == ((0,),)
+    assert free.holds(shape, (0,))
+    assert free.less(shape, (0,)).devices == (0,)
+    assert list(Fleet().present()) == []
+    assert JobState().all() == JobState().of(0) == []

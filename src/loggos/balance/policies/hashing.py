@@ -43,10 +43,10 @@ class HashingPolicy(Policy):
     Tables use the weights of the last `update`, so slow start does not move keys.
     """
 
-    def __init__(self, rng: Dice, c: float | None) -> None:
+    def __init__(self, dice: Dice, c: float | None) -> None:
         if c is not None:
             check_above("c", c, 1)
-        self._rng = rng
+        self._rng = dice
         self._c = c
         self._loads = LoadTable(Load)
         self._endpoints: tuple[Endpoint, ...] = ()

@@ -22,8 +22,8 @@ SCALE = 2.0**-64
 class Rendezvous(Policy):
     """Weighted rendezvous hashing. A request without a key gets a random one."""
 
-    def __init__(self, rng: Dice) -> None:
-        self._rng = rng
+    def __init__(self, dice: Dice) -> None:
+        self._rng = dice
         self._views = ViewCache(_view)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:

@@ -32,8 +32,8 @@ class RoundRobin(Policy):
     alternate between zones at random.
     """
 
-    def __init__(self, rng: Dice) -> None:
-        self._rng = rng
+    def __init__(self, dice: Dice) -> None:
+        self._rng = dice
         self._ranks: dict[str, int] = {}
         self._last = ""  # the name of the last chosen endpoint
         self._rank = -1  # the position to continue from if that endpoint was removed
@@ -74,7 +74,7 @@ class _Credit:
 class SmoothWeightedRoundRobin(Policy):
     """Each pick adds every endpoint's weight to its credit, and the highest credit wins and pays the total. A pick is O(n)."""
 
-    def __init__(self, rng: Dice) -> None:
+    def __init__(self, dice: Dice) -> None:
         self._credits: dict[str, _Credit] = {}
         self._rows = ViewCache(self._table)
 

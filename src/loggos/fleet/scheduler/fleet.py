@@ -136,6 +136,8 @@ class Fleet:
         """Iterate over the states of all nodes, by number."""
         return (node_state for node_state in self.node_states if node_state is not None)
 
+    present = nodes  # the former name, which a custom score may call
+
     def shape(
         self, request: ResourceRequest, constraints: tuple[Constraint, ...] = (), tolerates: tuple[str, ...] = ()
     ) -> TaskShape:

@@ -65,6 +65,18 @@ class FreeResources(NamedTuple):
             devices[number] >= shape.gpu_milli for number in chosen
         )
 
+    def options(self, shape: TaskShape) -> tuple[Devices, ...]:
+        """The former name of `device_options`, which a custom score may call."""
+        return self.device_options(shape)
+
+    def less(self, shape: TaskShape, chosen: Devices) -> FreeResources:
+        """The former name of `minus`, which a custom score may call."""
+        return self.minus(shape, chosen)
+
+    def holds(self, shape: TaskShape, chosen: Devices) -> bool:
+        """The former name of `fits`, which a custom score may call."""
+        return self.fits(shape, chosen)
+
 
 class NodeState:
     """A node with its free resources and running tasks. Only its `Fleet` modifies it.

@@ -140,6 +140,10 @@ class JobState:
         """Return the committed results of all steps."""
         return [done for step in self.plans for done in self.commits_of(step)]
 
+    # The former names, which a callback of `Job.run` may call.
+    of = commits_of
+    all = all_commits
+
     def counters(self) -> Counters:
         """Return the counters, summed over all committed results."""
         return sum_counters([done.counters for done in self.all_commits()])
