@@ -77,3 +77,12 @@ def test_objects_that_are_passed_to_code_of_users_keep_their_former_methods() ->
     assert free.less(shape, (0,)).devices == (0,)
     assert list(Fleet().present()) == []
     assert JobState().all() == JobState().of(0) == []
+
+
+def test_a_scheduler_runs_with_the_names_of_the_first_release() -> None:
+    modules = ("values", "events", "plan", "scheduler")
+    values, events, plan, scheduler = (import_module(f"loggos.fleet.scheduler.{name}") for name in modules)
+    job = values.Job("j", values.Request({"cpu_milli": 1}))
+    running = scheduler.Scheduler(scheduler.Policy("best_fit"))
+    assert isinstance(running.step([events.JobSubmitted(job)], 0.0), plan.Plan)
+    assert isinstance(running.why_pending("j"), plan.Why)

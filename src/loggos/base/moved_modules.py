@@ -42,6 +42,7 @@ MOVED_MODULES = {
     "loggos.client.lock": "loggos.client.recipes.lock",
     "loggos.client.recipes.reentrant": "loggos.client.recipes.reentrant_lock",
     "loggos.client.recipes.taken": "loggos.client.recipes.queue_item",
+    "loggos.fleet.scheduler.values": "loggos.fleet.scheduler.specs",
     "loggos.streams.kafka.caller": "loggos.protocols.kafka.client",
     "loggos.streams.kafka.codec": "loggos.protocols.kafka.codec",
     "loggos.streams.kafka.schema": "loggos.protocols.kafka.schema",

@@ -157,3 +157,5 @@ class SchedulingPlan:
 
 
 Plan = SchedulingPlan  # the name in release 0.1
+Why = PendingReason  # the name in release 0.1
+Failure = FilterFailure  # the name in release 0.1
