@@ -88,11 +88,7 @@ def test_the_promise_of_a_lost_life_says_nothing_above_its_rejoin() -> None:
     for _ in range(200):
         run(world, 10, without=4)
         leader = world.leader()
-        if (
-            leader is not None
-            and leader.engine.is_current_voter(NodeId(5), NEW_LIFE)
-            and world.nodes[NodeId(5)].engine.may_vote()
-        ):
+        if leader and leader.engine.is_current_voter(NodeId(5), NEW_LIFE) and world.nodes[NodeId(5)].engine.may_vote():
             break
     assert leader is not None and leader.node in (1, 2), "the lost voter is back under a leader of the other side"
 

@@ -18,7 +18,7 @@ from loggos.jobs.ledger.entries import TaskCommitted
 from loggos.jobs.memory_estimates import size_of
 from loggos.jobs.records import REDUCE, JobSettings, JobSpec, StepPlan, TaskAttempt
 from loggos.jobs.shipping import pickle_by_value
-from loggos.jobs.steps.commands import CommandStep
+from loggos.jobs.steps.external_commands import CommandStep
 from loggos.jobs.steps.sorting import SortStep
 from tests.jobs.kit import command, text
 from tests.jobs.test_hadoop_streaming import LIB, stream

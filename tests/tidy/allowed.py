@@ -14,28 +14,37 @@ LONG_FUNCTIONS: dict[tuple[str, str], str] = {}
 
 # Supervision, and code that is not ours (user mappers, third-party decoders): nowhere else.
 BROAD_EXCEPTS: dict[tuple[str, str], str] = {
-    ("src/loggos/balance/pool/calls.py", "Call._try"): "the caller's function: its error is judged, and raised if it is the last",
+    (
+        "src/loggos/balance/pool/calls.py",
+        "AsyncCall._try",
+    ): "the caller's function: its error is judged, and raised if it is the last",
     ("src/loggos/balance/pool/calls.py", "_try_in_thread"): "the same, in a thread",
     (
         "src/loggos/balance/pool/maintenance.py",
-        "Upkeep._keep_asking",
+        "PoolMaintenance._keep_asking",
     ): "the user's source: whatever it raises, known members stay",
-    ("src/loggos/balance/pool/maintenance.py", "Upkeep._keep_watching"): "the same, for a source that is watched",
-    ("src/loggos/balance/pool/maintenance.py", "Upkeep._probe_one"): "the user's probe: without a report the choice goes on",
+    ("src/loggos/balance/pool/maintenance.py", "PoolMaintenance._keep_watching"): "the same, for a source that is watched",
+    (
+        "src/loggos/balance/pool/maintenance.py",
+        "PoolMaintenance._probe_one",
+    ): "the user's probe: without a report the choice goes on",
     (
         "src/loggos/client/locking/watchdog.py",
-        "Keeper._run_callbacks",
+        "LockWatchdog._run_callbacks",
     ): "the user's callbacks: other locks are still looked after",
-    ("src/loggos/files/webhdfs/server.py", "Door._answer"): "supervision: what fails is answered with 500, and reported",
+    ("src/loggos/files/webhdfs/server.py", "WebHdfsServer._handle"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/jobs/attempt.py", "Attempt.run"): "the user's job: what it raises fails the attempt, with record and traceback",
-    ("src/loggos/jobs/steps/functions.py", "_Work._carefully"): "the same, for a record that may be skipped",
-    ("src/loggos/jobs/replay.py", "replayed"): "the same, to show or to debug it",
-    ("src/loggos/jobs/loader.py", "_names"): "the user's file: what it raises is shown",
-    ("src/loggos/jobs/engines/dask.py", "Dask._result"): "whatever Dask raises fails the attempt",
+    ("src/loggos/jobs/steps/functions.py", "_FunctionTask._call_guarded"): "the same, for a record that may be skipped",
+    ("src/loggos/jobs/replay.py", "replay_task"): "the same, to show or to debug it",
+    ("src/loggos/jobs/loader.py", "_run_file"): "the user's file: what it raises is shown",
+    ("src/loggos/jobs/engines/dask.py", "DaskEngine._result"): "whatever Dask raises fails the attempt",
     ("src/loggos/node/replica.py", "Replica.peer_frame"): "supervision: a transport would only log it; the node stops",
     ("src/loggos/node/replica.py", "Replica._turn"): "supervision: a turn that fails leaves an unknown state, and stops the node",
-    ("src/loggos/streams/kafka/server.py", "Door.take"): "supervision: what fails ends its client's connection, reported",
-    ("src/loggos/streams/kafka/server.py", "Door._answer_later"): "the same, for an answer that takes time",
+    (
+        "src/loggos/streams/kafka/server.py",
+        "KafkaServer.dispatch",
+    ): "supervision: what fails ends its client's connection, reported",
+    ("src/loggos/streams/kafka/server.py", "KafkaServer._call_async_handler"): "the same, for an answer that takes time",
     (
         "src/loggos/sim/environment/loop.py",
         "_close_quietly",
@@ -49,11 +58,17 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
 # The implementations of the Spawner port, and what runs beneath it.
 BARE_TASKS: dict[tuple[str, str], str] = {
     ("src/loggos/bench/micro/slot.py", "MemorySpawner.spawn"): "the Spawner interface itself, for nodes in memory",
-    ("src/loggos/bench/relay.py", "Link.connection_made"): "a helper process of the benchmark; the link holds its task",
-    ("src/loggos/balance/pool/background.py", "Background._spawn"): "a pool lives in its user's loop, and reports its tasks",
+    (
+        "src/loggos/bench/relay.py",
+        "RelayedConnection.connection_made",
+    ): "a helper process of the benchmark; the link holds its task",
+    ("src/loggos/balance/pool/background.py", "BackgroundLoop._spawn"): "a pool lives in its user's loop, and reports its tasks",
     ("src/loggos/host/environment.py", "HostSpawner.spawn"): "the Spawner port itself, real",
-    ("src/loggos/sim/environment/hosts.py", "SimWorld.run"): "the root task of a simulation: whoever runs it gets its error",
-    ("src/loggos/sim/environment/hosts.py", "_LifeSpawner.spawn"): "the Spawner port itself, simulated",
+    (
+        "src/loggos/sim/environment/hosts.py",
+        "SimEnvironment.run",
+    ): "the root task of a simulation: whoever runs it gets its error",
+    ("src/loggos/sim/environment/hosts.py", "_IncarnationSpawner.spawn"): "the Spawner port itself, simulated",
 }
 
 # Folders and files of src whose job is to talk to a person.
@@ -62,4 +77,17 @@ PRINTS: dict[str, str] = {
     "src/loggos/sim/scenarios/main.py": "what `loggos sim` shows",
     "src/loggos/sim/scenarios/progress.py": "how far `loggos sim` is",
     "src/loggos/cli/": "the command line: its output is what it is for",
+}
+
+# Dialect words that a released program or stored data depends on, as (path, word).
+DIALECT: dict[tuple[str, str], str] = {
+    ("src/loggos/cli/node_process.py", "mend"): "the key of a hint in node.log",
+    ("src/loggos/node/member.py", "mend"): "the same",
+    ("src/loggos/node/member.py", "mended"): "a metric of release 0.1",
+    ("src/loggos/node/metric_specs.py", "mended"): "the same",
+    ("src/loggos/sim/environment/nemesis.py", "mend"): "a key in saved fault schedules",
+    ("src/loggos/jobs/runner.py", "told"): "an argument of release 0.1",
+    ("src/loggos/node/wire.py", "founding"): "a key of the peer protocol",
+    ("src/loggos/storage/identity.py", "founding"): "a key of identity.json",
+    ("docs/internals/glossary.md", "founding"): "explains that key",
 }

@@ -15,11 +15,13 @@ from typing import NamedTuple
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 PURE_FOLDERS = (
-    "consensus/", "sim/checkers/", "lib/event_simulation/", "lib/charts/", "fleet/scheduler/", "files/namespace/", "files/blocks/",
+    "consensus/", "sim/checkers/", "lib/event_simulation/", "lib/charts/", "fleet/scheduler/",
+    "files/namespace/", "files/blocks/",
     "balance/types.py", "balance/policies/", "balance/filters/", "balance/guards/", "balance/balancer.py", "balance/simulation/",
     "planner/types.py", "planner/maths/", "planner/fit/", "planner/forecast/",
     "planner/plan/", "planner/advise/", "planner/report/",
 )  # fmt: skip
+PURE_FILES = ("machine.py", "state_machine.py", "commands.py", "codec.py")
 IMPURE = ("asyncio", "time", "random", "os", "socket", "threading", "logging", "datetime", "secrets", "uuid", "uvloop", "select")
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -199,7 +201,7 @@ def is_pure_by_rule(path: str) -> bool:
     """Files that decide and never do: state machines, commands, codecs, and everything that PURE_FOLDERS names."""
     if path.startswith(tuple(f"src/loggos/{folder}" for folder in PURE_FOLDERS)):
         return True
-    return path.startswith("src/loggos/") and path.rsplit("/", 1)[-1] in ("machine.py", "state_machine.py", "commands.py", "codec.py")
+    return path.startswith("src/loggos/") and path.rsplit("/", 1)[-1] in PURE_FILES
 
 
 def impure(files: Mapping[str, Source]) -> Iterator[str]:
@@ -224,6 +226,19 @@ def impure(files: Mapping[str, Source]) -> Iterator[str]:
 
 MACHINE_PATH = re.compile("/" + r"(?:home/[a-z][\w.-]*/|Users/[A-Za-z][\w.-]*/|root/\.)")
 ADDRESS = re.compile(r"\b(?:https?|ftp|git\+\w+)://", re.IGNORECASE)
+# Words that the field has another term for (docs/internals/glossary.md), and that this project has no other use for.
+DIALECT = re.compile(
+    r"\b(doors?|anew|mend(?:s|ed|ing)?|told|li(?:e|es) (?:on|in)|go(?:es)? on|shel(?:f|ves)|foundings?|seams?|whoever|somebody)\b"
+)
+
+
+def dialect(path: str, text: str, allowed: Collection[tuple[str, str]] = ()) -> Iterator[str]:
+    """Find dialect words in prose, and in names in snake_case or CamelCase."""
+    for number, line in enumerate(text.splitlines(), 1):
+        words = re.sub(r"(?<=[a-z])(?=[A-Z])|_", " ", line).lower()
+        for word in DIALECT.findall(words):
+            if (path, word) not in allowed:
+                yield f"{path}:{number}: {word} is dialect; use the field's own term"
 
 
 def machine_paths(path: str, text: str) -> Iterator[str]:

@@ -129,3 +129,10 @@ def test_addresses_are_found() -> None:
     assert list(rules.addresses("constraints.txt", "kazoo @ HTTPS" + "://example.org/kazoo.whl"))
     assert list(rules.addresses("constraints.txt", "-e git+ssh" + "://example.org/kazoo"))
     assert not list(rules.addresses("constraints.txt", "kazoo==2.11.0"))
+
+
+def test_dialect_is_found_in_prose_and_in_names() -> None:
+    for text in ("3 unless told", "class KafkaDoor:", "def _mend_file():", "It lies on the log."):
+        assert len(list(rules.dialect("a.py", text))) == 1
+    assert not list(rules.dialect("a.py", "It applies in order, as we recommend."))
+    assert not list(rules.dialect("a.py", "mend=hint", {("a.py", "mend")}))

@@ -149,6 +149,13 @@ def test_no_path_of_a_machine() -> None:
     report(f for name, text in text_files() for f in rules.machine_paths(name, text))
 
 
+def test_source_and_manual_use_the_fields_own_terms() -> None:
+    files = [(name, text) for name, text in text_files() if not name.startswith("tests/")]
+    report(f for name, text in files for f in rules.dialect(name, text, allowed.DIALECT))
+    exceptions = {path for path, _ in allowed.DIALECT}
+    needed(allowed.DIALECT, (f for name, text in files if name in exceptions for f in rules.dialect(name, text)), "DIALECT")
+
+
 def test_every_direct_dependency_has_its_reason_and_its_pin() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     wanted = [*project["dependencies"], *(d for extra in project["optional-dependencies"].values() for d in extra)]

@@ -90,8 +90,8 @@ def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], set
             raise JobError(f"the job {spec.id} was started with other {', '.join(fixed) or 'input or output'}: use another id")
         return replace(spec, code=code, settings=replace(spec.settings, **{each: getattr(requested, each) for each in settings}))
     check_output_absent(FsDirectory(output))
-    beside = str(jobs_directory()) if output.startswith("memory://") else output.rpartition("/")[0] or "/"
-    work = posixpath.join(beside, f"_loggos-{ledger.job}-{secrets.token_hex(3)}")
+    parent = str(jobs_directory()) if output.startswith("memory://") else output.rpartition("/")[0] or "/"
+    work = posixpath.join(parent, f"_loggos-{ledger.job}-{secrets.token_hex(3)}")
     return JobSpec(ledger.job, name, code, tuple(inputs), output, work, requested)
 
 

@@ -285,9 +285,9 @@ class Broker(BaseLogListener):
 
     def hello(self) -> BrokerHello:
         """Return the greeting that identifies this broker to another one."""
-        cell = self.context.config.cluster
+        cluster = self.context.config.cluster
         own = self.context.registration
-        return BrokerHello(PROTOCOL, cell, self.node, own.directory, self.store.is_full, own.epoch, starts_inside_batches=True)
+        return BrokerHello(PROTOCOL, cluster, self.node, own.directory, self.store.is_full, own.epoch, starts_inside_batches=True)
 
     def accept_leader(self) -> FollowerConnection:
         """Return the protocol object for an incoming replication connection."""

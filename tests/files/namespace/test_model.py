@@ -57,7 +57,8 @@ class Run:
         content, how = self.stored(pack, rng.randbytes(3)), rng.choice((NEW, None))
         top, name = rng.choice(("/", "/", old)), rng.choice("xy")
         changes = [
-            *[c.WriteFile(SUPER, new, NEW, content), c.MakeDirectories(SUPER, new), c.Rename(SUPER, old, new, c.RenameMode.OVERWRITE)] * 2,
+            *[c.WriteFile(SUPER, new, NEW, content), c.MakeDirectories(SUPER, new),
+              c.Rename(SUPER, old, new, c.RenameMode.OVERWRITE)] * 2,
             c.WriteFile(SUPER, old, how, content), c.Delete(SUPER, old, True), c.Truncate(SUPER, old, 2),
             c.Concat(SUPER, old, (other,)), c.SetOwner(SUPER, old, name, ""), c.SetReplication(SUPER, old, 2),
             c.AllowSnapshots(SUPER, top), c.TakeSnapshot(SUPER, top, name), c.DropSnapshot(SUPER, top, name),

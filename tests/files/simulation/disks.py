@@ -68,4 +68,6 @@ class Disks:
             return False
         named = {(node, str(block.id)) for block in machine.blocks.all for node in block.holders}
         there = {(node, name) for node, host in enumerate(hosts, 1) for name in shelf_of(host).entries}
-        return there <= named and all(len(block.holders) == block.target_replication and self.is_sound(block) for block in self.in_use())
+        return there <= named and all(
+            len(block.holders) == block.target_replication and self.is_sound(block) for block in self.in_use()
+        )
