@@ -125,7 +125,7 @@ BAD: dict[str, tuple[dict[str, Any], str]] = {
     "an id without end": (changed(voters={"1" * 5_000: "127.0.0.1:1"}), "node ids are whole numbers"),
     "a host with a zero byte": (changed(voters={"1": "127.0.0.1\0:2185"}), r"'127.0.0.1\\x00:2185' is not host:port"),
     "a host that is no name": (changed(voters={"1": "a..b:2185"}), r"'a..b:2185' is not host:port"),
-    "a node at all addresses": (changed(voters={"1": "0.0.0.0:2185"}, insecure=True), "node 1 is said to be at 0.0.0.0"),
+    "a node at all addresses": (changed(voters={"1": "0.0.0.0:2185"}, insecure=True), "node 1 has the address 0.0.0.0"),
     "an empty host": (changed(host="", insecure=True), "host is ''"),
     "another host": (
         changed(host="127.0.0.1", voters={"1": "192.0.2.1:2185"}, insecure=True),
@@ -145,7 +145,7 @@ BAD: dict[str, tuple[dict[str, Any], str]] = {
     ),
     "two peer ports": (
         changed(ports={"peer": 9}),
-        "ports.peer is 9, this node's address says 2185: leave ports.peer out",
+        "ports.peer is 9, but this node's address has 2185: remove the key",
     ),
     "a negative limit": (changed(coordination={"connections_per_address_max": -1}), "connections_per_address_max is below 0"),
     "a public host": (changed(host="10.0.0.1"), "10.0.0.1 is a public address .*--insecure"),

@@ -139,17 +139,14 @@ def make(
     text, where = intent_text(intent, per_node, price, months)
     measured = DataSource(data or "", query, days, step_s, token, user, csv or ())
     if data is None and measured.server_options:
-        raise InputError(
-            f"{measured.server_options}: only for a Prometheus server: name it, --data http://HOST:PORT, or leave that out"
-        )
+        raise InputError(f"{measured.server_options}: only for a Prometheus server: pass --data http://HOST:PORT, or remove it")
     if data is None and (series is not None or every is not None or force):
         option = "--series" if series is not None else "--every" if every is not None else "--force"
         raise InputError(f"{option}: only for the forecast of measured data: name them with --data, or leave that out")
     from loggos.planner.plan.intent import parse
     from loggos.planner.plan.make import Refusal, plan_text
     from loggos.planner.plan.quick_intent import describe_assumptions
-    from loggos.planner.report import json_output as plain
-    from loggos.planner.report import of_plan
+    from loggos.planner.report import json_output, of_plan
 
     peak, source, outlook, today = None, "", None, None
     if data is not None:
@@ -165,7 +162,7 @@ def make(
     if report is not None:
         save_report(of_plan.report(answer, outlook), report)
     if as_json:
-        print(json.dumps(plain.plan_to_dict(answer)))
+        print(json.dumps(json_output.plan_to_dict(answer)))
     else:
         show_plan(answer, outlook)
     raise typer.Exit(1 if isinstance(answer, Refusal) else 0)

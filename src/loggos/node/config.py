@@ -221,7 +221,7 @@ def _check_peer_port(data: dict[str, Any], config: NodeConfig, where: str) -> No
     """Raise ConfigError if ports.peer is set and differs from the port of this node's own address."""
     port = config.own_address[1]
     if "peer" in data.get("ports", {}) and config.ports.peer != port:
-        raise ConfigError(f"{where}: ports.peer is {config.ports.peer}, but this node's address has port {port}: leave ports.peer out")
+        raise ConfigError(f"{where}: ports.peer is {config.ports.peer}, but this node's address has {port}: remove the key")
 
 
 def check(config: NodeConfig, where: str = "configuration") -> None:
@@ -266,7 +266,7 @@ def _check_addresses(config: NodeConfig, where: str) -> None:
     taken: dict[tuple[str, int], NodeId] = {}
     for node, address in config.peer_addresses().items():
         if (ip := parse_ip(address[0])) is not None and ip.is_unspecified:
-            raise ConfigError(f"{where}: node {node} has the address {address[0]}: give the address at which the other nodes reach it")
+            raise ConfigError(f"{where}: node {node} has the address {address[0]}: give one that the other nodes can reach")
         other = taken.setdefault(address, node)
         if other != node:
             raise ConfigError(f"{where}: nodes {other} and {node} are both at {address[0]}:{address[1]}: give each its own")
