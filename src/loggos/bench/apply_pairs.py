@@ -202,6 +202,7 @@ def compare(against: str, pairs: int, batches: int) -> float:
 
 
 def main() -> int:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", help="the commit to compare with")
     parser.add_argument("--pairs", type=int, default=20)

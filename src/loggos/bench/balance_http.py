@@ -232,6 +232,7 @@ def haproxy_config(algorithm: str, ports: Sequence[int], servers: Sequence[int])
 
 
 def free_ports(count: int) -> list[int]:
+    """Return ports that were free a moment ago."""
     import socket
 
     sockets = [socket.create_server((HOST, 0)) for _ in range(count)]
@@ -334,6 +335,7 @@ async def running_servers(speeds: Sequence[float]) -> AsyncIterator[list[int]]:
 
 
 def percentile(values: Sequence[float], share: float) -> float:
+    """Return the value below which `share` (0 to 1) of the values fall."""
     ordered = sorted(values)
     return ordered[min(int(share * len(ordered)), len(ordered) - 1)]
 
@@ -380,6 +382,7 @@ def format_table(results: Mapping[str, list[Result]], options: argparse.Namespac
 
 
 def parse_arguments() -> argparse.Namespace:
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--warm-up", type=float, default=3.0)
@@ -398,6 +401,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     options = parse_arguments()
     if options.serve:
         uvloop.run(serve(json.loads(options.serve)))

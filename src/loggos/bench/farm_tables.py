@@ -98,6 +98,7 @@ JSQ = {0.7: "1.29/.82/7.4/13.7", 0.9: "1.83/1.23/9.8/17.3"}
 
 
 def row_b(title: str, scenario: FarmScenario, factory: ChooserFactory, seeds: int, requests: int, expected: str) -> str:
+    """Run one policy on the farm of unequal servers, and return its table row."""
     sized = FarmScenario(scenario.servers, scenario.balancers, scenario.load, requests=requests, warm_up=requests // 10)
     found, results = over_seeds(sized, factory, seeds)
     fast = mean([mean(result.utilisation[:15]) for result in results])
@@ -130,6 +131,7 @@ def table_supermarket(seeds: int, requests: int) -> Iterator[str]:
 
 
 def supermarket_mean(load: float, d: int, seed: int, requests: int) -> float:
+    """Return the mean response time of one simulated run of the supermarket model with `d` choices."""
     factory = streams(f"{load} {d} {seed}")
     times = supermarket(
         make("p2c", factory("policy"), d=d),
@@ -165,6 +167,7 @@ def measured_row(title: str, simulate: Callable[[], int]) -> str:
 
 
 def bare_events(count: int = 1_000_000) -> int:
+    """Run events that only reschedule themselves, and return their number."""
     kernel = Kernel()
 
     def reschedule(left: int) -> None:
@@ -177,10 +180,12 @@ def bare_events(count: int = 1_000_000) -> int:
 
 
 def farm_events(scenario: FarmScenario, name: str) -> int:
+    """Run a farm under the named policy, and return the number of events."""
     return run(scenario, policy(name), streams(1)).events
 
 
 def queue_events(kind: type[FifoStation] | type[ProcessorSharingStation], jobs: int = 400_000) -> int:
+    """Run one station at load 0.8, and return the number of events."""
     kernel = Kernel()
     station = kind(kernel, lambda _: None)
     draw = exponential(1.0).sampler(random.Random("works"))
@@ -192,6 +197,7 @@ TABLES = {"supermarket": table_supermarket, "a": table_a, "b": table_b, "d": tab
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description="Compare the simulated latency of the balancing policies with theory.")
     parser.add_argument("--seeds", type=int, default=5)
     parser.add_argument("--requests", type=int, default=80_000, help="requests per run")

@@ -150,6 +150,7 @@ def summary(outcomes: Sequence[Outcome]) -> dict[str, float]:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description="Measure how often forecasts hold on real series.")
     parser.add_argument("directories", nargs="+", type=Path, help="directories with CSV files of series")
     parser.add_argument("--half", choices=("reporting", "tuning"), default="reporting", help="[default: reporting]")

@@ -28,16 +28,19 @@ ROUNDS = 7
 
 
 def set_data(xid: int, path: bytes) -> bytes:
+    """Encode a setData request."""
     body = codec.encode_buffer(path) + codec.encode_buffer(VALUE) + codec.INT32.pack(-1)
     return codec.encode_request(xid, codec.OP_SET_DATA, body)
 
 
 def create(xid: int, path: bytes, flags: int = 0) -> bytes:
+    """Encode a create request."""
     body = codec.encode_buffer(path) + codec.encode_buffer(VALUE) + OPEN_ACL + codec.INT32.pack(flags)
     return codec.encode_request(xid, codec.OP_CREATE, body)
 
 
 def delete(xid: int, path: bytes) -> bytes:
+    """Encode a delete request."""
     return codec.encode_request(xid, codec.OP_DELETE, codec.encode_buffer(path) + codec.INT32.pack(-1))
 
 
@@ -73,6 +76,7 @@ class Driver:
 
 
 def measure_operations() -> None:
+    """Print the time per operation, for long and short commands, with and without replies."""
     driver = Driver()
     paths = [b"/bench/node-%06d" % number for number in range(10_000)]
     driver.apply(driver.commands([create(1, b"/bench"), *(create(1, path) for path in paths)], 64), False)
@@ -137,6 +141,7 @@ def build_tree(nodes: int) -> Driver:
 
 
 def measure_memory(nodes: int) -> None:
+    """Print the memory that one znode takes."""
     tracemalloc.start()
     driver = build_tree(nodes)
     gc.collect()
@@ -146,6 +151,7 @@ def measure_memory(nodes: int) -> None:
 
 
 def measure_snapshot(nodes: int) -> None:
+    """Print the size and duration of a snapshot of `nodes` znodes."""
     driver = build_tree(nodes)
     gc.collect()
     gc.freeze()
@@ -163,6 +169,7 @@ def measure_snapshot(nodes: int) -> None:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=200_000)
     nodes = parser.parse_args().nodes

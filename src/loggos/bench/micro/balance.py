@@ -40,6 +40,7 @@ VARIANTS: dict[str, tuple[str, dict[str, object], bool]] = {
 
 
 def endpoints(count: int, weighted: bool) -> tuple[Endpoint, ...]:
+    """Return `count` endpoints, with weights from 1 to 5 if `weighted`."""
     return tuple(
         Endpoint(f"10.0.{number // 250}.{number % 250}:80", 1.0 + number % 5 if weighted else 1.0) for number in range(count)
     )
@@ -143,6 +144,7 @@ def update_ms(name: str, options: dict[str, object]) -> float:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description="Decisions per second of every load balancing policy.")
     parser.add_argument("--seconds", type=float, default=0.3, help="CPU seconds per round")
     parser.add_argument("--rounds", type=int, default=5)

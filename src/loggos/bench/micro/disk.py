@@ -81,6 +81,7 @@ async def measure_variant(calls: SystemCalls, root: Path, batches: int, is_busy:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, default=None, help="a directory on the disk to measure")
     parser.add_argument("--batches", type=int, default=400)

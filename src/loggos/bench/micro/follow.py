@@ -38,6 +38,7 @@ def silent(event: str, **fields: Any) -> None: ...
 
 
 def fatal(error: BaseException) -> None:
+    """Exit with the error's message."""
     sys.exit(str(error))
 
 
@@ -101,6 +102,7 @@ async def serve(nodes: int) -> None:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=300_000)
     parser.add_argument("--follow", help=argparse.SUPPRESS)

@@ -90,6 +90,7 @@ def one_by_one(scheduler: Scheduler, submitted: list[Job]) -> float:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1_000)
     parser.add_argument("--tasks", type=int, default=10_000)

@@ -79,6 +79,8 @@ class Pipe(asyncio.Transport):
 
 
 class MemoryServer:
+    """A listening port of the in-memory network."""
+
     def __init__(self, network: MemoryNetwork, port: int) -> None:
         self._network, self.port = network, port
 
@@ -119,6 +121,8 @@ class MemoryNetwork:
 
 
 class MemoryFile:
+    """A file in memory."""
+
     def __init__(self, path: str, loop: asyncio.AbstractEventLoop) -> None:
         self.path, self._loop = path, loop
         self.data = bytearray()
@@ -145,6 +149,8 @@ class MemoryFile:
 
 
 class MemoryDisk:
+    """A disk whose files are in memory."""
+
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self.files: dict[str, MemoryFile] = {}
@@ -180,6 +186,8 @@ class MemoryDisk:
 
 
 class MemorySpawner:
+    """Starts tasks, and keeps a reference to each."""
+
     def __init__(self) -> None:
         self.tasks: list[asyncio.Task[None]] = []
 
@@ -282,11 +290,13 @@ class WriterGroup:
 
 
 async def wait_until(condition: Callable[[], bool]) -> None:
+    """Poll every 10 ms until the condition holds."""
     while not condition():  # noqa: ASYNC110 - the condition has no event to wait on
         await asyncio.sleep(0.01)
 
 
 async def measure(clients: int, rounds: int, writes: int) -> None:
+    """Run the measurement, and print its results."""
     network = MemoryNetwork()
     voters = {str(node): f"{HOST}:{100 + node}" for node in (1, 2, 3)}
     nodes: list[Node] = []
@@ -320,6 +330,7 @@ async def measure(clients: int, rounds: int, writes: int) -> None:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--rounds", type=int, default=7)

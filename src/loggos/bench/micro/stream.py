@@ -60,6 +60,8 @@ class BufferedPipe(Pipe):
 
 
 class BufferedNetwork(MemoryNetwork):
+    """An in-memory network for protocols that receive into their own buffers."""
+
     async def connect(self, host: str, port: int, factory: Any) -> Any:
         loop = asyncio.get_running_loop()
         if port not in self.factories:
@@ -183,6 +185,7 @@ class ProducerGroup:
 
 
 def produce_frame(partition: int, records: bytes) -> bytes:
+    """Encode a Produce request with acks=all for one partition."""
     out = bytearray(struct.pack(">hhih", 0, 9, 1, 1) + b"c\0")
     data = {"index": partition, "records": records}
     writer("Produce", "request", 9)(out, {"acks": -1, "timeout_ms": 1, "topic_data": [{"name": "t", "partition_data": [data]}]})
@@ -190,6 +193,7 @@ def produce_frame(partition: int, records: bytes) -> bytes:
 
 
 async def measure(options: argparse.Namespace) -> None:
+    """Run the measurement, and print its results."""
     shared_log, network, group = SharedLog(), BufferedNetwork(), ProducerGroup()
     await start(shared_log, network)
     await shared_log.brokers[0].create_topic(TopicSpec("t", options.partitions, 3))
@@ -219,6 +223,7 @@ async def measure(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     defaults = {"connections": 50, "partitions": 6, "size": 100, "records": 1, "batches": 20_000, "rounds": 5}
     for name, default in defaults.items():

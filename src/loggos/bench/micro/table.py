@@ -24,6 +24,8 @@ SAMPLE = 200_000
 
 
 class Partition(Record, frozen=True):
+    """A typical table row with five fields."""
+
     number: int
     topic: str
     leader: int = 0
@@ -86,6 +88,7 @@ def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
 
 
 def measure(rows: int) -> None:
+    """Run the measurement, and print its results."""
     freeze_gc()
     before_mb, machine = resident_mb(), Partitions()
     table, sample = machine.partitions, [random.randrange(rows) for _ in range(SAMPLE)]
