@@ -29,7 +29,7 @@ def released(folder: Path, commit: str) -> Path:
 def following(folder: Path, oldest: int) -> Path:
     """A source tree like today's that knows the feature levels from `oldest` to NEXT."""
     shutil.copytree(Path(loggos.__file__).parent, folder / "loggos", ignore=shutil.ignore_patterns("__pycache__"))
-    path = folder / "loggos" / "node" / "levels.py"
+    path = folder / "loggos" / "node" / "feature_levels.py"
     text = path.read_text()
     for name, old, new in (("NEWEST_LEVEL", NEWEST_LEVEL, NEXT), ("OLDEST_LEVEL", OLDEST_LEVEL, oldest)):
         line = f"{name}: Final = {old}\n"

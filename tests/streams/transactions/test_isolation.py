@@ -111,7 +111,7 @@ class Fight:
             self.log.ask(AbortTimedOut((("x", row.number),)))
 
     def mark(self, client: Client, key: PartitionKey) -> None:
-        """The leader writes a missing marker (closing.py)."""
+        """The leader writes a missing marker (marker_writer.py)."""
         for joined in self.log.transactions.joined_in.of(key):
             row, place = self.log.transactions.ids["x"], self.places[key]
             if not row.state.is_decided or row.marker is None:
