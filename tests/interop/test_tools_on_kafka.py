@@ -55,7 +55,7 @@ def test_commands_and_client(servers: str) -> None:
     assert [one["lag"] for one in query(servers, "group show billing")["positions"]] == [0, 0]
     assert [one["group"] for one in query(servers, "group ls")["groups"]] == ["billing"]
 
-    with closing(topics.Brokers(servers, str, {"group.protocol": "consumer", "client.id": "clerk"})) as brokers:
+    with closing(topics.BrokerAccess(servers, str, {"group.protocol": "consumer", "client.id": "clerk"})) as brokers:
         orders = topics.Topic(brokers, "orders", bytes, "murmur2")
         assert orders.send_tombstone("k").offset == 3
         with closing(orders.read("audit", timeout=60)) as records:

@@ -19,7 +19,14 @@ SAMPLE = 220
 FIRST: dict[str, list[str]] = {  # quick, and killers of many; then come all other test files of the package, then LAST
     "consensus": ["test_engine.py", "test_golden.py", "test_survivors.py", "test_scenarios.py"],
     "storage": ["test_records.py", "test_survivors.py", "test_journal.py"],
-    "node": ["test_registry.py", "test_outbox.py", "test_persister.py", "test_barriers.py", "test_replica.py", "test_remote.py"],
+    "node": [
+        "test_registry.py",
+        "test_outbox.py",
+        "test_persister.py",
+        "test_read_barriers.py",
+        "test_replica.py",
+        "test_remote.py",
+    ],
 }
 LAST: dict[str, list[str]] = {
     "consensus": [
@@ -33,7 +40,7 @@ LAST: dict[str, list[str]] = {
         "test_transfer.py",
         "test_memory_bounds.py",
         "test_member.py",
-        "members/test_machine.py",
+        "members/test_state_machine.py",
         "members/test_members.py",
         "test_log_port.py",
     ],

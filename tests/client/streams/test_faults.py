@@ -59,9 +59,9 @@ def test_a_cancelled_read_ends(cluster: Cluster, name: str) -> None:
 
 ABANDONED_READ = """
 import asyncio, sys
-from loggos.client.streams.topic import AsyncTopic, Brokers
+from loggos.client.streams.topic import AsyncTopic, BrokerAccess
 
-records = AsyncTopic(Brokers(sys.argv[1], str, {}), sys.argv[2], int).read()
+records = AsyncTopic(BrokerAccess(sys.argv[1], str, {}), sys.argv[2], int).read()
 loop = asyncio.new_event_loop()
 loop.run_until_complete(anext(records))
 waiting = asyncio.ensure_future(anext(records), loop=loop)
@@ -125,8 +125,8 @@ class FailingProducer:
 
 def test_a_producer_is_replaced_after_a_fatal_error(cluster: Cluster, name: str) -> None:
     created: list[FailingProducer] = []
-    failing_sender = partial(sender.Sender, producer=partial(FailingProducer, created))
-    with closing(topics.Brokers(cluster.kafka, str, {}, failing_sender)) as brokers:
+    failing_sender = partial(sender.RecordSender, producer=partial(FailingProducer, created))
+    with closing(topics.BrokerAccess(cluster.kafka, str, {}, failing_sender)) as brokers:
         first = topics.Topic(brokers, name, int)
         second = topics.Topic(brokers, f"{name}-other", int)
         assert [first.send(0).offset, second.send(0).offset] == [0, 0]
@@ -185,7 +185,7 @@ def test_a_send_reaches_the_successor_of_a_leader_that_hangs() -> None:
 def test_without_brokers_a_send_fails_and_a_groups_read_ends_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
-        with closing(topics.Brokers(address, str, {})) as brokers:
+        with closing(topics.BrokerAccess(address, str, {})) as brokers:
             topic = topics.Topic(brokers, "orders", int)
             with pytest.raises(NotSent, match=r"not acknowledged in 0\.1 s"):
                 topic.send(1, timeout=0.1)
