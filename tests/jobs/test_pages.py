@@ -26,4 +26,4 @@ def test_jobs():
 
 def test_files(cell):
     run("guides/files.md", cell.hosts)
-    assert sorted(tree(f"loggos://{cell.hosts}/")) == ["logs/today", "report", "lib/tabular/n.parquet"]
+    assert sorted(tree(f"loggos://{cell.hosts}/")) == ["logs/today", "report", "tables/n.parquet"]
