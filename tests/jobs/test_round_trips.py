@@ -229,6 +229,23 @@ def test_any_index_of_pandas_is_written():
 
 
 @pytest.mark.slow
+def test_numbered_and_repeated_names_of_pandas_lose_no_column():
+    import pandas as pd
+
+    frame = pd.DataFrame({"k": ["a"], "n": [1]})
+    fields = [
+        pd.DataFrame([[5, "a", "x"]]).groupby([1, 2]).sum(),
+        frame.set_index("k").set_index(pd.Index(["b"], name="k"), append=True),
+        pd.concat([frame["n"], frame["n"] * 2], axis=1),
+    ]
+    assert list(map(json.loads, ENCODERS["text"](pytest.fail)(fields).splitlines())) == [
+        [{"0": 5, "1": "a", "2": "x"}],
+        [{"k": "a", "k.1": "b", "n": 1}],
+        [{"n": 1, "n.1": 2}],
+    ]
+
+
+@pytest.mark.slow
 def test_labels_and_missing_values_of_pandas_are_written():
     import pandas as pd
 

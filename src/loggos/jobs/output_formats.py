@@ -46,6 +46,7 @@ def _with_labels(value: Any) -> Any:
 def _index_as_columns(frame: Any) -> Any:
     """Move a DataFrame's index into its columns. A level is left out if the column of its name holds the same values."""
     names = list(frame.index.names)
+    frame = frame.rename_axis(list(range(len(names))))  # pandas takes a level's number for a name, if there is such a name
     levels = []
     for level, name in enumerate(names):
         if name is not None and name in frame.columns:
@@ -54,7 +55,24 @@ def _index_as_columns(frame: Any) -> Any:
                 continue
             names[level] = f"{name}_index"
         levels.append(level)
-    return frame.rename_axis(names).reset_index(levels) if levels else frame
+    if not levels:
+        return frame
+    frame = frame.droplevel([level for level in range(len(names)) if level not in levels])
+    return frame.rename_axis([names[level] for level in levels]).reset_index(allow_duplicates=True)
+
+
+def _rows(frame: Any) -> Any:
+    """Return a DataFrame's rows as dicts. Columns that repeat the name `n` become `n.1`, `n.2`, as in pandas' read_csv."""
+    if not frame.columns.is_unique:
+        names: list[Any] = []
+        for name in frame.columns:
+            unique, count = name, 0
+            while unique in names or (count and unique in frame.columns):
+                count += 1
+                unique = f"{name}.{count}"
+            names.append(unique)
+        frame = frame.set_axis(names, axis=1)
+    return frame.to_dict("records")
 
 
 def _whole_text(value: object) -> str:
@@ -94,7 +112,7 @@ def _plain(value: Any) -> Any:
             return getattr(value, method)()
     if _is_array(value):
         if hasattr(value, "columns"):  # a DataFrame of pandas
-            return (_index_as_columns(value) if _has_labels(value) else value).to_dict("records")
+            return _rows(_index_as_columns(value) if _has_labels(value) else value)
         return (value.toarray() if hasattr(value, "toarray") else value.__array__()).tolist()
     raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
 
