@@ -43,36 +43,52 @@ def _with_labels(value: Any) -> Any:
     return value.to_dict() if value.index.is_unique else list(value.items())
 
 
-def _index_as_columns(frame: Any) -> Any:
-    """Move a DataFrame's index into its columns. A level is left out if the column of its name holds the same values."""
-    names = list(frame.index.names)
-    frame = frame.rename_axis(list(range(len(names))))  # pandas takes a level's number for a name, if there is such a name
-    levels = []
-    for level, name in enumerate(names):
+def _index_columns(frame: Any) -> dict[int, Any]:
+    """Return the column name for each level of a DataFrame's index, unless the column of its name holds the same values."""
+    index = frame.index.set_names(list(range(frame.index.nlevels)))  # pandas takes a level's number for a name, if there is one
+    names = {}
+    for level, name in enumerate(frame.index.names):
         if name is not None and name in frame.columns:
             column = frame[name]
-            if column.ndim == 1 and column.equals(frame.index.get_level_values(level).to_series(index=frame.index)):
+            if column.ndim == 1 and column.equals(index.get_level_values(level).to_series(index=frame.index)):
                 continue
-            names[level] = f"{name}_index"
-        levels.append(level)
-    if not levels:
-        return frame
-    frame = frame.droplevel([level for level in range(len(names)) if level not in levels])
-    return frame.rename_axis([names[level] for level in levels]).reset_index(allow_duplicates=True)
+            name = f"{name}_index"
+        names[level] = name
+    for position, (level, name) in enumerate(names.items()):  # the names that reset_index would give
+        if name is None:
+            name = "index" if len(names) == 1 and "index" not in frame.columns else f"level_{position}"
+        if frame.columns.nlevels > 1:
+            parts = name if isinstance(name, tuple) else (name,)
+            name = parts + ("",) * (frame.columns.nlevels - len(parts))
+        names[level] = name
+    return names
 
 
-def _rows(frame: Any) -> Any:
-    """Return a DataFrame's rows as dicts. Columns that repeat the name `n` become `n.1`, `n.2`, as in pandas' read_csv."""
-    if not frame.columns.is_unique:
-        names: list[Any] = []
-        for name in frame.columns:
-            unique, count = name, 0
-            while unique in names or (count and unique in frame.columns):
-                count += 1
-                unique = f"{name}.{count}"
-            names.append(unique)
-        frame = frame.set_axis(names, axis=1)
-    return frame.to_dict("records")
+def _unique(names: list[Any]) -> list[Any]:
+    """Turn the repeats of a name `n` into `n.1`, `n.2`, as pandas' read_csv does."""
+    given = set(names)
+    taken: dict[Any, None] = {}
+    texts = set()  # NaN does not equal itself
+    for name in names:
+        unique, count = name, 0
+        while unique in taken or repr(unique) in texts or (count and unique in given):
+            count += 1
+            unique = f"{name}.{count}"
+        taken[unique] = None
+        texts.add(repr(unique))
+    return list(taken)
+
+
+def _rows(frame: Any) -> list[dict[Any, Any]]:
+    """Return a DataFrame's rows as dicts. pandas only gets numbers as labels, because it converts or rejects some others."""
+    levels = _index_columns(frame) if _has_labels(frame) else {}
+    names = _unique([*levels.values(), *frame.columns])
+    depth = frame.index.nlevels
+    cells = range(depth, depth + len(frame.columns))
+    table = frame.set_axis(cells, axis=1)
+    if levels:
+        table = table.rename_axis(list(range(depth))).reset_index()[[*levels, *cells]]
+    return [dict(zip(names, row.values(), strict=True)) for row in table.to_dict("records")]
 
 
 def _whole_text(value: object) -> str:
@@ -112,7 +128,7 @@ def _plain(value: Any) -> Any:
             return getattr(value, method)()
     if _is_array(value):
         if hasattr(value, "columns"):  # a DataFrame of pandas
-            return _rows(_index_as_columns(value) if _has_labels(value) else value)
+            return _rows(value)
         return (value.toarray() if hasattr(value, "toarray") else value.__array__()).tolist()
     raise TypeError(f"a {type(value).__name__} cannot be written as JSON")
 
