@@ -14,12 +14,12 @@ import psutil
 import pytest
 
 from loggos.cli.exit_codes import Situation
-from loggos.cli.ports import free_base
 from loggos.cli.probe import UnreachableError, require_brokers, require_cluster
 from loggos.host.child import lock_holders
 from loggos.testing import Cluster, start_cluster
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, loggos_json
 from tests.interop.cluster import eventually
+from tests.reserved_ports import reserved_base
 
 pytestmark = pytest.mark.process
 
@@ -83,7 +83,7 @@ def test_status_shows_every_service(cluster: Cluster) -> None:
 @pytest.mark.skipif(not os.path.exists("/proc/locks"), reason="the system does not list the holders of locks")
 def test_status_shows_a_hung_data_process_and_its_recovery(tmp_path: Path) -> None:
     """With `loggos up`, because the nodes of loggos.testing run their services in one process."""
-    base = free_base("127.0.0.1", 1, start=29_110)
+    base = reserved_base(1)
     status = [*LOGGOS, "status", "--cluster", f"127.0.0.1:{base}"]
 
     def kafka_is(health: bytes) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import random
 import select
 import signal
 import socket
@@ -24,7 +23,7 @@ from loggos.app.ports import is_free
 from loggos.base.errors import ConfigError
 from loggos.bench import wire
 from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, StartupReporter
-from loggos.cli.ports import STANDARD, free_base, ports_of
+from loggos.cli.ports import STANDARD, ports_of
 from loggos.cli.status import cluster_status, console_status
 from loggos.cli.status import exit_code as status_code
 from loggos.cli.tables import show_nodes
@@ -32,6 +31,7 @@ from loggos.cli.up import RunNode, UpOptions, up
 from loggos.host.processes import child_environment
 from loggos.node.config import NodeConfig
 from tests.interop.cluster import eventually
+from tests.reserved_ports import reserved_base
 
 pytestmark = pytest.mark.process
 
@@ -42,7 +42,7 @@ DEADLINE_S = 300
 
 def base_port() -> int:
     """Of three nodes; others who test on this machine look from elsewhere."""
-    return free_base(HOST, 3, start=random.SystemRandom().randrange(20_000, 30_000, 30))
+    return reserved_base(3)
 
 
 # --- what `up` decides: nodes that only pretend ---------------------------------------------------------------------------

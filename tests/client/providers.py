@@ -18,7 +18,7 @@ from typing import Protocol
 import psutil
 import pytest
 
-from loggos.cli.ports import free_base
+from tests.reserved_ports import reserved_base
 
 START_TIMEOUT_S = 300
 DAY_MS = 24 * 3600 * 1000
@@ -141,7 +141,7 @@ class LoggosCluster:
 
 class _LoggosUp:
     def __init__(self, folder: Path) -> None:
-        base = free_base("127.0.0.1", 3, start=22_000 + os.getpid() % 300 * 30)
+        base = reserved_base(3)
         with (folder / "server.log").open("wb") as log:
             self._process = subprocess.Popen(
                 [

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 import os
-import random
 import signal
 import socket
 import subprocess
@@ -26,8 +25,9 @@ from typing import Any, Generic, Self, TypeVar
 
 from loggos.bench import wire
 from loggos.bench.peers import child_environment
-from loggos.cli.ports import free_base, ports_of
+from loggos.cli.ports import ports_of
 from loggos.node.config import Ports
+from tests.reserved_ports import reserved_base
 
 DEADLINE_S = 300  # two shared cores: a bound against a hang, never a measurement
 STOP_DEADLINE_S = 300
@@ -224,7 +224,7 @@ class Cluster(Ensemble[Node]):
         cell: str = "test",
         descriptors: int = 0,
     ) -> None:
-        base = free_base(HOST, nodes, start=random.SystemRandom().randrange(20_000, 30_000, 10 * nodes))
+        base = reserved_base(nodes)
         self.nodes = {n: Node(n, folder / f"node{n}", ports_of(base, n), descriptors) for n in range(1, nodes + 1)}
         self.cell = cell
         for node in self.nodes.values():

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from loggos.cli.ports import free_base
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from tests.interop import maven
+from tests.reserved_ports import reserved_base
 
 HOST = "127.0.0.1"
 READY_WITHIN_S = 300
@@ -43,7 +43,7 @@ def running(folder: Path, settings: Mapping[str, str]) -> Iterator[str]:
 
 def prepare(folder: Path, settings: Mapping[str, str]) -> str:
     """Configure a broker and format its storage. Returns the address at which it will listen."""
-    port = free_base(HOST, 2)
+    port = reserved_base(2)
     plain = {
         "node.id": "1",
         "process.roles": "broker,controller",

@@ -6,7 +6,6 @@ loopback ports in a folder of the test's own.
 
 from __future__ import annotations
 
-import random
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -14,9 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from loggos.bench.peers import ZOOKEEPER_JAR
-from loggos.cli.ports import free_base
 from tests.interop import maven
 from tests.interop.cluster import HOST, STOP_DEADLINE_S, Ensemble, Server
+from tests.reserved_ports import reserved_base
 
 DEBIANS_LOGGER = "/usr/share/java/slf4j-simple.jar"
 JAVA = ("java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dfile.encoding=UTF-8")
@@ -82,7 +81,7 @@ class ZooKeeper(Ensemble[ZooKeeperNode]):
     """An ensemble of `nodes` servers; one alone runs without peers."""
 
     def __init__(self, folder: Path, nodes: int = 3, container_check_ms: int = NEVER_MS) -> None:
-        base = free_base(HOST, nodes, start=random.SystemRandom().randrange(20_000, 30_000, 10 * nodes))
+        base = reserved_base(nodes)
         self.nodes = {
             n: ZooKeeperNode(n, folder / f"zookeeper{n}", base + 10 * (n - 1), container_check_ms) for n in range(1, nodes + 1)
         }

@@ -51,7 +51,7 @@ def _root(version: Annotated[bool, typer.Option("--version", help="Print the ver
 
 
 def _placeholder() -> None:
-    """Stands for a command that is listed, but does not run."""
+    """Fills a row of the top-level help, so that listing the commands imports none of them."""
 
 
 def build_app(tools: Sequence[Command] = (), words: Sequence[str] | None = None) -> typer.Typer:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import random
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from loggos.cli.ports import free_base
 from loggos.host.processes import child_environment
+from tests.reserved_ports import reserved_base
 from tests.streams.kafka.raw import Raw
 
 HOST = "127.0.0.1"
@@ -22,7 +21,7 @@ STOPPED_WITHIN_S = 60
 @contextmanager
 def cluster(folder: Path, nodes: int = 3, *words: str) -> Iterator[list[dict[str, Any]]]:
     """`loggos up`, and what it says of its nodes."""
-    port = free_base(HOST, nodes, start=random.SystemRandom().randrange(20_000, 30_000, 30))
+    port = reserved_base(nodes)
     options = ["--json", "--ephemeral", "--data", str(folder), "--nodes", str(nodes), "--base-port", str(port)]
     process = subprocess.Popen(
         [sys.executable, "-m", "loggos", "up", *options, *words],
