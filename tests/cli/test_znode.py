@@ -92,6 +92,10 @@ def test_invalid_input_is_a_usage_error(at: tuple[str, str], words: str) -> None
     error_line("znode", *words.split(), *at, code=2)
 
 
+def test_a_version_that_the_protocol_cannot_carry_is_a_usage_error(at: tuple[str, str]) -> None:
+    assert b"--version" in loggos("znode", "set", "/a", "x", "--version", str(2**31), *at, code=2).stderr
+
+
 def test_a_watch_follows_a_znode_from_before_its_creation_to_its_deletion(cluster: Cluster) -> None:
     with connected(cluster.hosts) as client, watching(cluster.hosts, "/watched", 5) as events:
         assert next(events) == {"event": "absent", "path": "/watched"}

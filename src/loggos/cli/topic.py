@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 import sys
@@ -17,6 +16,7 @@ from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.exit_codes import Situation
 from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+from loggos.cli.json_values import bytes_fields
 from loggos.cli.probe import check_service, require_brokers, require_cluster
 
 if TYPE_CHECKING:
@@ -287,11 +287,7 @@ def tail(
 def _record_fields(record: Record[bytes]) -> dict[str, Any]:
     """Return a record for JSON. A key or value that is not UTF-8 is also given exactly, as `key_base64` or `value_base64`."""
     fields: dict[str, Any] = {"partition": record.partition, "offset": record.offset, "at": record.at.isoformat()}
-    for name, data in (("key", record.raw_key), ("value", record.value)):
-        fields[name] = None if data is None else data.decode("utf-8", "replace")
-        if data is not None and fields[name].encode() != data:
-            fields[f"{name}_base64"] = base64.b64encode(data).decode()
-    return fields
+    return fields | bytes_fields("key", record.raw_key) | bytes_fields("value", record.value)
 
 
 @topic_app.command("mirror")

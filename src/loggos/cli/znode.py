@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import logging
 import os
@@ -22,12 +21,13 @@ from typer import Argument, Option
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
+from loggos.cli.json_values import bytes_fields
 from loggos.cli.probe import require_cluster
 
 znode_app = command_group("Read, write and watch znodes, on Loggos or on Apache ZooKeeper.")
 
 ZnodePath = Annotated[str, Argument(metavar="PATH", help="Absolute path of the znode")]
-Version = Annotated[int | None, Option("--version", min=0, help="Fail unless the znode's data has this version")]
+Version = Annotated[int | None, Option("--version", min=0, max=2**31 - 1, help="Fail unless the znode's data has this version")]
 Auth = Annotated[
     str, Option("--auth", envvar="LOGGOS_AUTH", metavar="USER:PASSWORD", help="Digest credentials, for znodes with an ACL")
 ]
@@ -83,14 +83,6 @@ def _read_value(value: str) -> bytes:
     return data
 
 
-def _value_fields(data: bytes | None) -> dict[str, Any]:
-    """Return a value for JSON. One that is not UTF-8 is also given exactly, as `value_base64`."""
-    if data is None:
-        return {"value": None}
-    text = data.decode("utf-8", "replace")
-    return {"value": text} if text.encode() == data else {"value": text, "value_base64": base64.b64encode(data).decode()}
-
-
 def _stat_fields(stat: Any) -> dict[str, int]:
     return {
         "version": stat.version,
@@ -131,7 +123,7 @@ def get_value(path: ZnodePath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: A
     with _session(cluster, auth, "read", path) as client:
         data, stat = client.get(path)
     if as_json:
-        print(json.dumps({"path": path, **_value_fields(data), **_stat_fields(stat)}))
+        print(json.dumps({"path": path, **bytes_fields("value", data), **_stat_fields(stat)}))
     elif sys.stdout.isatty():
         text = (data or b"").decode("utf-8", "replace").removesuffix("\n")
         print("".join(letter if letter.isprintable() or letter in "\n\t" else repr(letter)[1:-1] for letter in text))
@@ -301,7 +293,7 @@ def _changes(client: KazooClient, path: str) -> Iterator[dict[str, Any]]:
         for event in events:
             change: dict[str, Any] = {"event": event, "path": path}
             if state is not None and event != "deleted":
-                change |= {**_value_fields(state.data), "version": state.stat.version, "children": state.children}
+                change |= {**bytes_fields("value", state.data), "version": state.stat.version, "children": state.children}
             yield change
         previous, state = state, next(snapshots)
         events = _events(previous, state)
