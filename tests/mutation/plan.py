@@ -40,8 +40,8 @@ LAST: dict[str, list[str]] = {
         "test_transfer.py",
         "test_memory_bounds.py",
         "test_member.py",
-        "members/test_state_machine.py",
-        "members/test_members.py",
+        "registrations/test_state_machine.py",
+        "registrations/test_registration.py",
         "test_log_port.py",
     ],
 }

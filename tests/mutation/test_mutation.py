@@ -154,7 +154,7 @@ def test_the_tests_that_judge_are_there(package: str) -> None:
 
 
 def test_a_file_is_judged_by_its_own_tests_first() -> None:
-    for file in ("node/members/supervisor.py", "node/controller.py"):
+    for file in ("node/registrations/supervisor.py", "node/controller.py"):
         first = plan.stages(file, ROOT)[0]["pytest"][0]
         assert first == f"tests/{file}".replace(f"/{Path(file).name}", f"/test_{Path(file).name}")
 

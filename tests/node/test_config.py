@@ -24,7 +24,7 @@ from loggos.node.config import (
     may_be_reached,
     parse_address,
 )
-from loggos.node.members.state_machine import Location
+from loggos.node.registrations.state_machine import Location
 
 SUPER = "super:" + base64.b64encode(hashlib.sha1(b"super:secret").digest()).decode()
 GOOD = {"id": 1, "data": "/d", "voters": {"1": "127.0.0.1:2185", "2": "127.0.0.1:2195"}}

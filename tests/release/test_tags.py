@@ -4,7 +4,7 @@ from typing import get_args
 
 from loggos.base.events import Event, signatures
 from loggos.jobs.ledger.entries import LedgerEntry
-from loggos.node.members.messages import MemberMessage
+from loggos.node.registrations.messages import MemberMessage
 
 
 def tags(union):

@@ -19,7 +19,7 @@ from loggos.base.ids import Index
 from loggos.base.state_machine import Outcome
 from loggos.node.controller import Controller
 from loggos.node.log_listeners import BaseLogListener
-from loggos.node.members.state_machine import Address
+from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
 from tests.tickets.machine import TICKETS, Desk, Reserve, TicketMachine, appointments
 

@@ -11,7 +11,7 @@ from loggos.app.build import Components
 from loggos.app.data_process import KIND
 from loggos.base.limits import REGISTRATION_LEASE_MS
 from loggos.node.feature_levels import NEWEST_LEVEL, NO_LEVEL
-from loggos.node.members.state_machine import RegistrationState
+from loggos.node.registrations.state_machine import RegistrationState
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.recorder import LogRecorder
 from tests.node.kit import until

@@ -12,7 +12,7 @@ from loggos.base.ids import SessionId
 from loggos.base.interfaces import Environment
 from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_requests
 from loggos.coordination.zookeeper.codec import encode_request
-from loggos.node.members.state_machine import Location
+from loggos.node.registrations.state_machine import Location
 from loggos.sim.environment.hosts import SimEnvironment
 from tests.coordination.kit import create, delete, set_data
 from tests.node.kit import until

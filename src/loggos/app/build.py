@@ -24,7 +24,7 @@ from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
 from loggos.node.interfaces import Logger
 from loggos.node.member import ClusterMember, MemberComponents
-from loggos.node.members.state_machine import MembersStateMachine
+from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.replica import Replica
 
 

@@ -23,10 +23,10 @@ from loggos.base.interfaces import Environment, Log
 from loggos.base.limits import METRICS_REPORT_MS
 from loggos.base.state_machine import TableOutcomeCodec, TableStateMachine
 from loggos.node.config import NodeConfig
-from loggos.node.members.messages import MetricsReport, encode
-from loggos.node.members.registration import RegistrationManager
-from loggos.node.members.state_machine import MEMBERS, Address, Location, MembersStateMachine
 from loggos.node.metrics import MetricSet
+from loggos.node.registrations.messages import MetricsReport, encode
+from loggos.node.registrations.registration import RegistrationManager
+from loggos.node.registrations.state_machine import MEMBERS, Address, Location, MembersStateMachine
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 

@@ -18,10 +18,10 @@ from loggos.base.ids import NodeId
 from loggos.base.limits import METRICS_AGE_MS_MAX, PROCESS_STOP_MS
 from loggos.base.state_machine import TableOutcomeCodec
 from loggos.node.log_listeners import BaseLogListener
-from loggos.node.members.messages import MetricsReport, decode
-from loggos.node.members.state_machine import MEMBERS, RegistrationState
-from loggos.node.members.supervisor import ProcessSupervisor
 from loggos.node.metrics import Metric
+from loggos.node.registrations.messages import MetricsReport, decode
+from loggos.node.registrations.state_machine import MEMBERS, RegistrationState
+from loggos.node.registrations.supervisor import ProcessSupervisor
 from loggos.node.remote.codec import OutcomeCodec
 from loggos.node.remote.server import LogServer
 from loggos.node.replica import Replica

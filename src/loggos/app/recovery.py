@@ -39,7 +39,7 @@ from loggos.node.disaster_recovery import (
     retire_log,
     write_recovered_state,
 )
-from loggos.node.members.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine
+from loggos.node.registrations.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine
 from loggos.node.registry import StateMachineRegistry
 from loggos.storage import identity as identities
 from loggos.storage.identity import Identity

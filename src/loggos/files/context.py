@@ -16,8 +16,8 @@ from loggos.base.interfaces import Environment
 from loggos.files.limits import BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, REPLICATION_MAX, SLICE_ITEMS
 from loggos.files.state_machine import REGISTRATION, FilesStateMachine
 from loggos.node.config import NodeConfig
-from loggos.node.members.registration import RegistrationManager
-from loggos.node.members.state_machine import MembersStateMachine
+from loggos.node.registrations.registration import RegistrationManager
+from loggos.node.registrations.state_machine import MembersStateMachine
 
 if TYPE_CHECKING:
     from loggos.node.remote.client import RemoteLog

@@ -39,7 +39,7 @@ from loggos.base.ids import NODE_ID_MAX, NodeId
 from loggos.base.limits import CONTAINER_CHECK_MS, HEARTBEAT_MS, SESSION_TICK_MS_MAX, SESSION_TICK_MS_MIN
 from loggos.lib.tabular.text import decode_text
 from loggos.node.config_keys import check_known_keys, convert_table, with_current_keys, with_encoded_keys
-from loggos.node.members.state_machine import Location
+from loggos.node.registrations.state_machine import Location
 
 _NAME: Final = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")  # a host name
 _DIGEST: Final = re.compile(r"super:[A-Za-z0-9+/]{27}=")

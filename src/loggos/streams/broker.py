@@ -17,8 +17,8 @@ from loggos.base.limits import LEADER_CHANGE_MS, PARTITION_REVIEW_MS, STREAMS_RE
 from loggos.base.state_machine import Command, Outcome
 from loggos.node.config import NodeConfig
 from loggos.node.log_listeners import BaseLogListener
-from loggos.node.members.registration import RegistrationManager
-from loggos.node.members.state_machine import MembersStateMachine
+from loggos.node.registrations.registration import RegistrationManager
+from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.remote.client import RemoteLog
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.groups.coordinator import GroupCoordinator

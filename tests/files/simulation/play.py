@@ -9,7 +9,7 @@ from loggos.app.build import Components
 from loggos.app.data_process import KIND
 from loggos.files.blocks import extents
 from loggos.files.namespace import paths
-from loggos.node.members.state_machine import Location
+from loggos.node.registrations.state_machine import Location
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.recorder import LogRecorder
 from tests.files.simulation.disks import Disks

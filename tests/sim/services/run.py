@@ -14,7 +14,7 @@ import msgspec
 from loggos.app.build import Components
 from loggos.app.services.base import DataService
 from loggos.node.config import NodeConfig
-from loggos.node.members.state_machine import Location
+from loggos.node.registrations.state_machine import Location
 from loggos.sim.checkers.history import Violation
 from loggos.sim.environment.hosts import Main, SimEnvironment, SimHost
 from loggos.sim.scenarios.cluster import SimCluster

@@ -12,7 +12,7 @@ import pytest
 from loggos.app.ports import is_free
 from loggos.app.services.streams import Section, StreamsNodeService
 from loggos.base.errors import NotReadyError
-from loggos.node.members.state_machine import Address, Location, Registration, RegistrationState
+from loggos.node.registrations.state_machine import Address, Location, Registration, RegistrationState
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL, BrokerEndpoint, broker_endpoints
 from loggos.streams.kafka.metadata import controller_id, describe_cluster, metadata

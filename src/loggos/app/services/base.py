@@ -23,9 +23,9 @@ from loggos.base.limits import CONNECTIONS_MAX
 from loggos.base.state_machine import Command, Outcome, TableStateMachine
 from loggos.node.config import NodeConfig
 from loggos.node.interfaces import Logger
-from loggos.node.members.registration import RegistrationManager
-from loggos.node.members.state_machine import Address, MembersStateMachine
 from loggos.node.metrics import Metrics, MetricSet
+from loggos.node.registrations.registration import RegistrationManager
+from loggos.node.registrations.state_machine import Address, MembersStateMachine
 from loggos.node.registry import StateMachine
 from loggos.node.replica import Replica
 

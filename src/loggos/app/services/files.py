@@ -17,7 +17,7 @@ from loggos.files.snapshot_trigger import SnapshotTrigger
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.node.config import Ports
 from loggos.node.controller import Controller
-from loggos.node.members.state_machine import Address
+from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
 
 if TYPE_CHECKING:  # the control process does not need these modules

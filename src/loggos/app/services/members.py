@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Any
 
 from loggos.app.services.base import NodeService, ServiceContext
-from loggos.node.members.failure_detector import FailureDetector
-from loggos.node.members.state_machine import Registration
+from loggos.node.registrations.failure_detector import FailureDetector
+from loggos.node.registrations.state_machine import Registration
 from loggos.node.replica import Replica
 
 

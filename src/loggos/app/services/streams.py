@@ -15,7 +15,7 @@ from loggos.base.interfaces import Environment
 from loggos.base.limits import GROUP_SESSION_MS
 from loggos.node.config import Ports, is_host, parse_address
 from loggos.node.controller import Controller
-from loggos.node.members.state_machine import Address
+from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
 from loggos.streams import diagnostics
 from loggos.streams.log.file_cache import files_max

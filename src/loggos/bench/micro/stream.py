@@ -29,7 +29,7 @@ from loggos.base.state_machine import Command, Outcome
 from loggos.bench.micro.slot import HOST, MemoryEnvironment, MemoryNetwork, Pipe
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
-from loggos.node.members.state_machine import Address, MembersStateMachine, Registration, RegistrationState
+from loggos.node.registrations.state_machine import Address, MembersStateMachine, Registration, RegistrationState
 from loggos.protocols.kafka.codec import writer
 from loggos.streams.broker import REPLICAS, Broker
 from loggos.streams.kafka.server import KafkaServer

@@ -12,7 +12,7 @@ from functools import cache
 from typing import NamedTuple
 
 from loggos.node.config import parse_ip
-from loggos.node.members.state_machine import Registration
+from loggos.node.registrations.state_machine import Registration
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.connection import KafkaConnection
 

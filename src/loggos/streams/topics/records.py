@@ -13,7 +13,7 @@ RECOVERED_PRODUCERS = "recovered producers"  # the Counter that holds the first 
 class BrokerRow(Record, frozen=True):
     """A live broker.
 
-    `epoch` is the broker epoch, which is the epoch of its registration (node/members). `directory` is the id of its data
+    `epoch` is the broker epoch, which is the epoch of its registration (node/registrations). `directory` is the id of its data
     directory; a different id means that the data is gone.
     """
 

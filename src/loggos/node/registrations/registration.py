@@ -20,8 +20,8 @@ from loggos.base.state_machine import Command
 from loggos.node.alarm import Alarm
 from loggos.node.feature_levels import KNOWN_LEVELS
 from loggos.node.log_listeners import BaseLogListener
-from loggos.node.members.messages import LeaseAck, LeaseHeartbeat, decode, encode
-from loggos.node.members.state_machine import (
+from loggos.node.registrations.messages import LeaseAck, LeaseHeartbeat, decode, encode
+from loggos.node.registrations.state_machine import (
     MEMBERS,
     Address,
     ChangeState,

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.node.members.state_machine import RegistrationKey
 from loggos.node.metrics import Metric
+from loggos.node.registrations.state_machine import RegistrationKey
 
 
 class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):

@@ -11,9 +11,16 @@ from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment
 from loggos.base.limits import REGISTRATION_LEASE_MS
 from loggos.base.state_machine import TableOutcomeCodec
-from loggos.node.members.failure_detector import FailureDetector
-from loggos.node.members.registration import RegistrationManager
-from loggos.node.members.state_machine import MEMBERS, Address, FenceReason, MembersStateMachine, Registration, RegistrationState
+from loggos.node.registrations.failure_detector import FailureDetector
+from loggos.node.registrations.registration import RegistrationManager
+from loggos.node.registrations.state_machine import (
+    MEMBERS,
+    Address,
+    FenceReason,
+    MembersStateMachine,
+    Registration,
+    RegistrationState,
+)
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer

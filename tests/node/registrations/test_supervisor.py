@@ -7,7 +7,7 @@ from typing import Any
 
 from loggos.base.interfaces import Environment
 from loggos.base.limits import PROCESS_RESTART_MS_MAX, PROCESS_RESTART_MS_MIN, PROCESS_STEADY_MS
-from loggos.node.members.supervisor import ProcessSupervisor
+from loggos.node.registrations.supervisor import ProcessSupervisor
 from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import until
 

@@ -18,7 +18,7 @@ from loggos.base.limits import (
     PROCESS_RESTART_MS_MIN,
     PROCESS_STEADY_MS,
 )
-from loggos.node.members.failure_detector import FailureDetector
+from loggos.node.registrations.failure_detector import FailureDetector
 
 
 class ProcessSupervisor:

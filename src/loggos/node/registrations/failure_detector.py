@@ -22,8 +22,15 @@ from loggos.base.interfaces import Environment, Log, Priority
 from loggos.base.leases import LeaseClock, Leases
 from loggos.base.limits import DEREGISTER_WAIT_MS, FENCES_PER_TICK_MAX, HEARTBEAT_MS, REGISTRATION_RETRY_MS
 from loggos.node.log_listeners import BaseLogListener
-from loggos.node.members.messages import LeaseAck, LeaseHeartbeat, decode, encode
-from loggos.node.members.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine, Registration, RegistrationKey
+from loggos.node.registrations.messages import LeaseAck, LeaseHeartbeat, decode, encode
+from loggos.node.registrations.state_machine import (
+    MEMBERS,
+    Fence,
+    FenceReason,
+    MembersStateMachine,
+    Registration,
+    RegistrationKey,
+)
 
 
 class FailureDetector(BaseLogListener):

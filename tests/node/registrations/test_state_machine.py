@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.state_machine import Outcome
-from loggos.node.members.state_machine import (
+from loggos.node.registrations.state_machine import (
     Address,
     ChangeState,
     Fence,
