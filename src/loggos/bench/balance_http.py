@@ -38,6 +38,8 @@ import uvloop
 
 from loggos.balance import HttpProbe, Pool
 from loggos.balance.middleware import HEADER, PROBE_PATH, LoadMeter, parse_report, render_report
+from loggos.base.addresses import split_address
+from loggos.lib.event_simulation.statistics import percentile
 
 HOST = "127.0.0.1"
 ANSWER_TIMEOUT_S = 60.0
@@ -129,8 +131,7 @@ class Client:
         if idle:
             reader, writer = idle.pop()
         else:
-            host, _, port = address.rpartition(":")
-            reader, writer = await asyncio.open_connection(host, int(port))
+            reader, writer = await asyncio.open_connection(*split_address(address))
         writer.write(f"GET /?work={work_s:.9f} HTTP/1.1\r\nhost: {address}\r\n\r\n".encode())
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
         if not head.startswith("HTTP/1.1 200"):
@@ -332,12 +333,6 @@ async def running_servers(speeds: Sequence[float]) -> AsyncIterator[list[int]]:
     finally:
         process.stdin.close()
         await process.wait()
-
-
-def percentile(values: Sequence[float], share: float) -> float:
-    """Return the value below which `share` (0 to 1) of the values fall."""
-    ordered = sorted(values)
-    return ordered[min(int(share * len(ordered)), len(ordered) - 1)]
 
 
 def summary(results: Sequence[Result]) -> dict[str, float]:

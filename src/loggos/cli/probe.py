@@ -63,7 +63,7 @@ class UnreachableError(CommandError):
         self.failures = failures
 
 
-def split_address(address: str, default_port: int) -> tuple[str, int]:
+def parse_target(address: str, default_port: int) -> tuple[str, int]:
     """Return the host and port of "HOST[:PORT]". Raises ConfigError if it is not an address."""
     try:
         if address.count(":") > 1 and "[" not in address and "/" not in address:  # IPv6 without brackets
@@ -108,7 +108,7 @@ def _identify(endpoint: tuple[str, int], expected: Protocol, timeout_s: float) -
 
 def probe(address: str, protocol: Protocol, timeout_s: float) -> Failure | None:
     """Return None if the address responds in the protocol within `timeout_s`, and otherwise the reason."""
-    endpoint = split_address(address, protocol.default_port)
+    endpoint = parse_target(address, protocol.default_port)
     try:
         if protocol.matches(_exchange(endpoint, protocol, timeout_s)):
             return None
@@ -149,7 +149,7 @@ def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
     responses = []
     for address in filter(str.strip, cluster.partition("/")[0].split(",")):
         with suppress(OSError, ConfigError):
-            responses.append(_exchange(split_address(address.strip(), ZOOKEEPER.default_port), ZOOKEEPER, PATIENT_TIMEOUT_S))
+            responses.append(_exchange(parse_target(address.strip(), ZOOKEEPER.default_port), ZOOKEEPER, PATIENT_TIMEOUT_S))
     serving = [response for response in responses if response and NOT_SERVING.encode() not in response]
     if not serving:
         raise Situation.NO_LEADER.error(address=cluster)

@@ -34,6 +34,7 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, InputError
 from loggos.base.ids import NODE_ID_MAX, NodeId
 from loggos.base.limits import CONTAINER_CHECK_MS, HEARTBEAT_MS, SESSION_TICK_MS_MAX, SESSION_TICK_MS_MIN
@@ -125,7 +126,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def address_of(self, port: int) -> str:
         """Return the "host:port" at which others reach a port of this node, whatever address it binds to."""
         host = self.own_address[0]
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return join_address(host, port)
 
 
 def parse_address(text: str) -> tuple[str, int]:

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Protocol
 
+from loggos.base.addresses import split_address
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import NODE_ID_MAX, Index
 from loggos.base.interfaces import Environment
@@ -312,8 +313,7 @@ class Broker(BaseLogListener):
         part = self.context.members.registrations.get((node, DATA))
         for address in part.addresses if part is not None and not part.is_fenced else ():
             if address.protocol == protocol:
-                host, _, port = address.at.rpartition(":")
-                return host.strip("[]"), int(port)
+                return split_address(address.at)
         return None
 
     def has_just_lost(self, node: int) -> bool:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from loggos.app.ports import DATA, KAFKA, ZOOKEEPER, is_free
 from loggos.app.services.base import DataService, DataServiceContext
+from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.interfaces import Environment
 from loggos.base.limits import GROUP_SESSION_MS
@@ -65,7 +66,7 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def advertised_at(self, port: int) -> str:
         """Return the advertised "host:port", using `port` unless `advertised` has its own."""
         if is_host(self.advertised):
-            return f"[{self.advertised}]:{port}" if ":" in self.advertised else f"{self.advertised}:{port}"
+            return join_address(self.advertised, port)
         try:
             parse_address(self.advertised)
         except ConfigError:

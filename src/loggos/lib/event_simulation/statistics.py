@@ -54,6 +54,14 @@ def quantile(ordered: Sequence[float], share: float) -> float:
     return ordered[below] + (index - below) * (ordered[above] - ordered[below])
 
 
+def percentile(values: Sequence[float], share: float) -> float:
+    """Return the nearest-rank percentile of unsorted values for 0 < `share` <= 1, or 0 if there are no values."""
+    assert 0 < share <= 1
+    if not values:
+        return 0.0
+    return sorted(values)[math.ceil(share * len(values)) - 1]
+
+
 def quantile_of(share: float) -> Callable[[Sequence[float]], float]:
     """Return a statistic for `batch_estimate` that computes this quantile of unsorted values."""
     return lambda values: quantile(sorted(values), share)

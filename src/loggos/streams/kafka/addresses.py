@@ -11,6 +11,7 @@ from __future__ import annotations
 from functools import cache
 from typing import NamedTuple
 
+from loggos.base.addresses import split_address
 from loggos.node.config import parse_ip
 from loggos.node.registrations.state_machine import Registration
 from loggos.streams.broker import Broker
@@ -35,13 +36,13 @@ def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: boo
     """Return the live brokers' endpoints as this connection should see them. `fenced` includes the fenced brokers."""
     registrations = [each for each in broker.context.members.registrations if _address_of(each, PROTOCOL) is not None]
     local_host = connection.local_address[0].removeprefix(_MAPPED) if _is_wildcard(broker.context.config.host) else ""
-    hosts = {_split_address(_address_of(each, PROTOCOL) or "")[0] for each in registrations}
+    hosts = {split_address(_address_of(each, PROTOCOL) or "")[0] for each in registrations}
     is_one_machine = len(hosts) == 1 and local_host != ""
     found = []
     for registration in registrations:
         advertised = _address_of(registration, ADVERTISED)
         own = _address_of(registration, PROTOCOL)
-        host, port = _split_address(advertised or own or "")
+        host, port = split_address(advertised or own or "")
         rack = registration.place.rack or None if registration.place is not None else None
         if not registration.is_fenced or fenced:
             found.append(
@@ -64,8 +65,3 @@ def _is_wildcard(host: str) -> bool:
 
 def _address_of(registration: Registration, protocol: str) -> str | None:
     return next((address.at for address in registration.addresses if address.protocol == protocol), None)
-
-
-def _split_address(at: str) -> tuple[str, int]:
-    host, _, port = at.rpartition(":")
-    return host.strip("[]"), int(port)
