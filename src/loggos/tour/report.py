@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from loggos.lib.charts import charts
 from loggos.lib.charts.page import page
+from loggos.lib.event_simulation.statistics import percentile
 from loggos.tour import lock_metrics
 from loggos.tour.lock_checks import Proof
 from loggos.tour.lock_records import RESOLVED, Fault, LockHistory
@@ -58,7 +59,7 @@ def tiles(story: LockHistory) -> str:
         (f"{len(story.increments):,}", "increments, each exactly once"),
         (f"{lock_metrics.throughput(story):,.0f} /s", "all faults included"),
         (seconds_ms(waits.p50), "wait for the lock, median"),
-        (seconds_ms(lock_metrics.percentile(fails, 0.5)), "fail-over gap, median"),
+        (seconds_ms(percentile(fails, 0.5)), "fail-over gap, median"),
         (seconds_ms(max(fails, default=0.0)), "fail-over gap, worst"),
     ]
     cards = (f'<div class="card"><b>{escape(value)}</b><span>{escape(what)}</span></div>' for value, what in shown)
