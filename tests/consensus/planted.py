@@ -134,8 +134,8 @@ class LearnsBeforeOwnDisk(Paxos):
 
     def record_pending_write(self, has_entries: bool) -> None:
         super().record_pending_write(has_entries)
-        if self.persists:
-            self.own_held_durable(self.persists[-1].ballot, self.persists[-1].held)
+        if self.pending_writes:
+            self.own_held_durable(self.pending_writes[-1].ballot, self.pending_writes[-1].held)
 
 
 class KeepsVotesOfAnotherLeader(Paxos):

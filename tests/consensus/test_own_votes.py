@@ -136,7 +136,7 @@ def test_an_own_vote_for_an_earlier_leader_is_none_for_the_next(on_disk_before: 
     terms.accept(terms.new, terms.second)
     terms.vote(terms.new, terms.second)
     if not on_disk_before:
-        terms.one.engine.persisted(terms.one.engine.persists[0].number)  # the write of what the first one proposed
+        terms.one.engine.persisted(terms.one.engine.pending_writes[0].number)  # the write of what the first one proposed
     terms.assert_open(terms.second)
 
 

@@ -11,8 +11,8 @@ def test_the_pace_of_a_disk_is_that_of_its_votes() -> None:
     peer.record_sent(Slot(1), 0)
     peer.held = Slot(1)  # it came, and lies in memory
     peer.record_reply(20)
-    assert (peer.took_ms, peer.vote_took_ms) == (20, 0)
+    assert (peer.response_ms, peer.vote_response_ms) == (20, 0)
     peer.record_vote(Slot(1), 1_300)
-    assert (peer.took_ms, peer.vote_took_ms) == (20, 1_300)
+    assert (peer.response_ms, peer.vote_response_ms) == (20, 1_300)
     peer.reset_timing()
-    assert (peer.took_ms, peer.vote_took_ms) == (0, 1_300), "another connection, and the same disk"
+    assert (peer.response_ms, peer.vote_response_ms) == (0, 1_300), "another connection, and the same disk"

@@ -164,7 +164,7 @@ def test_a_quicker_answer_shortens_the_wait_little_by_little() -> None:
         assert engine.retransmit_wait_ms(engine.lead.peers[QUIET]) == wait_ms
         say(engine, ballot, held=slot)
     assert engine.lead is not None
-    engine.lead.peers[QUIET].took_ms = 10_000
+    engine.lead.peers[QUIET].response_ms = 10_000
     assert engine.retransmit_wait_ms(engine.lead.peers[QUIET]) == EngineLimits().retransmit_backoff_ms, "but not for ever"
 
 
@@ -182,11 +182,11 @@ def test_what_was_measured_is_void_after_a_lost_connection_and_after_silence() -
         engine, ballot = leader_of_open_slots(1)
         assert repeats(engine, ballot, 1_600) == [100, 300, 700, 1_500]
         assert engine.lead is not None
-        engine.lead.peers[QUIET].took_ms = 1_000
+        engine.lead.peers[QUIET].response_ms = 1_000
         happens(engine, ballot)
         say(engine, ballot, held=0)
         peer = engine.lead.peers[QUIET]
-        assert (peer.backoff_ms, peer.took_ms) == (0, 0), happens
+        assert (peer.backoff_ms, peer.response_ms) == (0, 0), happens
         engine.tick(engine.now + EngineLimits().retransmit_ms)
         assert slots(accepts(engine)) == [[1, 2]]
 

@@ -175,7 +175,7 @@ def test_a_term_given_up_before_its_entries_were_handed_out_has_no_votes_of_its_
     assert engine.propose(b"x")
     engine.step_down("a test")
     (ready,) = drain(engine, persist=False)
-    assert [entry.slot for entry in ready.entries] == [2] and [persist.votes for persist in engine.persists] == [None]
+    assert [entry.slot for entry in ready.entries] == [2] and [persist.votes for persist in engine.pending_writes] == [None]
 
 
 def test_a_leader_that_takes_a_snapshot_beyond_what_it_knows_as_chosen_leads_no_more() -> None:

@@ -29,7 +29,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "consensus/acceptor.py",
-        "Acceptor.accept_run",
+        "Acceptor.accept_entries",
         "self.save_promise()",
         "pass",
         "What is stored takes the promise along to the disk. Where nothing is stored, each slot is a repeat at "
@@ -68,7 +68,7 @@ ARGUED: tuple[Argued, ...] = (
     ),
     Argued(
         "consensus/acceptor.py",
-        "Acceptor.accept_run",
+        "Acceptor.accept_entries",
         "break",
         "continue",
         "The first of the two: slots of one run ascend, so all after one beyond the window are beyond it too. (The second, where "

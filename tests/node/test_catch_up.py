@@ -23,41 +23,41 @@ def tail_of(slots: int, bytes_max: int = 4_000, pinned_bytes_max: int = 9_000) -
 
 
 def test_the_newest_bytes_are_kept() -> None:
-    assert tail_of(4).compactable() == 0
+    assert tail_of(4).drop_oldest() == 0
     tail = tail_of(7)
-    assert (tail.compactable(), tail.compactable()) == (3, 0)
+    assert (tail.drop_oldest(), tail.drop_oldest()) == (3, 0)
     tail.reset()
     tail.applied(Slot(100), ENTRY)
-    assert tail.compactable() == 0
+    assert tail.drop_oldest() == 0
 
 
 def test_each_node_has_its_pin_and_the_lowest_counts() -> None:
     tail = tail_of(7)
     tail.pin(NodeId(2), Slot(2))
     tail.pin(NodeId(3), Slot(1))
-    assert tail.compactable() == 1
+    assert tail.drop_oldest() == 1
     tail.unpin(NodeId(3))
-    assert tail.compactable() == 2
+    assert tail.drop_oldest() == 2
     tail.pin(NodeId(2), Slot(6))
-    assert tail.compactable() == 3
+    assert tail.drop_oldest() == 3
     tail.unpin(NodeId(2))
     tail.unpin(NodeId(2))
-    assert tail.compactable() == 0
+    assert tail.drop_oldest() == 0
 
 
 def test_a_pin_does_not_hold_more_than_its_bound() -> None:
     tail = tail_of(12)
     tail.pin(NodeId(2), Slot(0))
-    assert tail.compactable() == 3
+    assert tail.drop_oldest() == 3
 
 
 def test_near_is_what_stays_for_a_while_without_a_pin() -> None:
     tail = tail_of(7)
-    assert [tail.is_near(Slot(slot)) for slot in range(4, 9)] == [False, True, True, True, True]
-    tail.compactable()
-    assert [tail.is_near(Slot(slot)) for slot in (0, 1, 3, 5)] == [False, False, False, True]
+    assert [tail.is_retained(Slot(slot)) for slot in range(4, 9)] == [False, True, True, True, True]
+    tail.drop_oldest()
+    assert [tail.is_retained(Slot(slot)) for slot in (0, 1, 3, 5)] == [False, False, False, True]
     one = tail_of(1)
-    assert one.is_near(Slot(0)) and tail_of(0).is_near(Slot(0))
+    assert one.is_retained(Slot(0)) and tail_of(0).is_retained(Slot(0))
 
 
 class FineLedger(Ledger):

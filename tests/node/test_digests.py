@@ -28,7 +28,7 @@ def test_three_nodes_whatever_the_order() -> None:
     for order in itertools.permutations(VOTERS):
         for me in VOTERS:
             assert final(me, {1: 7, 2: 7, 3: 7}, order) is Verdict.AGREED
-            assert final(me, {1: 7, 2: 8, 3: 7}, order) is (Verdict.WE_DIFFER if me == 2 else Verdict.AGREED)
+            assert final(me, {1: 7, 2: 8, 3: 7}, order) is (Verdict.DIVERGED if me == 2 else Verdict.AGREED)
             assert final(me, {1: 7, 2: 8, 3: 9}, order) is Verdict.SPLIT
 
 
@@ -39,14 +39,14 @@ def test_a_quorum_is_enough_and_less_is_not() -> None:
     assert digests.agreed_slot == 64
     assert digests.record(Slot(128), NodeId(1), 7) is Verdict.UNDECIDED
     assert digests.record(Slot(128), NodeId(2), 8) is Verdict.UNDECIDED, "one against one decides nothing"
-    assert digests.record(Slot(128), NodeId(3), 8) is Verdict.WE_DIFFER
+    assert digests.record(Slot(128), NodeId(3), 8) is Verdict.DIVERGED
 
 
 def test_nothing_is_concluded_before_this_node_has_spoken() -> None:
     digests = DigestVotes(NodeId(1), VOTERS)
     assert digests.record(Slot(64), NodeId(2), 8) is Verdict.UNDECIDED
     assert digests.record(Slot(64), NodeId(3), 8) is Verdict.UNDECIDED
-    assert digests.record(Slot(64), NodeId(1), 7) is Verdict.WE_DIFFER
+    assert digests.record(Slot(64), NodeId(1), 7) is Verdict.DIVERGED
 
 
 def test_a_node_votes_once_per_slot() -> None:
@@ -69,7 +69,7 @@ def test_a_learner_that_differs_from_the_voters_stops() -> None:
     digests = DigestVotes(NodeId(4), VOTERS)
     digests.record(Slot(64), NodeId(4), 8)
     assert digests.record(Slot(64), NodeId(1), 7) is Verdict.UNDECIDED
-    assert digests.record(Slot(64), NodeId(2), 7) is Verdict.WE_DIFFER
+    assert digests.record(Slot(64), NodeId(2), 7) is Verdict.DIVERGED
 
 
 def test_a_learner_does_not_count_itself() -> None:

@@ -73,7 +73,7 @@ def test_nobody_begins_a_cell_over_a_node_that_lost_its_identity(how: str) -> No
         why = "no majority of the 3 voters has the same cluster id: none has one"
         assert cell.nodes[3].logged("first start waits for voters")[-1] == {"missing": [], "why": why, "mend": MEND}
         member = cell.nodes[3].member
-        assert member is not None and member.mesh.hello.standing == BootstrapState.LOST
+        assert member is not None and member.mesh.hello.bootstrap_state == BootstrapState.LOST
 
     in_simulation(scenario)
 

@@ -90,7 +90,7 @@ def test_when_a_slot_is_chosen_its_writers_are_awaited_but_not_for_long() -> Non
         leader = await behind_a_slot_of_four(cell)
         await cell.propose(leader.number, b"b=1", b"b=1")
         await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 4_000)
-        assert leader.replica.outbox.queue_runs == 2 and not leader.replica.engine.in_flight()
+        assert leader.replica.outbox.queue_commands == 2 and not leader.replica.engine.in_flight()
         await cell.propose(leader.number, b"b=1")
         await asyncio.sleep(0)
         assert leader.replica.engine.in_flight() == 1 and not leader.replica.outbox.queue, "most of them are there"
@@ -104,7 +104,7 @@ def test_who_does_not_come_back_is_not_awaited_for_long() -> None:
         leader = await behind_a_slot_of_four(cell)
         began = asyncio.get_running_loop().time()
         await cell.propose(leader.number, b"b=1")
-        assert leader.replica.outbox.queue_runs == 1 and not leader.replica.engine.in_flight()
+        assert leader.replica.outbox.queue_commands == 1 and not leader.replica.engine.in_flight()
         while not leader.replica.engine.in_flight():  # noqa: ASYNC110 - finer than `until`
             await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 100_000)
         assert asyncio.get_running_loop().time() - began < 1.5 * GROUP_COMMIT_WAIT_MS / 1000

@@ -49,7 +49,7 @@ BAD: dict[str, tuple[bytes, str]] = {
         "a different cluster named 'kit'",
     ),
     "an unknown standing": (
-        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, standing=7))),
+        said(FrameType.HELLO, encode_hello(msgspec.structs.replace(GOOD, bootstrap_state=7))),
         "unknown bootstrap state",
     ),
     "a message that is none": (said(FrameType.HELLO, encode_hello(GOOD)) + said(FrameType.MESSAGE, b"\xff\xff"), ""),

@@ -117,7 +117,7 @@ class OutboxModel(RuleBasedStateMachine):
     @invariant()
     def the_count_of_runs_is_right_or_cautious(self) -> None:
         actual = sum(1 for blob in self.outbox.queue for _ in commands_of(blob))
-        assert self.outbox.queue_runs <= actual and bool(self.outbox.queue_runs) == bool(actual)
+        assert self.outbox.queue_commands <= actual and bool(self.outbox.queue_commands) == bool(actual)
 
 
 TestOutboxModel = OutboxModel.TestCase

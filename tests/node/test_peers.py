@@ -220,7 +220,7 @@ class Silent(asyncio.Protocol):
 
     def _hear(self, kind: FrameType, body: bytes) -> None:
         assert kind is FrameType.HELLO
-        self.asked += decode_hello(body).asks
+        self.asked += decode_hello(body).requests_hello
 
 
 def test_a_peer_is_asked_for_its_hello_until_it_says_it() -> None:

@@ -145,7 +145,7 @@ class Node:
         replica = self.member.replica
         if replica is None:
             return {"node": self.config.id, "cell": self.config.cluster, "role": "starting", "leader": 0}
-        status, agreement = replica.status, replica.consistency
+        status, consistency = replica.status, replica.consistency
         return {
             "node": self.config.id,
             "cell": self.config.cluster,
@@ -158,7 +158,7 @@ class Node:
             "index": int(replica.index),
             "level": replica.level,
             "digest": f"{replica.registry.rolling_digest:08x}",
-            "agreed_slot": int(agreement.rolling.agreed_slot),
+            "agreed_slot": int(consistency.rolling.agreed_slot),
             **self.full_digest(),
             "writes_stopped": replica.writes_stopped,
             "writes_refused": replica.write_rejection_reason,

@@ -41,7 +41,7 @@ class DataProcessArguments(msgspec.Struct, frozen=True):
     """The arguments of the data process. `services` names classes as "module:name"."""
 
     config: NodeConfig
-    life: int  # the incarnation number; the name is a key of the encoded arguments
+    incarnation: int = msgspec.field(name="life")  # a random number that identifies this start of the process
     log_path: str
     services: list[str]
 
@@ -80,7 +80,7 @@ class DataProcess:
         directory = await directory_id(self._env)
         location = None if config.place == Location() else config.place
         registration = RegistrationManager(
-            self._env, log, members, config.node, KIND, self._arguments.life, directory=directory, location=location
+            self._env, log, members, config.node, KIND, self._arguments.incarnation, directory=directory, location=location
         )
         locks = LockBinder(log)
         await log.start()

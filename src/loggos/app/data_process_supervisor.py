@@ -78,7 +78,7 @@ class DataProcessService(NodeService):
 
     def _arguments(self, incarnation: int) -> bytes:
         names = [import_name(type(service)) for service in self._served]
-        return arguments(config=self._context.config, life=incarnation, log_path=self._path, services=names)
+        return arguments(config=self._context.config, incarnation=incarnation, log_path=self._path, services=names)
 
     @property
     def is_serving(self) -> bool:

@@ -131,8 +131,8 @@ async def _recover(data: Path, confirm: Callable[[RecoverySummary], bool], overr
     env = HostEnvironment(data)
     try:
         # an earlier recovery was interrupted after this step
-        is_made = identities.PATH in await env.disk.list(identities.RECOVERED)
-        if not is_made and not await _build_recovered(env, data, confirm, overrides):
+        is_built = identities.PATH in await env.disk.list(identities.RECOVERED)
+        if not is_built and not await _build_recovered(env, data, confirm, overrides):
             return None
         return _keep_replicas(data, data / await install_recovered_state(env.disk))
     finally:
@@ -153,7 +153,7 @@ async def _build_recovered(
     damages = await read_state(env.disk, registry)
     for name in await identities.quarantine_directories(env.disk):
         if not registry.slot:  # a node that finds damaged files moves them there and starts empty
-            damages = await _read_aside(data / name, registry)
+            damages = await _read_quarantined(data / name, registry)
     if not registry.slot:
         raise ConfigError(f"cannot read any state from {data}: {damages[0] if damages else 'it holds no data'}")
     summary = RecoverySummary(identity, len(machine.tree.nodes), registry.index, registry.stamps.wall_ms, damages)
@@ -189,7 +189,7 @@ async def _directory_id(directory: Path) -> int:
         await env.close()
 
 
-async def _read_aside(directory: Path, registry: StateMachineRegistry) -> list[DamageError]:
+async def _read_quarantined(directory: Path, registry: StateMachineRegistry) -> list[DamageError]:
     env = HostEnvironment(directory)
     try:
         return await read_state(env.disk, registry)

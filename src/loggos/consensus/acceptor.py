@@ -97,14 +97,14 @@ class Acceptor(Core):
             return
         self.follow(sender, message.ballot)
         if message.entries:
-            self.accept_run(sender, message.ballot, message.entries)
+            self.accept_entries(sender, message.ballot, message.entries)
         self.learn_upto(sender, message.ballot, message.chosen)
 
     def may_accept(self, ballot: Ballot) -> bool:
         """Return whether `ballot` is at least the current promise."""
         return ballot >= self.promised
 
-    def accept_run(self, sender: NodeId, ballot: Ballot, entries: tuple[Entry, ...]) -> None:
+    def accept_entries(self, sender: NodeId, ballot: Ballot, entries: tuple[Entry, ...]) -> None:
         """Accept entries for consecutive slots, and acknowledge them once they are durable."""
         log = self.log
         window_end = log.chosen + self.bounds.window_slots

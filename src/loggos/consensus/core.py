@@ -120,7 +120,7 @@ class Core:
         self.granted_until_ms = now_ms  # no other node is granted a pre-vote until then
 
         self.number = 0
-        self.persists: deque[PendingWrite] = deque()
+        self.pending_writes: deque[PendingWrite] = deque()
         self.disk_ms = 0  # a decaying maximum of this node's recent write times
         self.messages: list[Outgoing] = []
         self.messages_after: list[Outgoing] = []

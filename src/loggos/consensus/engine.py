@@ -47,8 +47,8 @@ HANDLERS: Final[dict[type, str]] = {
     HeartbeatReply: "on_heartbeat_reply",
     Fetch: "on_fetch",
     Learn: "on_learn",
-    ReadIndex: "on_read_ask",
-    ReadIndexReply: "on_read_grant",
+    ReadIndex: "on_read_index",
+    ReadIndexReply: "on_read_index_reply",
     SnapshotOffer: "on_snapshot_offer",
     Resign: "on_resign",
 }
@@ -77,7 +77,14 @@ class Paxos(ReadBarriers):
     def idle_ms(self) -> int:
         """How long the engine needs no tick, if no event arrives; at most one heartbeat interval. It is 0 while an election, a
         slot, a fetch or a read barrier is in progress, because those have short timeouts."""
-        if self.persists or self.campaign is not None or self.fetch_from != NO_NODE or self.rounds or self.waiting or self.asked:
+        if (
+            self.pending_writes
+            or self.campaign is not None
+            or self.fetch_from != NO_NODE
+            or self.rounds
+            or self.waiting
+            or self.asked
+        ):
             return 0
         lead = self.lead
         if lead is None:
@@ -92,19 +99,19 @@ class Paxos(ReadBarriers):
 
     def persisted(self, number: int) -> None:
         """Record that all Readys up to `number` are durable. Only then does this node count its own promises and votes."""
-        while self.persists and self.persists[0].number <= number:
-            persist = self.persists.popleft()
-            self.disk_ms = max(self.now - persist.since_ms, self.disk_ms * 3 // 4)
-            if persist.sent_promise == self.waiting_promise:
+        while self.pending_writes and self.pending_writes[0].number <= number:
+            write = self.pending_writes.popleft()
+            self.disk_ms = max(self.now - write.since_ms, self.disk_ms * 3 // 4)
+            if write.sent_promise == self.waiting_promise:
                 self.waiting_promise = NO_BALLOT
-            self.durable_chosen = max(self.durable_chosen, persist.chosen)
-            if persist.promise != NO_BALLOT:
-                self.own_promise_durable(persist.promise)
-            if persist.votes is not None:
-                self.own_votes_durable(persist.ballot, *persist.votes)
-            if persist.held:
-                self.own_held_durable(persist.ballot, persist.held)
-        if not self.persists and not self.unsaved:
+            self.durable_chosen = max(self.durable_chosen, write.chosen)
+            if write.promise != NO_BALLOT:
+                self.own_promise_durable(write.promise)
+            if write.votes is not None:
+                self.own_votes_durable(write.ballot, *write.votes)
+            if write.held:
+                self.own_held_durable(write.ballot, write.held)
+        if not self.pending_writes and not self.unsaved:
             self.durable_chosen = self.log.chosen  # no entries are being written, so the chosen prefix may be saved
 
     # --- effects -------------------------------------------------------------------------------------------------------------
@@ -119,7 +126,7 @@ class Paxos(ReadBarriers):
             or (self.delivered != self.log.chosen and not self.is_apply_paused)
             or self.reads_done
             or self.snapshots_wanted
-            or (lead is not None and (lead.fresh or lead.announced < self.log.chosen or lead.campaign is not None))
+            or (lead is not None and (lead.unsent or lead.announced < self.log.chosen or lead.campaign is not None))
             or self.waiting
             or self.must_save
             or self.must_save_config()
@@ -169,7 +176,7 @@ class Paxos(ReadBarriers):
         """
         entries = tuple(self.unsaved)
         hard_state = None
-        if not self.persists and not entries:
+        if not self.pending_writes and not entries:
             self.durable_chosen = self.log.chosen  # no entries are being written
         if self.must_save_config():
             self.must_save = self.must_sync = True
@@ -202,7 +209,7 @@ class Paxos(ReadBarriers):
                 ballot = self.leader_ballot
                 held = log.held_at(self.leader_ballot)
             promises = self.own_promise, self.sent_promise
-            self.persists.append(PendingWrite(self.number, *promises, ballot, self.own_votes, held, log.chosen, self.now))
+            self.pending_writes.append(PendingWrite(self.number, *promises, ballot, self.own_votes, held, log.chosen, self.now))
             self.own_promise = self.sent_promise = NO_BALLOT
             self.own_votes = None
 

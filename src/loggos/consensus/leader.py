@@ -41,22 +41,24 @@ class Leadership:
     """The leader's state for one term."""
 
     __slots__ = (
-        "announced", "ballot", "campaign", "fresh", "heartbeat_due_ms", "max_seen", "next", "own_slot", "peers", "race",
+        "announced", "ballot", "campaign", "unsent", "heartbeat_due_ms", "highest_accepted", "next", "opening_slot", "peers", "disk_lag",
         "rejoining", "settled", "voted", "votes",
     )  # fmt: skip
 
-    def __init__(self, campaign: Campaign, first: Slot, max_seen: Slot, peers: dict[NodeId, PeerProgress], now_ms: int) -> None:
+    def __init__(
+        self, campaign: Campaign, first: Slot, highest_accepted: Slot, peers: dict[NodeId, PeerProgress], now_ms: int
+    ) -> None:
         self.ballot = campaign.ballot
         self.campaign: Campaign | None = campaign  # None once every open slot is closed
         self.next = first  # the slot to be proposed next
-        self.max_seen = max_seen  # the highest slot that any voter had accepted
-        self.own_slot = NO_SLOT  # the slot of this leader's opening no-op
+        self.highest_accepted = highest_accepted  # the highest slot that any voter had accepted
+        self.opening_slot = NO_SLOT  # the slot of this leader's opening no-op
         self.settled = False
         self.votes: dict[Slot, int] = {}  # bit set of voters for each slot that is proposed and not yet chosen
         self.voted = NO_SLOT  # this leader's disk has everything up to this slot
-        self.race = DiskLag(now_ms)
+        self.disk_lag = DiskLag(now_ms)
         self.peers = peers
-        self.fresh: list[Entry] = []  # proposed since the last Ready
+        self.unsent: list[Entry] = []  # proposed since the last Ready
         self.announced = NO_SLOT  # the chosen prefix that was last sent to the followers
         self.heartbeat_due_ms = now_ms
         self.rejoining: dict[NodeId, Incarnation] = {}  # Rejoins proposed in this term
@@ -87,15 +89,15 @@ class Leader(Follower):
             if self.has_promise_quorum(campaign):
                 self.begin_term(campaign)
         else:
-            self.lead.max_seen = max([self.lead.max_seen, *campaign.best])
+            self.lead.highest_accepted = max([self.lead.highest_accepted, *campaign.best])
             self.close_open_slots(self.lead)
 
     def begin_term(self, campaign: Campaign) -> None:
         """Become the leader after winning phase 1, and start closing the open slots."""
         first = Slot(self.log.chosen + 1)
         peers = {node: PeerProgress(self.now) for node in self.followers}
-        max_seen = max([self.log.chosen, *campaign.best])
-        lead = self.lead = Leadership(campaign, first, max_seen, peers, self.now)
+        highest_accepted = max([self.log.chosen, *campaign.best])
+        lead = self.lead = Leadership(campaign, first, highest_accepted, peers, self.now)
         self.role = Role.LEADER
         self.leader = self.node
         self.leader_ballot = campaign.ballot
@@ -108,8 +110,8 @@ class Leader(Follower):
         while campaign is not None and lead.next <= self.window_end():
             if self.promise_count(campaign, lead.next) < self.quorum:
                 return
-            if lead.next > lead.max_seen:
-                lead.own_slot = lead.next
+            if lead.next > lead.highest_accepted:
+                lead.opening_slot = lead.next
                 self.propose_entry(lead, self.opening_entry(lead))
                 campaign = lead.campaign = self.campaign = None
             else:
@@ -165,7 +167,7 @@ class Leader(Follower):
         assert entry.ballot == lead.ballot == self.promised, (entry.ballot, lead.ballot, self.promised)
         self.store(entry)
         self.must_sync = True
-        lead.fresh.append(entry)
+        lead.unsent.append(entry)
         lead.votes[entry.slot] = 0
         lead.next = Slot(entry.slot + 1)
         self.record_own_vote(entry.slot)
@@ -216,7 +218,7 @@ class Leader(Follower):
         while self.is_chosen(lead, Slot(log.chosen + 1)):
             log.choose_next()
             del lead.votes[log.chosen]
-        if lead.own_slot and not lead.settled and log.chosen >= lead.own_slot:
+        if lead.opening_slot and not lead.settled and log.chosen >= lead.opening_slot:
             lead.settled = True
         if lead.campaign is not None:
             self.close_open_slots(lead)
@@ -262,10 +264,10 @@ class Leader(Follower):
         if lead.campaign is not None:
             self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
         chosen = self.log.chosen
-        fresh = lead.fresh
-        if fresh:
-            lead.fresh = []
-            for run in self.split_into_messages(fresh):
+        unsent = lead.unsent
+        if unsent:
+            lead.unsent = []
+            for run in self.split_into_messages(unsent):
                 accept = Accept(lead.ballot, run, chosen)
                 for node, peer in lead.peers.items():
                     if self.is_in_window(peer, run[0].slot):
@@ -297,10 +299,10 @@ class Leader(Follower):
     def announce(self, lead: Leadership) -> None:
         """Send the chosen prefix to each follower that has waiters and cannot derive it from the votes."""
         chosen = lead.announced = self.log.chosen
-        news = Accept(lead.ballot, (), chosen)
+        announcement = Accept(lead.ballot, (), chosen)
         for node, peer in lead.peers.items():
             if peer.has_waiters and min(peer.voted, peer.leader_vote_sent, lead.voted) < chosen:
-                self.send(node, news)
+                self.send(node, announcement)
 
     def peer_has_waiters(self, node: NodeId) -> None:
         """Record that a peer has clients waiting for chosen entries."""
@@ -352,7 +354,7 @@ class Leader(Follower):
         also grows after each retransmission that had no effect.
         """
         bounds = self.bounds
-        return max(bounds.retransmit_ms, peer.backoff_ms, min(3 * peer.took_ms, bounds.retransmit_backoff_ms))
+        return max(bounds.retransmit_ms, peer.backoff_ms, min(3 * peer.response_ms, bounds.retransmit_backoff_ms))
 
     def is_recently_active(self, peer: PeerProgress) -> bool:
         """Return whether the follower has replied within the election timeout."""
@@ -366,7 +368,7 @@ class Leader(Follower):
             self.step_down("no replies from a quorum")
             return
         if lead.settled:
-            lead.race.update(lead.voted, self.log.chosen, self.now)
+            lead.disk_lag.update(lead.voted, self.log.chosen, self.now)
         if lead.campaign is not None and self.now >= self.election_due_ms:
             self.send_prepares(lead.campaign)
         if self.now >= lead.heartbeat_due_ms:
@@ -381,10 +383,10 @@ class Leader(Follower):
         Twice the write time of the quorum's disks is subtracted, so that a leader is not blamed when all disks are slow.
         """
         lead = self.lead
-        if lead is None or not lead.race.late_ms:
+        if lead is None or not lead.disk_lag.late_ms:
             return 0
-        took_ms = sorted([lead.peers[node].vote_took_ms for node in self.other_voters])[: self.quorum]
-        return max(0, lead.race.late_ms - 2 * max(took_ms, default=0))
+        response_ms = sorted([lead.peers[node].vote_response_ms for node in self.other_voters])[: self.quorum]
+        return max(0, lead.disk_lag.late_ms - 2 * max(response_ms, default=0))
 
     def has_active_quorum(self, lead: Leadership) -> bool:
         """Check-quorum: return whether a quorum of voters, including this one, has replied within the election timeout."""

@@ -53,7 +53,7 @@ class Learner(Acceptor):
         self.fetch_sent_ms = _NEVER  # time of the last Fetch; _NEVER if none is outstanding
         self.fetch_began_ms = _NEVER  # time of the first Fetch for the entries that are missing
         self.fetch_repeats = 0  # repeats since then
-        self.answer_took_ms = 0  # a decaying maximum of recent response times
+        self.fetch_response_ms = 0  # a decaying maximum of recent response times
         self.answers: dict[NodeId, FetchReply] = {}  # the last reply to each peer
         self.asked_from: dict[NodeId, Slot] = {}  # the first slot of each peer's last Fetch
         self.snapshot_until_ms = _NEVER  # after a snapshot offer, no entries are fetched until then
@@ -188,12 +188,12 @@ class Learner(Acceptor):
         """Return how long to wait for a reply: a multiple of recent response times, and longer after each repeat."""
         bounds = self.bounds
         backoff_ms = min(bounds.retransmit_ms << min(self.fetch_repeats, _BACKOFF_STEPS_MAX), bounds.fetch_backoff_ms)
-        return max(backoff_ms, min(3 * self.answer_took_ms, bounds.fetch_timeout_ms))
+        return max(backoff_ms, min(3 * self.fetch_response_ms, bounds.fetch_timeout_ms))
 
     def record_fetch_reply(self) -> None:
         """Record a reply that advanced the log, so that the next Fetch may be sent at once."""
         if self.fetch_sent_ms != _NEVER:
-            self.answer_took_ms = max(self.now - self.fetch_began_ms, self.answer_took_ms * 3 // 4)
+            self.fetch_response_ms = max(self.now - self.fetch_began_ms, self.fetch_response_ms * 3 // 4)
         self.fetch_from = NO_NODE
         self.reset_fetch()
 
@@ -320,7 +320,7 @@ class Learner(Acceptor):
         self.last_applied_state = AppliedState(slot, membership, origin_applied)
         self.reset_fetch()
         if sender != NO_NODE:  # the sender retains the later entries, which others may not, so allow it as long as for a snapshot
-            self.answer_took_ms = max(self.answer_took_ms, self.bounds.snapshot_wait_ms // 3)
+            self.fetch_response_ms = max(self.fetch_response_ms, self.bounds.snapshot_wait_ms // 3)
             self.supplier = sender
             self.fetch(sender)
         self.must_save = True

@@ -11,7 +11,7 @@ class PeerProgress:
 
     __slots__ = (
         "backoff_ms", "chosen", "contact_ms", "furthest", "has_waiters", "held", "incarnation", "leader_vote_sent", "read_round",
-        "timed", "took_ms", "vote_timed", "vote_took_ms", "voted", "waiting_since_ms",
+        "timed", "response_ms", "vote_timed", "vote_response_ms", "voted", "waiting_since_ms",
     )  # fmt: skip
 
     def __init__(self, now_ms: int) -> None:
@@ -21,7 +21,7 @@ class PeerProgress:
         self.held = NO_SLOT  # the follower holds everything up to this slot, though perhaps not durably yet
         self.read_round = 0
         self.voted = NO_SLOT  # the follower's disk has everything up to this slot
-        self.vote_took_ms = 0  # a decaying maximum of its recent write times, including the round trip
+        self.vote_response_ms = 0  # a decaying maximum of its recent write times, including the round trip
         self.has_waiters = True  # the follower has clients waiting for chosen entries, as far as the leader knows
         self.waiting_since_ms = now_ms  # start of the retransmission timer: the last send, retransmission or progress
         self.reset_timing()
@@ -32,7 +32,7 @@ class PeerProgress:
         self.leader_vote_sent = NO_SLOT  # the leader's own votes up to this slot are sent once they are durable
         self.backoff_ms = 0  # grows with each retransmission that has no effect
         self.timed: tuple[Slot, int] | None = None  # a slot and its send time, for measuring the response time
-        self.took_ms = 0  # a decaying maximum of recent response times; a reply may precede the follower's write
+        self.response_ms = 0  # a decaying maximum of recent response times; a reply may precede the follower's write
         self.vote_timed: tuple[Slot, int] | None = None  # the same as `timed`, for measuring the time until its vote
 
     def record_sent(self, upto: Slot, now_ms: int) -> None:
@@ -47,7 +47,7 @@ class PeerProgress:
         """Record that the follower's disk has everything up to `last`."""
         self.voted = max(self.voted, last)
         if self.vote_timed is not None and self.vote_timed[0] <= self.voted:
-            self.vote_took_ms = max(now_ms - self.vote_timed[1], self.vote_took_ms * 3 // 4)
+            self.vote_response_ms = max(now_ms - self.vote_timed[1], self.vote_response_ms * 3 // 4)
             self.vote_timed = None
 
     def record_reply(self, now_ms: int) -> None:
@@ -59,5 +59,5 @@ class PeerProgress:
         self.waiting_since_ms = now_ms
         self.backoff_ms = 0
         if self.timed is not None and self.timed[0] <= furthest:
-            self.took_ms = max(now_ms - self.timed[1], self.took_ms * 3 // 4)
+            self.response_ms = max(now_ms - self.timed[1], self.response_ms * 3 // 4)
             self.timed = None

@@ -27,12 +27,12 @@ ReadRequest = tuple[NodeId, int]  # the requesting node and its context
 class ReadRound:
     """One quorum round and the barriers it serves."""
 
-    __slots__ = ("asks", "number", "slot", "started_ms")
+    __slots__ = ("requests", "number", "slot", "started_ms")
 
-    def __init__(self, number: int, slot: Slot, asks: list[ReadRequest], started_ms: int) -> None:
+    def __init__(self, number: int, slot: Slot, requests: list[ReadRequest], started_ms: int) -> None:
         self.number = number
         self.slot = slot
-        self.asks = asks
+        self.requests = requests
         self.started_ms = started_ms
 
 
@@ -61,7 +61,7 @@ class ReadBarriers(Leader):
             self.asked[context] = self.now + self.bounds.barrier_timeout_ms
             self.send(self.leader, ReadIndex(context))
 
-    def on_read_grant(self, sender: NodeId, incarnation: Incarnation, message: ReadIndexReply) -> None:
+    def on_read_index_reply(self, sender: NodeId, incarnation: Incarnation, message: ReadIndexReply) -> None:
         """Complete a barrier with the leader's reply."""
         if self.asked.pop(message.context, None) is not None:
             self.reads_done.append((message.context, Slot(message.slot)))
@@ -72,29 +72,29 @@ class ReadBarriers(Leader):
 
     # --- serving ----------------------------------------------------------------------------------------------------------------
 
-    def on_read_ask(self, sender: NodeId, incarnation: Incarnation, message: ReadIndex) -> None:
+    def on_read_index(self, sender: NodeId, incarnation: Incarnation, message: ReadIndex) -> None:
         """Queue a follower's barrier, or reject it if this node is not the leader."""
         if self.lead is None:
             self.send(sender, ReadIndexReply(message.context, REFUSED))
         else:
             self.queue_read(sender, message.context)
 
-    def queue_read(self, asker: NodeId, context: int) -> None:
+    def queue_read(self, requester: NodeId, context: int) -> None:
         """Queue a barrier for the next round, or reject it if the queue is full."""
         if len(self.waiting) >= self.bounds.read_waiting:
-            self.answer([(asker, context)], REFUSED)
+            self.answer([(requester, context)], REFUSED)
             return
         if not self.waiting:
             self.waiting_since_ms = self.now
-        self.waiting.append((asker, context))
+        self.waiting.append((requester, context))
 
-    def answer(self, asks: list[ReadRequest], slot: Slot) -> None:
+    def answer(self, requests: list[ReadRequest], slot: Slot) -> None:
         """Answer barriers with `slot`, locally or by message."""
-        for asker, context in asks:
-            if asker == self.node:
+        for requester, context in requests:
+            if requester == self.node:
                 self.reads_done.append((context, slot))
             else:
-                self.send(asker, ReadIndexReply(context, slot))
+                self.send(requester, ReadIndexReply(context, slot))
 
     def may_serve_reads(self, lead: Leadership) -> bool:
         """Return whether the leader's first own entry is chosen. No read is served before that (safety rule 8)."""
@@ -124,7 +124,7 @@ class ReadBarriers(Leader):
         rounds = self.rounds
         while rounds and self.is_confirmed(lead, rounds[0].number):
             done = rounds.popleft()
-            self.answer(done.asks, done.slot)
+            self.answer(done.requests, done.slot)
 
     def is_confirmed(self, lead: Leadership, number: int) -> bool:
         """Return whether a quorum, including the leader, has replied to this round or a later one at this ballot."""
@@ -139,7 +139,7 @@ class ReadBarriers(Leader):
 
     def fail_reads(self, lead: Leadership) -> None:
         for round_ in self.rounds:
-            self.answer(round_.asks, REFUSED)
+            self.answer(round_.requests, REFUSED)
         self.answer(self.waiting, REFUSED)
         self.rounds.clear()
         self.waiting = []
@@ -148,7 +148,7 @@ class ReadBarriers(Leader):
         """Fail the barriers that have timed out."""
         late = self.now - self.bounds.barrier_timeout_ms
         while self.rounds and self.rounds[0].started_ms <= late:
-            self.answer(self.rounds.popleft().asks, REFUSED)
+            self.answer(self.rounds.popleft().requests, REFUSED)
         if self.waiting and self.waiting_since_ms <= late:
             self.answer(self.waiting, REFUSED)
             self.waiting = []

@@ -62,7 +62,7 @@ class DirectBuffer(threading.local):
         return memory
 
 
-def fits(offset: int, size_bytes: int) -> bool:
+def fits_journal(offset: int, size_bytes: int) -> bool:
     """Return whether a journal write is aligned and small enough for direct I/O."""
     return not (offset | size_bytes) % JOURNAL_SECTOR_BYTES and 0 < size_bytes <= DIRECT_WRITE_BYTES_MAX
 

@@ -209,7 +209,7 @@ class HostFile:
         self._disk.raise_if_failed(self.path)
         size_bytes = sum(map(len, chunks))
         try:
-            is_direct = direct_io.fits(offset, size_bytes) or self._is_bulk(offset, size_bytes)
+            is_direct = direct_io.fits_journal(offset, size_bytes) or self._is_bulk(offset, size_bytes)
             written = self._write_direct(self._disk.calls.write_sync, offset, chunks, size_bytes) if is_direct else direct_io.NONE
             if written == direct_io.NONE:
                 written = self._disk.calls.write_sync(self._descriptor, chunks, offset)

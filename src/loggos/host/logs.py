@@ -35,7 +35,7 @@ class EventLog:
 
     def __init__(self, path: Path | None, node: int | None, stderr: IO[str] | None = None) -> None:
         self._path = path
-        self._by = "" if node is None else f"node={node} "
+        self._node_field = "" if node is None else f"node={node} "
         self._stderr = stderr if stderr is not None else sys.stderr
         self._file: IO[str] | None = None
         self._bytes_max = LOG_FILE_BYTES_MAX
@@ -43,7 +43,7 @@ class EventLog:
     def __call__(self, event: str, **fields: Any) -> None:
         now = datetime.now(UTC).isoformat(timespec="milliseconds")
         rest = " ".join(f"{key}={format_value(value)}" for key, value in fields.items())
-        line = f"{now} {self._by}{event}{': ' if rest else ''}{rest}\n"
+        line = f"{now} {self._node_field}{event}{': ' if rest else ''}{rest}\n"
         self._write(line)
 
     def _write(self, line: str) -> None:
@@ -75,20 +75,20 @@ class EventLog:
 class _TokenBucket:
     """The rate limit for one kind of log line."""
 
-    __slots__ = ("at_s", "left", "left_out")
+    __slots__ = ("at_s", "tokens", "dropped")
 
     def __init__(self, now_s: float) -> None:
-        self.left = float(LOG_EVENTS_BURST)
+        self.tokens = float(LOG_EVENTS_BURST)
         self.at_s = now_s
-        self.left_out = 0
+        self.dropped = 0
 
     def take(self, now_s: float) -> bool:
-        self.left = min(self.left + (now_s - self.at_s) * LOG_EVENTS_PER_S, LOG_EVENTS_BURST)
+        self.tokens = min(self.tokens + (now_s - self.at_s) * LOG_EVENTS_PER_S, LOG_EVENTS_BURST)
         self.at_s = now_s
-        if self.left < 1:
-            self.left_out += 1
+        if self.tokens < 1:
+            self.dropped += 1
             return False
-        self.left -= 1
+        self.tokens -= 1
         return True
 
 
@@ -122,9 +122,9 @@ class EventHandler(logging.Handler):
             fields.update(by=record.name, level=record.levelname.lower(), message=record.getMessage())
         if record.exc_info and record.exc_info[1] is not None:
             fields["error"] = f"{type(record.exc_info[1]).__name__}: {record.exc_info[1]}"
-        if bucket.left_out:
-            fields["left_out"] = bucket.left_out
-            bucket.left_out = 0
+        if bucket.dropped:
+            fields["left_out"] = bucket.dropped
+            bucket.dropped = 0
         self._log(kind if is_event else "logged", **fields)
 
 

@@ -25,7 +25,7 @@ SWITCH_INTERVAL_S: Final = 0.0005  # how soon a thread regains the GIL after a s
 _YOUNG_THRESHOLD: Final = 50_000  # allocations between young collections
 _MIDDLE_THRESHOLD: Final = 4  # young collections between middle ones, which scan the survivors: 50 ms at most
 _FULL_THRESHOLD: Final = 1_000_000  # middle collections between full ones: in effect never
-_BRIEF_THRESHOLDS: Final = (5_000, 2, 200)
+_SHORT_PAUSE_THRESHOLDS: Final = (5_000, 2, 200)
 
 
 def new_loop(prefer_uvloop: bool = True) -> asyncio.AbstractEventLoop:
@@ -56,7 +56,7 @@ def shorten_gc_pauses() -> None:
     to 130 ms, every few seconds under load.
     """
     gc.freeze()
-    gc.set_threshold(*_BRIEF_THRESHOLDS)
+    gc.set_threshold(*_SHORT_PAUSE_THRESHOLDS)
 
 
 def tune_malloc() -> None:

@@ -16,13 +16,13 @@ from contextlib import suppress
 from typing import Final
 
 SLICE_NS: Final = 100_000  # the shortest that Linux allows
-_SET: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}  # sched_setattr, which Python does not wrap
+_SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}  # sched_setattr, which Python does not wrap
 _ATTRIBUTES: Final = struct.Struct("=IIQiIQQQII")  # size, policy, flags, nice, priority, slice; the rest is for other policies
 
 
 def request_short_time_slices() -> None:
     """Request the short slice. This works from Linux 6.12 on; older kernels ignore it, and other platforms are skipped."""
-    call = _SET.get(platform.machine())
+    call = _SCHED_SETATTR.get(platform.machine())
     if sys.platform.startswith("linux") and call is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
         nice = os.getpriority(os.PRIO_PROCESS, 0)
         wanted = _ATTRIBUTES.pack(_ATTRIBUTES.size, os.SCHED_OTHER, 0, nice, 0, SLICE_NS, 0, 0, 0, 0)

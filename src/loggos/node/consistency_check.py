@@ -30,12 +30,12 @@ from loggos.node.wire import DIGEST, FULL_DIGEST, FrameType, frame
 PREEMPTED: Final = object()
 
 
-def is_due(before_ms: int, now_ms: int, items: int, least_ms: int = SCRUB_EVERY_MS) -> bool:
+def is_due(before_ms: int, now_ms: int, items: int, interval_ms_min: int = SCRUB_EVERY_MS) -> bool:
     """Return whether a scrub is due after a batch that moved the cluster time from `before_ms` to `now_ms`.
 
     The intervals are powers of two, so nodes whose item counts differ still meet at every slot of the longer interval.
     """
-    every_ms = max(least_ms, 1 << (items * SCRUB_ITEM_MS).bit_length())
+    every_ms = max(interval_ms_min, 1 << (items * SCRUB_ITEM_MS).bit_length())
     return before_ms // every_ms != now_ms // every_ms
 
 
@@ -188,7 +188,7 @@ class ConsistencyChecker:
     def compare(self, stream: DigestStream, slot: Slot, node: NodeId, digest: int) -> Verdict:
         """Record a node's digest. Stop this node if it differs from the majority, and stop writes if there is no majority."""
         verdict = stream.digests.record(slot, node, digest)
-        if verdict is Verdict.WE_DIFFER:
+        if verdict is Verdict.DIVERGED:
             reason = f"this node's state at slot {slot} differs from the majority's by its {stream.name} digest"
             self._replica.fatal(InternalError(f"{reason}: move its data directory aside and restart it"))
         elif verdict is Verdict.SPLIT:

@@ -18,13 +18,13 @@ SLOTS_KEPT: Final = 64  # undecided slots whose votes are kept for slower nodes
 class Verdict(IntEnum):
     """The result of comparing the digests for one slot.
 
-    WE_DIFFER: a majority has another digest, so this node must stop. SPLIT: every voter has reported and no digest has a
+    DIVERGED: a majority has another digest, so this node must stop. SPLIT: every voter has reported and no digest has a
     majority, so writes must stop.
     """
 
     UNDECIDED = 0
     AGREED = 1
-    WE_DIFFER = 2
+    DIVERGED = 2
     SPLIT = 3
 
 
@@ -57,7 +57,7 @@ class DigestVotes:
         best = max(counts, key=lambda digest: counts[digest], default=mine)
         if counts.get(best, 0) > len(self._voters) // 2:
             if best != mine:
-                return Verdict.WE_DIFFER
+                return Verdict.DIVERGED
             self.agreed_slot = max(self.agreed_slot, slot)
             self._votes = {s: v for s, v in self._votes.items() if s > slot or len(v) < len(self._voters)}
             return Verdict.AGREED

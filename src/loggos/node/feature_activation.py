@@ -35,7 +35,7 @@ class ActivatorOwner(ReplicaContext, Protocol):
     def level(self) -> int:
         """The active feature level."""
 
-    def stamp(self) -> Stamps:
+    def next_stamps(self) -> Stamps:
         """Return the stamps for the next batch."""
 
 
@@ -70,4 +70,4 @@ class FeatureActivator:
         engine = self._replica.engine
         is_idle = not replica.outbox.queue and not engine.in_flight()
         if is_idle and engine.can_propose() and not replica.writes_stopped and not replica.space.is_low:
-            engine.propose(encode_batch(replica.stamp(), ()))
+            engine.propose(encode_batch(replica.next_stamps(), ()))

@@ -41,9 +41,9 @@ def check_level_known(level: int, known: range, what: str) -> None:
     raise ConfigError(f"{what} has feature level {level}, but this release supports {format_levels(known)}: {hint}")
 
 
-def level_not_active_error(what: str, needed: int, in_force: int) -> NotReadyError:
+def level_not_active_error(what: str, needed: int, active_level: int) -> NotReadyError:
     """Return the error for a proposal that needs a feature level which is not active yet."""
-    reason = f"feature level {needed}, but level {in_force} is active"
+    reason = f"feature level {needed}, but level {active_level} is active"
     return NotReadyError(f"{what} requires {reason}: it can be used once all nodes run this release")
 
 
@@ -64,17 +64,17 @@ class ClusterLevels:
         """Forget a disconnected node's levels, because it may return with another release."""
         self.update(node, NO_LEVELS)
 
-    def next(self, in_force: int) -> int:
+    def next(self, active_level: int) -> int:
         """Return the level to stamp on the next batch: the newest that all nodes support.
 
-        It stays at `in_force` while any node is disconnected, or does not support that level and so may have to be rolled back.
+        It stays at `active_level` while any node is disconnected, or does not support that level and so may have to be rolled back.
         """
-        if in_force != self._cached_for:
-            self._recompute(in_force)
+        if active_level != self._cached_for:
+            self._recompute(active_level)
         return self._cached_level
 
-    def _recompute(self, in_force: int) -> None:
-        oldest = in_force or self._known[0]
+    def _recompute(self, active_level: int) -> None:
+        oldest = active_level or self._known[0]
         all_ranges = (self._known, *self._others.values())
-        self._cached_for = in_force
+        self._cached_for = active_level
         self._cached_level = min(known[-1] for known in all_ranges) if all(oldest in known for known in all_ranges) else oldest

@@ -43,8 +43,8 @@ class GroupCommit:
         self._loop = loop
         self._wake = wake
         self._proposed_s = 0.0  # when the last slot was proposed
-        self._proposed_runs = 0  # the number of runs in that slot; 0 once it is chosen
-        self._awaited_runs = 0  # the number of runs that the next slot waits for
+        self._proposed_commands = 0  # the number of runs in that slot; 0 once it is chosen
+        self._awaited_commands = 0  # the number of runs that the next slot waits for
         self._awaited_until_s = 0.0
         self._has_waited = False  # the next slot has waited for the writers of the last one
         self._skips_left = 0  # this many slots skip the wait
@@ -54,19 +54,19 @@ class GroupCommit:
     def record_proposal(self) -> None:
         """Record that the leader is about to propose the queued commands, or as many as fit in one slot."""
         self._proposed_s = self._clock.monotonic()
-        self._proposed_runs = self._outbox.queue_runs
+        self._proposed_commands = self._outbox.queue_commands
 
     def check_chosen(self) -> None:
         """If the last slot has been chosen, start waiting for the writers that were in it or queued behind it."""
-        if not self._proposed_runs or self._engine.in_flight():
+        if not self._proposed_commands or self._engine.in_flight():
             return
         if self._skips_left:
             self._skips_left -= 1
-            self._awaited_runs = 0
+            self._awaited_commands = 0
         else:
-            self._awaited_runs = int(GROUP_COMMIT_WAIT_SHARE * (self._proposed_runs + self._outbox.queue_runs))
+            self._awaited_commands = int(GROUP_COMMIT_WAIT_SHARE * (self._proposed_commands + self._outbox.queue_commands))
         self._awaited_until_s = self._clock.monotonic() + GROUP_COMMIT_WAIT_MS / 1000
-        self._proposed_runs = 0
+        self._proposed_commands = 0
         self._has_waited = False
 
     def should_propose(self) -> bool:
@@ -81,7 +81,7 @@ class GroupCommit:
             if not is_late:
                 self._set_timer(EARLY_SLOT_MS)
             return is_late
-        if self._outbox.queue_runs < self._awaited_runs and now < self._awaited_until_s:
+        if self._outbox.queue_commands < self._awaited_commands and now < self._awaited_until_s:
             self._has_waited = True
             self._set_timer(GROUP_COMMIT_WAIT_MS)
             return False
@@ -92,7 +92,7 @@ class GroupCommit:
     def _adjust_backoff(self) -> None:
         """Wait less often if fewer than half of the writers returned: the others are too far away, or gone."""
         self._has_waited = False
-        if 2 * self._outbox.queue_runs >= self._awaited_runs:
+        if 2 * self._outbox.queue_commands >= self._awaited_commands:
             self._skip_backoff = 0
         else:
             self._skips_left = self._skip_backoff = min(2 * self._skip_backoff + 1, GROUP_COMMIT_SKIPS_MAX)

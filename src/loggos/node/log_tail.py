@@ -42,7 +42,7 @@ class LogTail:
         self._pins.pop(node, None)
         self.pinned = min(self._pins.values()) if self._pins else None
 
-    def is_near(self, slot: Slot) -> bool:
+    def is_retained(self, slot: Slot) -> bool:
         """Return whether everything above `slot` will stay in memory for a while even without a pin."""
         if not self._ends or slot >= self._ends[-1][0]:
             return True
@@ -55,7 +55,7 @@ class LogTail:
         self._ends.clear()
         self._forgotten_bytes = self._total_bytes
 
-    def compactable(self) -> Slot:
+    def drop_oldest(self) -> Slot:
         """Drop the oldest entries beyond the limit, and return the highest slot dropped by this call, or 0."""
         forgotten = Slot(0)
         while self._total_bytes - self._forgotten_bytes > self._bytes_max and self._ends:

@@ -184,21 +184,23 @@ class ClusterMember:
 
     def _mark_lost(self) -> None:
         """Report in the hello that this node has lost the promises of its earlier incarnations."""
-        self.mesh.hello = msgspec.structs.replace(self.mesh.hello, standing=BootstrapState.LOST)
+        self.mesh.hello = msgspec.structs.replace(self.mesh.hello, bootstrap_state=BootstrapState.LOST)
 
     def _peer_port(self) -> int:
         return self.config.peer_addresses()[self.config.node][1]
 
-    def _hello(self, standing: BootstrapState, incarnation: int, cluster_id: int) -> Hello:
+    def _hello(self, bootstrap_state: BootstrapState, incarnation: int, cluster_id: int) -> Hello:
         cluster = self.config.cluster
         voters = [int(n) for n in self._voters]
-        return Hello(PROTOCOL, cluster, self.config.id, incarnation, standing, voters, cluster_id, self.config.client_address)
+        return Hello(
+            PROTOCOL, cluster, self.config.id, incarnation, bootstrap_state, voters, cluster_id, self.config.client_address
+        )
 
     def _hello_of(self, found: _DataDirectory) -> Hello:
-        standing = BootstrapState.ESTABLISHED
+        bootstrap_state = BootstrapState.ESTABLISHED
         if self._is_fresh(found):
-            standing = BootstrapState.FRESH if found.reader is None else BootstrapState.RECOVERED
-        return self._hello(standing, found.identity.incarnation, found.identity.cluster_id)
+            bootstrap_state = BootstrapState.FRESH if found.reader is None else BootstrapState.RECOVERED
+        return self._hello(bootstrap_state, found.identity.incarnation, found.identity.cluster_id)
 
     def _is_fresh(self, found: _DataDirectory) -> bool:
         """Return whether this is an initial voter that has not promised or accepted anything."""
@@ -294,13 +296,15 @@ class ClusterMember:
     def _bootstrap_status(self) -> dict[str, Any]:
         """Return log fields that name the voters this node is waiting for, or what the voters disagree on."""
         missing = [int(n) for n in self._voters if n != self.config.node and n not in self._hellos]
-        lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.standing == BootstrapState.LOST]
+        lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.bootstrap_state == BootstrapState.LOST]
         awaited: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
         if not missing and not lost:
-            named = ", ".join(
+            cluster_ids = ", ".join(
                 f"node {n} has {hello.cluster_id:x}" for n, hello in sorted(self._hellos.items()) if hello.cluster_id
             )
-            awaited["why"] = f"no majority of the {len(self._voters)} voters has the same cluster id: {named or 'none has one'}"
+            awaited["why"] = (
+                f"no majority of the {len(self._voters)} voters has the same cluster id: {cluster_ids or 'none has one'}"
+            )
         if not missing:
             awaited["mend"] = DATA_LOSS_HINT
         return awaited
@@ -312,28 +316,28 @@ class ClusterMember:
         """
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
         connected = [hello for hello in others if hello is not None]
-        states = [hello.standing for hello in connected]
-        named = Counter([hello.cluster_id for hello in connected if hello.cluster_id])
-        is_lost = self.mesh.hello.standing == BootstrapState.LOST
+        states = [hello.bootstrap_state for hello in connected]
+        cluster_ids = Counter([hello.cluster_id for hello in connected if hello.cluster_id])
+        is_lost = self.mesh.hello.bootstrap_state == BootstrapState.LOST
         is_learner = self.config.node not in self._voters
         if is_lost or is_learner or BootstrapState.ESTABLISHED in states:
-            majority = [cluster_id for cluster_id, voters in named.items() if 2 * voters > len(self._voters)]
+            majority = [cluster_id for cluster_id, voters in cluster_ids.items() if 2 * voters > len(self._voters)]
             return self._identity(self._fresh_incarnation(), majority[0]) if majority else None
-        if len(connected) < len(others) or len(named) > 1 or BootstrapState.LOST in states:
+        if len(connected) < len(others) or len(cluster_ids) > 1 or BootstrapState.LOST in states:
             return None
         begins_with_state = BootstrapState.RECOVERED in states
         if not begins_with_state and not self.may_start_empty:
             raise ConfigError(NOTHING_TO_REJOIN)
-        if not named and self.config.node == self._voters[0]:
-            named[FIRST_CLUSTER_ID + self.env.entropy.below(1 << CLUSTER_ID_BITS)] = 1
-        if not named:
+        if not cluster_ids and self.config.node == self._voters[0]:
+            cluster_ids[FIRST_CLUSTER_ID + self.env.entropy.below(1 << CLUSTER_ID_BITS)] = 1
+        if not cluster_ids:
             return None
         incarnation = RECOVERED_INCARNATION if begins_with_state else INITIAL_INCARNATION
-        return self._identity(incarnation, next(iter(named)))
+        return self._identity(incarnation, next(iter(cluster_ids)))
 
     def _all_have_identities(self) -> bool:
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
-        return all(hello is not None and hello.standing in HAVE_IDENTITIES for hello in others)
+        return all(hello is not None and hello.bootstrap_state in HAVE_IDENTITIES for hello in others)
 
     # --- running -------------------------------------------------------------------------------------------------------------
 
@@ -411,7 +415,7 @@ class ClusterMember:
 
     def _on_established(self) -> None:
         """Announce that this node may make promises from here on, so that an empty peer does not bootstrap a cluster with it."""
-        self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, standing=BootstrapState.ESTABLISHED))
+        self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, bootstrap_state=BootstrapState.ESTABLISHED))
 
     def _on_recovered(self) -> None:
         """Announce the supported feature levels, once everything chosen before the restart is applied (safety rule 15)."""
@@ -489,7 +493,7 @@ class ClusterMember:
 
     def peer_lost(self, node: NodeId) -> None:
         hello = self._hellos.get(node)
-        if hello is not None and (hello.standing not in HAVE_IDENTITIES or not self.mesh.hello.cluster_id):
+        if hello is not None and (hello.bootstrap_state not in HAVE_IDENTITIES or not self.mesh.hello.cluster_id):
             del self._hellos[node]  # it may return with another identity; during bootstrap only connected peers count
         if self.replica is not None:
             self.replica.peer_lost(node)

@@ -19,7 +19,7 @@ from loggos.base.interfaces import Priority
 from loggos.base.limits import PROPOSALS_BYTES_MAX
 from loggos.node.batch import EPOCHS, EXPIRING, RUN_HEADER, encode_expiring, encode_run
 
-OwnRun = tuple[int, object]  # size, proposer
+OwnCommand = tuple[int, object]  # size, proposer
 _MEMBERS, _OFFSETS = Priority.MEMBERS, Priority.OFFSETS  # compared for every write, and enum lookups are slow
 
 
@@ -34,10 +34,10 @@ class Outbox:
         self.epoch = first_epoch % EPOCHS
         self.queue: list[bytes] = []  # encoded runs by priority; on the leader, also blocks of forwarded runs
         self.queue_bytes = 0
-        self.queue_runs = 0
-        self._owners: list[OwnRun | None] = []  # for each element of the queue; None for forwarded runs
+        self.queue_commands = 0
+        self._owners: list[OwnCommand | None] = []  # for each element of the queue; None for forwarded runs
         self._high_priority = self._low_priority = 0  # counts of MEMBERS at the queue's front and of OFFSETS at its end
-        self._sent_own: deque[OwnRun] = deque()  # this node's sent runs
+        self._sent_own: deque[OwnCommand] = deque()  # this node's sent runs
         self._own_bytes = 0
         self._writable_waiters: list[tuple[int, Callable[[], None]]] = []  # the byte threshold, and the callback
         self.proposer: object = None  # of the run that `is_mine` last matched; None if none was given
@@ -65,7 +65,7 @@ class Outbox:
                 f"node {self._node} has {self._own_bytes} bytes of pending proposals: retry when some are applied"
             )
         self._insert(encode_run(machine, self._node, self.epoch, command), (size, proposer), priority)
-        self.queue_runs += 1
+        self.queue_commands += 1
         self._own_bytes += size
 
     def put_forwarded(self, runs: bytes, count: int) -> bool:
@@ -73,10 +73,10 @@ class Outbox:
         if self.queue_bytes + len(runs) > 4 * self._bytes_max:
             return False
         self._insert(runs, None, Priority.METADATA)
-        self.queue_runs += count
+        self.queue_commands += count
         return True
 
-    def _insert(self, runs: bytes, owner: OwnRun | None, priority: Priority) -> None:
+    def _insert(self, runs: bytes, owner: OwnCommand | None, priority: Priority) -> None:
         at = len(self.queue)
         if priority is _MEMBERS:
             at = self._high_priority
@@ -117,7 +117,7 @@ class Outbox:
             self.queue = []
             self._owners = []
             self.queue_bytes = 0
-            self.queue_runs = 0
+            self.queue_commands = 0
             self._high_priority = self._low_priority = 0
         else:
             size = len(self.queue[0])
@@ -130,7 +130,7 @@ class Outbox:
             owners = self._owners[:count]
             self._owners = self._owners[count:]
             self.queue_bytes -= size
-            self.queue_runs = len(self.queue)  # a lower bound
+            self.queue_commands = len(self.queue)  # a lower bound
             self._high_priority, self._low_priority = (
                 max(0, self._high_priority - count),
                 min(self._low_priority, len(self.queue)),
@@ -168,7 +168,7 @@ class Outbox:
         self.queue = []
         self._owners = []
         self.queue_bytes = 0
-        self.queue_runs = 0
+        self.queue_commands = 0
         self._high_priority = self._low_priority = self._own_bytes = 0
         self._sent_own.clear()
         return True
@@ -178,4 +178,4 @@ class Outbox:
         own = [(runs, owner) for runs, owner in zip(self.queue, self._owners, strict=True) if owner is not None]
         self.queue = [runs for runs, _ in own]
         self._owners = [owner for _, owner in own]
-        self.queue_bytes, self.queue_runs = sum([len(runs) for runs in self.queue]), len(self.queue)
+        self.queue_bytes, self.queue_commands = sum([len(runs) for runs in self.queue]), len(self.queue)

@@ -148,7 +148,7 @@ class PeerLink:
     def send_hello(self) -> None:
         """Send this node's hello, and request the peer's if it is not known."""
         if self.transport is not None:
-            hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, asks=True)
+            hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, requests_hello=True)
             self.post(frame(FrameType.HELLO, encode_hello(hello)))
             self.flush()
 
@@ -287,7 +287,7 @@ class _Inbound(asyncio.Protocol):
             older.abort()
             if not link.redial():
                 link.send_hello()  # the connection is recent but may still be dead; if so, this write provokes a reset
-        elif hello.asks:
+        elif hello.requests_hello:
             link.send_hello()
         link.retry_dial_now()
         self._mesh.owner.peer_hello(node, hello)
@@ -428,8 +428,8 @@ class PeerMesh:
         if theirs and ours and not range(max(theirs[0], ours[0]), min(theirs[-1], ours[-1]) + 1):
             levels = f"the feature levels {format_levels(theirs)}, this node {format_levels(ours)}"
             raise PeerError(f"node {hello.node} supports {levels}: run releases with a level in common")
-        if hello.standing not in tuple(BootstrapState):
-            raise PeerError(f"node {hello.node} reports the unknown bootstrap state {hello.standing}")
+        if hello.bootstrap_state not in tuple(BootstrapState):
+            raise PeerError(f"node {hello.node} reports the unknown bootstrap state {hello.bootstrap_state}")
 
     def log_rejected_peer(self, hello: Hello | None, error: PeerError) -> None:
         """Log a rejected peer, at most once per PEER_REFUSAL_LOG_MS and reason, because such a peer keeps redialling."""

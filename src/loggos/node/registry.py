@@ -215,7 +215,7 @@ class StateMachineRegistry:
         self.slot = slot
         digest = crc32c(payload, self.rolling_digest)
         if payload:
-            marks = self._apply_runs(payload)
+            marks = self._apply_commands(payload)
             marks.append(self.index)
             digest = crc32c(array("q", marks).tobytes(), digest)
             for listener in self.listeners.values():
@@ -231,7 +231,7 @@ class StateMachineRegistry:
             self._activate_machines(level)
         return Stamps(wall_ms, max(cluster_ms, before.cluster_ms), max(level, before.level))
 
-    def _apply_runs(self, payload: bytes) -> list[int]:
+    def _apply_commands(self, payload: bytes) -> list[int]:
         """Apply each run of a batch, and return the marks of all operations. It is one loop because it is the hottest path."""
         is_mine = self.is_mine
         stamps = self.stamps
@@ -254,7 +254,7 @@ class StateMachineRegistry:
                     self.notify_fast_outcome(machine_id, index, result)
                     known_id = NO_MACHINE  # after a callback, the listener may need every command
                     continue
-            batch_marks += self._apply_run(machine_id, payload[at:end], mine)
+            batch_marks += self._apply_command(machine_id, payload[at:end], mine)
             known_id = NO_MACHINE
         return batch_marks
 
@@ -271,7 +271,7 @@ class StateMachineRegistry:
         if listener is not None:
             listener.applied_fast(index, result)
 
-    def _apply_run(self, machine_id: int, command: bytes, mine: bool) -> list[int]:
+    def _apply_command(self, machine_id: int, command: bytes, mine: bool) -> list[int]:
         """Apply one command, notify its listeners, and return the marks of its operations."""
         machine = self.machines.get(machine_id)
         listener = self.listeners.get(machine_id)
@@ -291,7 +291,7 @@ class StateMachineRegistry:
         """Apply a command with a deadline, or notify its proposer if the deadline has passed."""
         machine_id, until_ms, command = decode_expiring(command)
         if self.stamps.cluster_ms <= until_ms:
-            return self._apply_run(machine_id, command, mine)
+            return self._apply_command(machine_id, command, mine)
         for listener in flatten_listeners(self.listeners.get(machine_id)) if mine else ():
             if isinstance(listener, ExpiryListener):
                 listener.on_expired(command)

@@ -98,7 +98,7 @@ class Replica:
         self.tail = LogTail(sizes.log_tail_bytes)
         self.snapshots = self.make_snapshot_manager(journal, snapshots, sizes.snapshot_journal_bytes)
         self.leader_tracker = LeaderTracker(self)
-        self._found_chosen = self.leader_tracker.status.chosen  # the chosen prefix that was found on disk
+        self._chosen_at_start = self.leader_tracker.status.chosen  # the chosen prefix that was found on disk
         self._has_recovered = False  # whether that prefix has been applied
         self._level = NO_LEVEL  # the feature level that was last logged
         self._ticking = self._turn_scheduled = False
@@ -183,7 +183,7 @@ class Replica:
         self.barriers.expire(now)
         self.snapshots.tick()
         self.consistency.tick(now)
-        if not self._has_recovered and self.registry.slot >= self._found_chosen:
+        if not self._has_recovered and self.registry.slot >= self._chosen_at_start:
             self._has_recovered = True
             self._on_recovered()
         if self.log_level_change() and self.registry.level_has_risen:
@@ -311,7 +311,7 @@ class Replica:
         """Record a peer's incarnation, feature levels and disk space."""
         if self.stopped:
             return
-        if hello.standing in HAVE_IDENTITIES:
+        if hello.bootstrap_state in HAVE_IDENTITIES:
             self.engine.admit(node, Incarnation(hello.incarnation))
         self.levels.update(node, hello.known_levels)
         if node in self.engine.membership.voters:
@@ -399,7 +399,7 @@ class Replica:
         if leader == self.node:
             while self.outbox.queue and self._group_commit.should_propose():
                 self._group_commit.record_proposal()
-                taken = self.engine.propose(encode_batch(self.stamp(), self.outbox.take(BATCH_BYTES_MAX)))
+                taken = self.engine.propose(encode_batch(self.next_stamps(), self.outbox.take(BATCH_BYTES_MAX)))
                 assert taken, "the engine rejected a batch although can_propose() was True"
         elif self.mesh.is_writable(leader):
             self.engine.set_has_waiters(True)  # at once, so that a heartbeat reply after this frame does not report the opposite
@@ -407,7 +407,7 @@ class Replica:
                 runs = self.outbox.take(BATCH_BYTES_MAX)
                 self.mesh.post(leader, frame(FrameType.FORWARD, EPOCH.pack(self.outbox.epoch), *runs))
 
-    def stamp(self) -> Stamps:
+    def next_stamps(self) -> Stamps:
         """Return the stamps for the next batch: the cluster time and a level that all nodes support (safety rules 14, 15)."""
         return Stamps(self.env.clock.wall_ms(), self.cluster_ms, self.levels.next(self.registry.stamps.level))
 
@@ -492,7 +492,7 @@ class Replica:
             self.tail.applied(entry.slot, len(entry.payload))
             self.consistency.applied(entry.slot, before_ms)
         self.engine.applied(registry.slot)
-        compactable = self.tail.compactable()
+        compactable = self.tail.drop_oldest()
         if compactable:
             self.engine.compact(compactable)
 

@@ -77,12 +77,12 @@ class Hello(msgspec.Struct, frozen=True):
     cluster: str = msgspec.field(name="cell")
     node: int
     incarnation: int  # 0 while EMPTY
-    standing: int
+    bootstrap_state: int = msgspec.field(name="standing")  # a BootstrapState
     voters: list[int]
     cluster_id: int = msgspec.field(name="founding")  # see storage/identity.py; 0 while EMPTY or LOST
     client: str = ""  # its address for ZooKeeper clients, for cluster status; "" if unknown
     levels: tuple[int, int] = (0, 0)  # its oldest and newest feature level; zeros until it has recovered
-    asks: bool = False  # it lacks the receiver's hello, and requests it
+    requests_hello: bool = msgspec.field(default=False, name="asks")  # the sender lacks the receiver's hello
     has_space: bool = msgspec.field(default=True, name="has_room")  # more than the reserve is free (disk_space.py)
 
     @property

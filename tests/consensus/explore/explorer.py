@@ -141,7 +141,7 @@ def lead_key(lead: Leadership | None) -> Any:
         return None
     votes = tuple(sorted(lead.votes.items()))
     told = tuple((node, peer.voted, peer.leader_vote_sent) for node, peer in lead.peers.items())
-    return lead.ballot, lead.next, lead.max_seen, lead.own_slot, votes, lead.voted, told, campaign_key(lead.campaign)
+    return lead.ballot, lead.next, lead.highest_accepted, lead.opening_slot, votes, lead.voted, told, campaign_key(lead.campaign)
 
 
 def member_key(member: Member_, catching_up: bool) -> Any:
@@ -154,7 +154,7 @@ def member_key(member: Member_, catching_up: bool) -> Any:
         log.chosen, tuple(sorted(log.entries.values())), engine.origin_applied, fetching,
         following, engine.held_here, engine.held_by_leader, engine.waiting_promise,
         campaign_key(engine.campaign), lead_key(engine.lead),
-        tuple((p.number - engine.number, p.promise, p.ballot, p.votes, p.held, p.chosen) for p in engine.persists),
+        tuple((p.number - engine.number, p.promise, p.ballot, p.votes, p.held, p.chosen) for p in engine.pending_writes),
         tuple((r.number - engine.number, r.hard_state, r.entries, r.messages_after) for r in member.writes),
         member.disk.hard_state, member.disk.entries,
     )  # fmt: skip

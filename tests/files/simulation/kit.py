@@ -38,7 +38,7 @@ class SmallFiles(FilesNodeService):
     KEEPER = BlockReconciler
 
     @classmethod
-    def parts(cls, context):
+    def create_service(cls, context):
         files = cls.SERVICE(context, "root")
         return files, cls.KEEPER(files)
 

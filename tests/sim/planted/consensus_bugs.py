@@ -17,7 +17,7 @@ class SkipsGaps(Paxos):
     def close_open_slots(self, lead: Leadership) -> None:
         campaign = lead.campaign
         if campaign is not None:
-            upto = min(lead.max_seen, self.window_end())
+            upto = min(lead.highest_accepted, self.window_end())
             known = [Slot(slot) for slot in range(lead.next, upto + 1) if slot in campaign.best]
             for slot in known:
                 if self.promise_count(campaign, slot) >= self.quorum:

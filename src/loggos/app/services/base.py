@@ -40,7 +40,7 @@ class ServiceContext:
 
     - `members`: the registrations of the data processes.
     - `client_addresses`: returns each node's ZooKeeper address, as far as it is known.
-    - `has_ended`: returns whether a node's control process has exited, as far as this node can detect.
+    - `is_process_down`: returns whether a node's control process has exited, as far as this node can detect.
     - `crash_loop`: returns why the node's data process keeps exiting, or "" if it does not.
     """
 
@@ -51,7 +51,7 @@ class ServiceContext:
     limits: ConnectionLimits
     members: MembersStateMachine
     client_addresses: Callable[[], dict[NodeId, str]]
-    has_ended: Callable[[NodeId], bool]
+    is_process_down: Callable[[NodeId], bool]
     crash_loop: Callable[[], str] = str
 
 
@@ -112,14 +112,14 @@ class DataServiceContext:
     shutdown: AsyncExitStack
     connections_max: int
 
-    async def propose(self, command: Command, *, urgency: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
+    async def propose(self, command: Command, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
         """Propose a command to the service's state machine, and return its outcome, or None if the outcome is unknown.
 
         Raises OverloadedError or NotReadyError if nothing was proposed.
         """
         done: asyncio.Future[Outcome | None] = self.env.loop.create_future()
         answer = lambda outcome: None if done.done() else done.set_result(outcome)
-        self.log.propose(self.machine.ID, command.encoded(), answer, priority=urgency, until_ms=until_ms)
+        self.log.propose(self.machine.ID, command.encoded(), answer, priority=priority, until_ms=until_ms)
         return await done
 
     def address(self, protocol: str, port: int) -> Address:

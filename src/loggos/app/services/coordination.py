@@ -25,7 +25,7 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
     The version that monitoring tools read is the ZooKeeper release whose protocol is served, followed by the Loggos release. The
     build date is that of the Loggos release.
     """
-    shown = (
+    configuration = (
         ("clientPort", str(config.ports.zookeeper)),
         ("dataDir", config.data),
         ("tickTime", str(config.coordination.tick_ms)),
@@ -43,7 +43,7 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
         version=f"{ZOOKEEPER_VERSION}-loggos-{__version__}",
         built_on=f"{__released__} 00:00 UTC",
         environment=(("loggos.version", __version__), ("host.name", config.host)),
-        configuration=shown,
+        configuration=configuration,
         standalone=len(config.peer_addresses()) == 1,
         observer=str(config.id) in config.learners,
     )

@@ -36,9 +36,9 @@ class FilesNodeService(DataService):
     def attach(self, replica: Replica) -> None:
         machine = cast(FilesStateMachine, self.machine)
         replica.subscribe(FILES, SnapshotTrigger(self.context.env.loop, machine, replica.snapshots.creator.request))
-        unreferred = machine.tree.deleted
-        sweep = lambda changed, cluster_ms: ([SweepDeleted()] if len(unreferred) else [], None)
-        self._controller = Controller(self.context.env, replica, FILES, (unreferred,), sweep)
+        deleted = machine.tree.deleted
+        sweep = lambda changed, cluster_ms: ([SweepDeleted()] if len(deleted) else [], None)
+        self._controller = Controller(self.context.env, replica, FILES, (deleted,), sweep)
 
     async def stop(self) -> None:
         self._controller.stop()
@@ -65,7 +65,7 @@ class FilesNodeService(DataService):
         import loggos.files.webhdfs.server  # noqa: F401
 
     @classmethod
-    def parts(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
+    def create_service(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
         """Create the file service and its block reconciler. Tests override this to plant bugs."""
         from loggos.files.maintenance.reconciler import BlockReconciler
         from loggos.files.service import FileService
@@ -79,14 +79,20 @@ class FilesNodeService(DataService):
         from loggos.files.metrics import METRICS, FilesMetrics
         from loggos.files.webhdfs.server import WebHdfsServer
 
-        files, reconciler = cls.parts(context)
+        files, reconciler = cls.create_service(context)
         await files.block_store.open()
         listener = WebHdfsServer(files, context.connections_max)
         context.metrics.add(METRICS, lambda: FilesMetrics(files, reconciler, listener))
         host, network = context.config.host, context.env.network
         web = await network.listen(host, context.section.port, listener.connection)
         blocks = await network.listen(host, context.section.block_port, files.peers.accept)
-        upkeep = reconciler.join(), reconciler.run(), scrubber.scrub(files), compaction.repack(files), trash.run_emptier(files)
-        for work in (*upkeep, listener.close_idle_connections()):
+        maintenance = (
+            reconciler.join(),
+            reconciler.run(),
+            scrubber.scrub(files),
+            compaction.repack(files),
+            trash.run_emptier(files),
+        )
+        for work in (*maintenance, listener.close_idle_connections()):
             context.env.spawner.spawn(work, "files")
         return context.address(WEBHDFS, web.port), context.address(BLOCKS, blocks.port)

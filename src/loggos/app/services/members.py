@@ -22,7 +22,7 @@ class MembersNodeService(NodeService):
 
     def attach(self, replica: Replica) -> None:
         self.failure_detector = FailureDetector(
-            self._context.env, replica, self._context.members, self._context.config.node, self._context.has_ended
+            self._context.env, replica, self._context.members, self._context.config.node, self._context.is_process_down
         )
 
     def status(self) -> dict[str, Any]:

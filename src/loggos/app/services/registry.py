@@ -28,10 +28,10 @@ def local_sections(
     `advertised` is the host at which clients reach the node. By default it is the address to which they connected.
     """
     found = {service.NAME: (service, service.local_section(first_port)) for service in services}
-    there = {name: (service, section) for name, (service, section) in found.items() if section is not None}
+    enabled = {name: (service, section) for name, (service, section) in found.items() if section is not None}
     return {
         name: msgspec.to_builtins(service.with_advertised_host(section, advertised) if advertised else section)
-        for name, (service, section) in there.items()
+        for name, (service, section) in enabled.items()
     }
 
 

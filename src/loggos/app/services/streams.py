@@ -85,10 +85,10 @@ class StreamsNodeService(DataService):
         machine, env = cast(StreamsMachine, self.machine), self.context.env
         topics, transactions = machine.topics, machine.transactions
         elect = lambda changed, cluster_ms: (elections(topics, changed), None)
-        end_late = lambda changed, cluster_ms: overdue(transactions, changed, cluster_ms)
+        end_overdue = lambda changed, cluster_ms: overdue(transactions, changed, cluster_ms)
         self._controllers = (
             Controller(env, replica, STREAMS, (topics.brokers, topics.partitions, topics.topics, topics.broker_settings), elect),
-            Controller(env, replica, STREAMS, (transactions.ids,), end_late),
+            Controller(env, replica, STREAMS, (transactions.ids,), end_overdue),
             Controller(env, replica, STREAMS, (), LeaderBalancer(topics).steps),
         )
 

@@ -42,13 +42,13 @@ class FailureDetector(BaseLogListener):
         log: Log,
         machine: MembersStateMachine,
         node: NodeId,
-        has_ended: Callable[[NodeId], bool] = lambda node: False,
+        is_process_down: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
         self._env = env
         self._log = log
         self._machine = machine
         self._node = node
-        self._has_ended = has_ended
+        self._is_process_down = is_process_down
         self._clock = LeaseClock(log)
         self._leases: Leases[RegistrationKey] = Leases()
         self._exited: dict[str, int] = {}  # the incarnation of the last local process that exited, by kind
@@ -188,7 +188,7 @@ class FailureDetector(BaseLogListener):
 
     def _fence_dead_nodes(self) -> None:
         for registration in self._machine.registrations:
-            if not registration.is_fenced and self._has_ended(NodeId(registration.node)):
+            if not registration.is_fenced and self._is_process_down(NodeId(registration.node)):
                 self._fence(registration, FenceReason.ENDED)
 
     def _fence_expired(self) -> None:

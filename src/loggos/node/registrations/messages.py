@@ -10,7 +10,7 @@ from loggos.node.metrics import Metric
 from loggos.node.registrations.state_machine import RegistrationKey
 
 
-class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class _RegistrationMessage(msgspec.Struct, frozen=True, array_like=True, tag=True):
     node: int
     kind: str
     epoch: int
@@ -21,15 +21,15 @@ class _Note(msgspec.Struct, frozen=True, array_like=True, tag=True):
         return self.node, self.kind
 
 
-class LeaseHeartbeat(_Note, frozen=True, tag="Touch"):
+class LeaseHeartbeat(_RegistrationMessage, frozen=True, tag="Touch"):
     """Renews the lease of a registration."""
 
 
-class LeaseAck(_Note, frozen=True, tag="Confirmation"):
+class LeaseAck(_RegistrationMessage, frozen=True, tag="Confirmation"):
     """The leader has received this heartbeat, and will not fence the process for silence until a full lease has passed."""
 
 
-class MetricsReport(_Note, frozen=True, tag="Measured"):
+class MetricsReport(_RegistrationMessage, frozen=True, tag="Measured"):
     """A process's metrics, sent to its own node's control process for the console."""
 
     metrics: tuple[Metric, ...]

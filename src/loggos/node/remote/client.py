@@ -97,8 +97,8 @@ class RemoteLog:
         self._mirrors = MirrorSet(machines)
         self._path = path
         self._fatal = fatal
-        wanted = tuple(followed.wanted(machine) for machine, followed in machines.items())
-        self._open = OpenRequest(PROTOCOL, cluster, name, wanted, 0)
+        subscriptions = tuple(followed.subscription(machine) for machine, followed in machines.items())
+        self._open = OpenRequest(PROTOCOL, cluster, name, subscriptions, 0)
         self._required_level = max(followed.level for followed in machines.values())
         self._outboxes = {priority: Outbox(node, 0, REMOTE_CREDIT_BYTES) for priority in Priority}
         self._barriers = BarrierQueue(BARRIER_TIMEOUT_MS / 1000)
@@ -343,13 +343,13 @@ class RemoteLog:
         """Start a state transfer. Buffered batches are dropped because the state includes them; other frames are kept."""
         index, wall_ms, cluster_ms, level = unpack(POSITION, body)
         self._epoch += 1
-        self._position = Index(index), self._checked(Stamps(wall_ms, cluster_ms, level))
+        self._position = Index(index), self._check_level(Stamps(wall_ms, cluster_ms, level))
         self._reset_sync()
         self._backlog = deque([(kind, kept) for kind, kept in self._backlog if kind is not RemoteFrameType.BATCH])
         self._backlog_bytes = sum([len(kept) for _, kept in self._backlog])
         self._interrupt()
 
-    def _checked(self, stamps: Stamps) -> Stamps:
+    def _check_level(self, stamps: Stamps) -> Stamps:
         """Return the stamps. Raises ConfigError if this process does not support their feature level (safety rule 15)."""
         if stamps.level not in (NO_LEVEL, self._mirrors.stamps.level):
             check_level_known(stamps.level, self.levels, "the log of the control process")
@@ -396,7 +396,7 @@ class RemoteLog:
 
     def _on_batch(self, body: bytes) -> None:
         batch = decode_batch(body)
-        self._mirrors.stamps = self._checked(batch.stamps)
+        self._mirrors.stamps = self._check_level(batch.stamps)
         for item in batch.items:
             is_own = item.owner == self._connection
             answer = self._own_callback(item) if is_own else None

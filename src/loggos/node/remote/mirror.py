@@ -91,7 +91,7 @@ class FollowedMachine(NamedTuple):
         """The feature level that this subscription requires."""
         return self.mirror.level if self.mirror is not None else OLDEST_LEVEL
 
-    def wanted(self, machine: int) -> Subscription:
+    def subscription(self, machine: int) -> Subscription:
         """Return the subscription as it is sent in OPEN."""
         event_signatures = self.mirror.event_signatures if self.mirror is not None else ()
         return Subscription(machine, self.mirror is not None, self.replies, event_signatures)

@@ -68,7 +68,7 @@ class _Relay:
     def _is_mirrored(self) -> bool:
         return any(connection.mirrors(self._machine) for connection in self._server.subscribers.values())
 
-    def _proposed(self) -> RemoteProposal | None:
+    def _finish_proposal(self) -> RemoteProposal | None:
         """Return the live proposal behind the local command that is being applied, if any, and release its credit."""
         proposed = self._server.replica.outbox.proposer
         if not isinstance(proposed, RemoteProposal) or not proposed.is_live:
@@ -77,11 +77,11 @@ class _Relay:
         return proposed
 
     def wants_reply(self, command: bytes) -> bool:
-        self._applying = self._proposed()
+        self._applying = self._finish_proposal()
         return self._applying is not None and self._applying.connection.machines[self._machine].replies
 
     def on_expired(self, command: bytes) -> None:
-        proposed = self._proposed()
+        proposed = self._finish_proposal()
         if proposed is not None:
             number = proposed.connection.number
             index = self._server.replica.index
@@ -127,7 +127,7 @@ class _Relay:
 
     def interrupted(self) -> None:
         if self._is_primary:
-            self._server.end_epochs()
+            self._server.interrupt_proposals()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
         if self._is_primary:
@@ -293,10 +293,10 @@ class LogServer:
         for connection in list(self.subscribers.values()):
             connection.post(self._leader_frame())
         if self._was_leader and not is_self:
-            self.end_epochs()  # after LEADER, so that a subscriber makes no decision as leader under the next epoch
+            self.interrupt_proposals()  # after LEADER, so that a subscriber makes no decision as leader under the next epoch
         self._was_leader = is_self
 
-    def end_epochs(self) -> None:
+    def interrupt_proposals(self) -> None:
         """Interrupt the proposals of all subscribers. Those that are already in the log may still be applied.
 
         Decisions made while this node led must not reach another leader, even if they are still in transit (safety rule 13).

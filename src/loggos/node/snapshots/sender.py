@@ -179,6 +179,6 @@ class SnapshotSender:
             if chosen > peer.chosen:
                 peer.chosen = chosen
                 peer.progressed_s = now
-            if tail.is_near(chosen) or now - peer.progressed_s > LOG_PIN_IDLE_MS / 1000:
+            if tail.is_retained(chosen) or now - peer.progressed_s > LOG_PIN_IDLE_MS / 1000:
                 del self._catching_up[node]
                 tail.unpin(node)

@@ -222,7 +222,7 @@ def checked_engine(
                     self._unstored[ready.number] = ready.entries, ready.hard_state
                 for entry in ready.committed:
                     checker.delivered(self.node, self.log.get(entry.slot), entry)
-                    if self.lead is not None and (entry.ballot, entry.slot) == (self.lead.ballot, self.lead.own_slot):
+                    if self.lead is not None and (entry.ballot, entry.slot) == (self.lead.ballot, self.lead.opening_slot):
                         on_settled(self.node)
             return ready
 

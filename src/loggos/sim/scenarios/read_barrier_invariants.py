@@ -107,7 +107,7 @@ def barrier_checked_engine(base: type[Any], checker: ReadBarrierChecker) -> type
                 checker.sent(self.node, ready.messages)
                 if self.lead is not None:
                     grants = [message.slot for _, message in ready.messages if isinstance(message, ReadIndexReply)]
-                    checker.granted_by(self.node, self.lead.own_slot, [*grants, *(slot for _, slot in ready.reads)])
+                    checker.granted_by(self.node, self.lead.opening_slot, [*grants, *(slot for _, slot in ready.reads)])
             return ready
 
     return BarrierCheckedEngine
