@@ -392,7 +392,8 @@ def test_34_without_a_quorum_memory_is_bounded() -> None:
     assert taken == EngineLimits().in_flight_slots
     for _ in range(10_000):
         world.ask_read(leader)
-    assert len(leader.engine.waiting) + sum(len(each.requests) for each in leader.engine.rounds) <= 2 * EngineLimits().read_waiting
+    in_rounds = sum(len(each.requests) for each in leader.engine.rounds)
+    assert len(leader.engine.waiting) + in_rounds <= 2 * EngineLimits().read_waiting
     world.network.clear()
     world.run(60_000)
     assert leader.engine.status().last <= leader.slot + EngineLimits().window_slots

@@ -145,7 +145,8 @@ class Node:
         replica = self.member.replica
         if replica is None:
             return {"node": self.config.id, "cell": self.config.cluster, "role": "starting", "leader": 0}
-        status, consistency = replica.status, replica.consistency
+        status = replica.status
+        consistency = replica.consistency
         return {
             "node": self.config.id,
             "cell": self.config.cluster,

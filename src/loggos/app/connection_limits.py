@@ -47,7 +47,8 @@ def connection_limits(descriptors: int, peers: int) -> ConnectionLimits:
             "(ulimit -Hn, LimitNOFILE of a systemd unit, --ulimit nofile of a container)"
         )
     small = descriptors // MINOR_LISTENER_SHARE
-    console, peer_handshakes = min(CONSOLE_CONNECTIONS_MAX, small), min(PEER_HANDSHAKES_MAX, small)
+    console = min(CONSOLE_CONNECTIONS_MAX, small)
+    peer_handshakes = min(PEER_HANDSHAKES_MAX, small)
     clients = min(CONNECTIONS_MAX, descriptors - _reserved_descriptors(peers) - console - peer_handshakes)
     return ConnectionLimits(clients, min(CONNECTIONS_PER_ADDRESS_MAX, clients // 2), console, peer_handshakes)
 

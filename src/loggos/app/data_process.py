@@ -90,8 +90,19 @@ class DataProcess:
         metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
         for service, machine in zip(services, machines, strict=True):
             section = msgspec.convert(config.services[service.NAME], service.SECTION)
-            own = metrics[service.NAME], shutdown, limits[service.NAME]
-            context = DataServiceContext(config, section, self._env, log, machine, members, registration, locks, *own)
+            context = DataServiceContext(
+                config=config,
+                section=section,
+                env=self._env,
+                log=log,
+                machine=machine,
+                members=members,
+                registration=registration,
+                locks=locks,
+                metrics=metrics[service.NAME],
+                shutdown=shutdown,
+                connections_max=limits[service.NAME],
+            )
             addresses += await service.serve(context)
         registration.serve(tuple(addresses))
         self._env.spawner.spawn(self._report_metrics(log, registration, tuple(metrics.values())), "metrics")
@@ -122,13 +133,13 @@ class DataProcess:
 
     def _make_log(self, machines: Sequence[TableStateMachine]) -> RemoteLog:
         config = self._arguments.config
-        copies = {
+        mirrors = {
             machine.ID: FollowedMachine(TableOutcomeCodec(), StateMachineMirror(machine), replies=False) for machine in machines
         }
         return RemoteLog(
             self._env,
             self._arguments.log_path,
-            {**copies, COORDINATION: FOLLOWED},
+            {**mirrors, COORDINATION: FOLLOWED},
             cluster=config.cluster,
             node=config.node,
             name=KIND,

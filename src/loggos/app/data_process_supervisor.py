@@ -42,7 +42,8 @@ class MetricsReceiver(BaseLogListener):
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         report = decode(message)
         if sender == self._node and isinstance(report, MetricsReport):
-            self._metrics, self._received_s = report.metrics, self._clock.monotonic()
+            self._metrics = report.metrics
+            self._received_s = self._clock.monotonic()
 
     def newest(self) -> tuple[Metric, ...]:
         """Return the last reported metrics, or none if the report is too old."""

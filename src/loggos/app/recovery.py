@@ -130,7 +130,7 @@ def _keep_replicas(data: Path, aside: Path) -> Path:
 async def _recover(data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]) -> Path | None:
     env = HostEnvironment(data)
     try:
-        # an earlier recovery was interrupted after this step
+        # True if an earlier recovery wrote the recovered state and was interrupted before installing it.
         is_built = identities.PATH in await env.disk.list(identities.RECOVERED)
         if not is_built and not await _build_recovered(env, data, confirm, overrides):
             return None
@@ -147,12 +147,13 @@ async def _build_recovered(
     if identity.node not in identity.voters:  # the voters would not fetch its state, and would start an empty cluster
         raise ConfigError(f"this is the data of node {identity.node}, which is not among the new voters: add it to --voters")
     components = Components()
-    machine, others = components.machine(), [service.MACHINE() for service in components.services]
+    machine = components.machine()
+    others = [service.MACHINE() for service in components.services]
     members = MembersStateMachine()
     registry = StateMachineRegistry([machine, members, *others], lambda origin, epoch: False)
     damages = await read_state(env.disk, registry)
     for name in await identities.quarantine_directories(env.disk):
-        if not registry.slot:  # a node that finds damaged files moves them there and starts empty
+        if not registry.slot:  # the node may have quarantined its damaged files and started empty
             damages = await _read_quarantined(data / name, registry)
     if not registry.slot:
         raise ConfigError(f"cannot read any state from {data}: {damages[0] if damages else 'it holds no data'}")

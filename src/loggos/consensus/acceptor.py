@@ -57,7 +57,8 @@ class Acceptor(Core):
 
     def favor_candidate(self, candidate: NodeId) -> None:
         """Grant no other node a pre-vote for a grace period, because the candidate holds the highest known ballot."""
-        self.favored_candidate, self.granted_until_ms = candidate, self.now + self.grace_ms()
+        self.favored_candidate = candidate
+        self.granted_until_ms = self.now + self.grace_ms()
 
     def may_promise(self, ballot: Ballot) -> bool:
         """Return whether `ballot` is at least the current promise."""

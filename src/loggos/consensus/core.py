@@ -101,9 +101,9 @@ class Core:
         self.saved = HardState(self.promised, self.log.chosen)  # the last hard state handed to the driver
         self.durable_chosen = self.log.chosen  # the chosen prefix whose entries are durable on this node
         self.ballot_seen = self.promised  # the highest ballot seen; the promise may have passed it since
-        self.delivered = restored.snapshot_slot
+        self.delivered = restored.snapshot_slot  # the last slot that was handed to the driver for applying
         self.applied_slot = restored.snapshot_slot
-        self.origin_applied = restored.origin_applied
+        self.origin_applied = restored.origin_applied  # only entries first proposed at this ballot take effect (learner.py)
         self.config_slot = restored.snapshot_slot  # the slot of the latest membership change
         self.applied_states: deque[AppliedState] = deque()
         self.last_applied_state = AppliedState(restored.snapshot_slot, restored.membership, restored.origin_applied)
@@ -119,7 +119,7 @@ class Core:
         self.favored_candidate = NO_NODE  # the candidate that is in its grace period
         self.granted_until_ms = now_ms  # no other node is granted a pre-vote until then
 
-        self.number = 0
+        self.number = 0  # of the latest Ready
         self.pending_writes: deque[PendingWrite] = deque()
         self.disk_ms = 0  # a decaying maximum of this node's recent write times
         self.messages: list[Outgoing] = []
@@ -131,7 +131,7 @@ class Core:
         self.has_backpressure = False  # the disk's backlog is at its limit
         self.is_apply_paused = False  # the state machine accepts no entries
         self.prefers_others = False
-        self.own_promise = NO_BALLOT
+        self.own_promise = NO_BALLOT  # this node's promise to itself as a candidate, which the next Ready persists
         self.sent_promise = NO_BALLOT  # sent to a candidate once the next Ready is durable
         self.waiting_promise = NO_BALLOT  # the same ballot, until its write has completed
         self.own_votes: tuple[Slot, Slot] | None = None  # the first and last slot proposed since the last Ready

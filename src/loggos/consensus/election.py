@@ -83,10 +83,10 @@ class Election(Learner):
         Slow disks, including this node's own, are tolerated as long as a quorum of voters responds. Another ballot would only add
         one more write for each of them.
         """
-        late_ms = self.now - self.bounds.election_timeout_ms
-        if self.node not in campaign.promises or (campaign.prepared_ms or 0) > late_ms:
+        cutoff_ms = self.now - self.bounds.election_timeout_ms
+        if self.node not in campaign.promises or (campaign.prepared_ms or 0) > cutoff_ms:
             return True
-        responsive = {node for node, contact_ms in campaign.contact_ms.items() if contact_ms > late_ms}
+        responsive = {node for node, contact_ms in campaign.contact_ms.items() if contact_ms > cutoff_ms}
         return len(responsive | {self.node} | campaign.promises.keys()) >= self.quorum
 
     def is_campaigning(self) -> bool:

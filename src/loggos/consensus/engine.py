@@ -77,14 +77,8 @@ class Paxos(ReadBarriers):
     def idle_ms(self) -> int:
         """How long the engine needs no tick, if no event arrives; at most one heartbeat interval. It is 0 while an election, a
         slot, a fetch or a read barrier is in progress, because those have short timeouts."""
-        if (
-            self.pending_writes
-            or self.campaign is not None
-            or self.fetch_from != NO_NODE
-            or self.rounds
-            or self.waiting
-            or self.asked
-        ):
+        has_reads = self.rounds or self.waiting or self.asked
+        if self.pending_writes or self.campaign is not None or self.fetch_from != NO_NODE or has_reads:
             return 0
         lead = self.lead
         if lead is None:

@@ -41,8 +41,8 @@ class Leadership:
     """The leader's state for one term."""
 
     __slots__ = (
-        "announced", "ballot", "campaign", "unsent", "heartbeat_due_ms", "highest_accepted", "next", "opening_slot", "peers", "disk_lag",
-        "rejoining", "settled", "voted", "votes",
+        "announced", "ballot", "campaign", "disk_lag", "heartbeat_due_ms", "highest_accepted", "next", "opening_slot", "peers",
+        "rejoining", "settled", "unsent", "voted", "votes",
     )  # fmt: skip
 
     def __init__(

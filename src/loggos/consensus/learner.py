@@ -319,7 +319,8 @@ class Learner(Acceptor):
         self.applied_states.clear()
         self.last_applied_state = AppliedState(slot, membership, origin_applied)
         self.reset_fetch()
-        if sender != NO_NODE:  # the sender retains the later entries, which others may not, so allow it as long as for a snapshot
+        if sender != NO_NODE:
+            # Other nodes may have compacted the later entries, so wait for the sender as long as for a snapshot.
             self.fetch_response_ms = max(self.fetch_response_ms, self.bounds.snapshot_wait_ms // 3)
             self.supplier = sender
             self.fetch(sender)

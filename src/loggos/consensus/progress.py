@@ -11,7 +11,7 @@ class PeerProgress:
 
     __slots__ = (
         "backoff_ms", "chosen", "contact_ms", "furthest", "has_waiters", "held", "incarnation", "leader_vote_sent", "read_round",
-        "timed", "response_ms", "vote_timed", "vote_response_ms", "voted", "waiting_since_ms",
+        "response_ms", "timed", "vote_response_ms", "vote_timed", "voted", "waiting_since_ms",
     )  # fmt: skip
 
     def __init__(self, now_ms: int) -> None:

@@ -146,10 +146,10 @@ class ReadBarriers(Leader):
 
     def tick_reads(self) -> None:
         """Fail the barriers that have timed out."""
-        late = self.now - self.bounds.barrier_timeout_ms
-        while self.rounds and self.rounds[0].started_ms <= late:
+        cutoff_ms = self.now - self.bounds.barrier_timeout_ms
+        while self.rounds and self.rounds[0].started_ms <= cutoff_ms:
             self.answer(self.rounds.popleft().requests, REFUSED)
-        if self.waiting and self.waiting_since_ms <= late:
+        if self.waiting and self.waiting_since_ms <= cutoff_ms:
             self.answer(self.waiting, REFUSED)
             self.waiting = []
         while self.asked:

@@ -290,4 +290,4 @@ class RestoredState:
     membership: Membership
     entries: tuple[Entry, ...] = ()
     incarnation: Incarnation = field(default=Incarnation(1))
-    origin_applied: Ballot = field(default=Ballot(0))  # origin of the unbroken run at snapshot_slot, or 0 (safety rule 1)
+    origin_applied: Ballot = field(default=Ballot(0))  # whose entries take effect after snapshot_slot, or 0 (learner.py)

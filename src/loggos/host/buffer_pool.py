@@ -16,7 +16,8 @@ from typing import Final
 from loggos.base.interfaces import Buffer
 
 _UNIT_BYTES: Final = 64 << 10  # a multiple of the page size on every platform
-_FREE, _TAKEN = b"\0", b"\1"
+_FREE = b"\0"
+_TAKEN = b"\1"
 
 
 class BufferPool:

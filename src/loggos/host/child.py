@@ -36,7 +36,7 @@ from loggos.host.loop import run, shorten_gc_pauses, tune_malloc
 LOG: Final = "process.log"
 EXIT_FAILED: Final = 1
 EXIT_ORPHANED: Final = 3
-_LIFELINE: Final = 0
+_LIFELINE: Final = 0  # standard input, which closes when the parent exits
 _LOCK_POLL_S: Final = 0.01
 
 

@@ -74,7 +74,8 @@ class HostFile:
         # range is not enough.
         self._is_unsynced = True
         self.keep_cached = True
-        self._end = self._dropped = 0  # the end of the last write, and of the range evicted from the page cache
+        self._end = 0  # the end of the last write
+        self._dropped = 0  # the end of the range that was evicted from the page cache
         self._direct: int | None = None  # the O_DIRECT descriptor; NONE if unsupported, None if not tried yet
 
     # --- the File interface -----------------------------------------------------------------------------------------------------
@@ -161,7 +162,8 @@ class HostFile:
         if not self._is_open:
             raise StorageError(f"{self.path}: the file is closed")
         self._is_unsynced = True
-        self._end = offset + (size_bytes := sum(map(len, chunks)))
+        size_bytes = sum(map(len, chunks))
+        self._end = offset + size_bytes
         try:
             if not self._is_bulk(offset, size_bytes) or self._write_direct(os.pwritev, offset, chunks, size_bytes) < size_bytes:
                 self._write_all(offset, chunks)

@@ -68,8 +68,8 @@ def tune_malloc() -> None:
     import ctypes
 
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
-        trim_threshold = -1
-        mmap_threshold = -3
+        trim_threshold = -1  # M_TRIM_THRESHOLD
+        mmap_threshold = -3  # M_MMAP_THRESHOLD
         mallopt(trim_threshold, 16 << 20)
         mallopt(mmap_threshold, 8 << 20)
 

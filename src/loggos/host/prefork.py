@@ -63,18 +63,19 @@ def prefork(directory: str) -> PreforkedProcess | None:
     """Fork a child for this data directory, or return None without pidfd. Call it before any thread or event loop exists."""
     if not hasattr(os, "pidfd_open"):
         return None
-    (stdin_fd, ours), (theirs, output) = os.pipe(), os.pipe()
+    child_stdin, parent_writes = os.pipe()
+    parent_reads, child_stdout = os.pipe()
     sys.stdout.flush()
     sys.stderr.flush()
     pid = os.fork()
     if pid:
-        os.close(stdin_fd)
-        os.close(output)
-        return PreforkedProcess(pid, directory, ours, theirs)
+        os.close(child_stdin)
+        os.close(child_stdout)
+        return PreforkedProcess(pid, directory, parent_writes, parent_reads)
     code = EXIT_FAILED
     try:
-        os.dup2(stdin_fd, 0)
-        os.dup2(output, 1)
+        os.dup2(child_stdin, 0)
+        os.dup2(child_stdout, 1)
         os.closerange(3, _DESCRIPTORS_MAX)
         code = main(directory)
     finally:

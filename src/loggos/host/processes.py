@@ -43,7 +43,8 @@ def rss_bytes(process: psutil.Process) -> int:
 
 def tree_bytes(pid: int) -> int:
     """Return the resident memory of a process and its descendants. Memory that they share after a fork counts once."""
-    own, shared = 0, 0
+    own = 0
+    shared = 0
     for process in process_tree(pid):
         try:
             found = process.memory_full_info()

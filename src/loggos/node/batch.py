@@ -24,7 +24,7 @@ from loggos.base.interfaces import Buffer
 HEADER: Final = struct.Struct(">Bqq")
 RUN_HEADER: Final = struct.Struct(">BBHI")
 EPOCHS: Final = 1 << 16
-EXPIRING: Final = 0  # used as the state machine id
+EXPIRING: Final = 0  # the state machine id that marks a command with a deadline
 EXPIRING_LEVEL: Final = 4
 EXPIRING_HEADER: Final = struct.Struct(">Bq")  # state machine id, deadline in cluster time
 

@@ -17,7 +17,7 @@ from loggos.base.limits import PEER_FRAME_BYTES_MAX, REPLICA_READ_BUFFER_BYTES
 from loggos.node.wire import HEAD
 
 _LENGTH_BYTES = 4
-_CHECKED_AT = 8
+_CHECKED_AT = 8  # the checksum covers a frame from this offset on
 
 
 class BulkFrameReader:
@@ -67,7 +67,8 @@ class BulkFrameReader:
         """Copy `data` into a buffer that is large enough for the rest of its frame, or of the frame's header."""
         partial = self._allocate(self._size_of(data) if len(data) >= HEAD.size else HEAD.size)
         partial[: len(data)] = data
-        self._partial, self._end = memoryview(partial), len(data)
+        self._partial = memoryview(partial)
+        self._end = len(data)
 
     def _deliver(self, data: memoryview) -> None:
         _, crc, kind = HEAD.unpack_from(data)

@@ -178,7 +178,10 @@ def load(
         data[key] = {**written, **value} if key in ("ports", "coordination") and isinstance(written, dict) else value
     if insecure:
         data["insecure"] = True
-    where = "command line" if path is None else f"{path} and the command line" if changes else str(path)
+    if path is None:
+        where = "command line"
+    else:
+        where = f"{path} and the command line" if changes else str(path)
     return from_dict(data, where, sections)
 
 
@@ -299,7 +302,8 @@ def check_not_public(config: NodeConfig, where: str) -> None:
 
 
 def _check_host(config: NodeConfig, where: str) -> None:
-    host, own = config.host, config.own_address[0]
+    host = config.host
+    own = config.own_address[0]
     if not is_host(host):
         raise ConfigError(f"{where}: host is {host!r}: write an address or a name of this machine, or leave it out")
     if not may_be_reached(host, own):
@@ -311,7 +315,8 @@ def may_be_reached(host: str, at: str) -> bool:
 
     Only a certain mismatch returns False, because names are not resolved here and address translation is unknown.
     """
-    listens, reached = parse_ip(host), parse_ip(at)
+    listens = parse_ip(host)
+    reached = parse_ip(at)
     if listens is not None and listens.is_unspecified:
         return reached is None or reached.version == listens.version
     if listens is not None and reached is not None:

@@ -89,7 +89,8 @@ class ConsistencyChecker:
             self._publish(self.rolling, slot, registry.rolling_digest)
         now_ms = registry.stamps.cluster_ms
         every_ms = self.every_ms
-        if before_ms // every_ms != now_ms // every_ms and is_due(before_ms, now_ms, registry.item_count(), every_ms):
+        may_be_due = before_ms // every_ms != now_ms // every_ms  # cheaper than counting the items
+        if may_be_due and is_due(before_ms, now_ms, registry.item_count(), every_ms):
             self._end_walk()  # a scrub that was started at another slot yields to this one, which all nodes compare
             self.scrub()
 

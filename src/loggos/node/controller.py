@@ -42,7 +42,8 @@ class Controller(BaseLogListener):
         self._watches = [table.watch() for table in tables]
         self._in_flight: dict[bytes, None] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._is_leader = self._stopped = False
+        self._is_leader = False
+        self._stopped = False
         log.subscribe(machine, self)
 
     def stop(self) -> None:

@@ -32,7 +32,8 @@ class DigestVotes:
     """The digests received for recent slots. Only `voters` form a majority; a learner merely compares itself with them."""
 
     def __init__(self, node: NodeId, voters: Iterable[NodeId]) -> None:
-        self._node, self._voters = node, sorted(voters)
+        self._node = node
+        self._voters = sorted(voters)
         self._votes: dict[Slot, dict[NodeId, int]] = {}
         self.agreed_slot = Slot(0)
 

@@ -67,7 +67,7 @@ class ClusterLevels:
     def next(self, active_level: int) -> int:
         """Return the level to stamp on the next batch: the newest that all nodes support.
 
-        It stays at `active_level` while any node is disconnected, or does not support that level and so may have to be rolled back.
+        It stays at `active_level` while any node is disconnected or does not support that level.
         """
         if active_level != self._cached_for:
             self._recompute(active_level)

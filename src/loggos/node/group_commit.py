@@ -43,8 +43,8 @@ class GroupCommit:
         self._loop = loop
         self._wake = wake
         self._proposed_s = 0.0  # when the last slot was proposed
-        self._proposed_commands = 0  # the number of runs in that slot; 0 once it is chosen
-        self._awaited_commands = 0  # the number of runs that the next slot waits for
+        self._proposed_commands = 0  # the number of commands in that slot; 0 once it is chosen
+        self._awaited_commands = 0  # the number of commands that the next slot waits for
         self._awaited_until_s = 0.0
         self._has_waited = False  # the next slot has waited for the writers of the last one
         self._skips_left = 0  # this many slots skip the wait

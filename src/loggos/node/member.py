@@ -152,15 +152,15 @@ class ClusterMember:
         identity = await self._load()
         if identity is None:
             check_free_space(await self.env.disk.free_bytes(), self.config.data)
-        found = None if identity is None else await self._open_or_quarantine(identity)
-        if found is not None:
-            self.mesh.hello = self._hello_of(found)
+        opened = None if identity is None else await self._open_or_quarantine(identity)
+        if opened is not None:
+            self.mesh.hello = self._hello_for(opened)
         await self.mesh.start(self.config.host, self._peer_port())
-        if found is None:
-            found = await self._open_new(await self._first_identity())
-            self.mesh.update_hello(self._hello_of(found))
+        if opened is None:
+            opened = await self._open_new(await self._first_identity())
+            self.mesh.update_hello(self._hello_for(opened))
             self._hellos = {node: hello for node, hello in self._hellos.items() if not self.mesh.is_foreign(hello)}
-        await self._run(found, attach)
+        await self._run(opened, attach)
 
     async def _load(self) -> Identity | None:
         """Return the identity, or None if it is missing or lost and the other voters must supply the cluster id."""
@@ -196,20 +196,19 @@ class ClusterMember:
             PROTOCOL, cluster, self.config.id, incarnation, bootstrap_state, voters, cluster_id, self.config.client_address
         )
 
-    def _hello_of(self, found: _DataDirectory) -> Hello:
+    def _hello_for(self, opened: _DataDirectory) -> Hello:
         bootstrap_state = BootstrapState.ESTABLISHED
-        if self._is_fresh(found):
-            bootstrap_state = BootstrapState.FRESH if found.reader is None else BootstrapState.RECOVERED
-        return self._hello(bootstrap_state, found.identity.incarnation, found.identity.cluster_id)
+        if self._is_fresh(opened):
+            bootstrap_state = BootstrapState.FRESH if opened.reader is None else BootstrapState.RECOVERED
+        return self._hello(bootstrap_state, opened.identity.incarnation, opened.identity.cluster_id)
 
-    def _is_fresh(self, found: _DataDirectory) -> bool:
+    def _is_fresh(self, opened: _DataDirectory) -> bool:
         """Return whether this is an initial voter that has not promised or accepted anything."""
-        recovered = found.recovered
-        incarnation = found.identity.incarnation
+        recovered = opened.recovered
+        incarnation = opened.identity.incarnation
         is_empty = not recovered.hard_state.promised and not recovered.entries
-        return is_empty and (
-            incarnation == RECOVERED_INCARNATION or (incarnation == INITIAL_INCARNATION and found.reader is None)
-        )
+        is_initial = incarnation == INITIAL_INCARNATION and opened.reader is None
+        return is_empty and (is_initial or incarnation == RECOVERED_INCARNATION)
 
     async def _open(self, identity: Identity) -> _DataDirectory:
         snapshots = await self._components.snapshots.open(self.env.disk)
@@ -228,33 +227,33 @@ class ClusterMember:
         if recovered.cut_bytes:
             self.metrics.count("torn_tails_cut")
             self.log("torn tail cut", bytes=recovered.cut_bytes)
-        found = _DataDirectory(identity, recovered, snapshots, reader)
-        self._check_no_gap(found)
-        return found
+        opened = _DataDirectory(identity, recovered, snapshots, reader)
+        self._check_no_gap(opened)
+        return opened
 
-    def _check_no_gap(self, found: _DataDirectory) -> None:
+    def _check_no_gap(self, opened: _DataDirectory) -> None:
         """Raise DamageError if a chosen slot after the snapshot is missing from the journal."""
-        held = found.recovered.entries
-        for slot in range(found.recovered.deferred_upto + 1, found.recovered.hard_state.chosen + 1):
+        held = opened.recovered.entries
+        for slot in range(opened.recovered.deferred_upto + 1, opened.recovered.hard_state.chosen + 1):
             if Slot(slot) not in held:
                 raise DamageError("journal", 0, f"slot {slot} was chosen, but is in neither the journal nor a snapshot")
 
     async def _open_new(self, identity: Identity) -> _DataDirectory:
         """Create an empty journal, and only then set `has_journal`. An identity with that flag and no journal has lost it."""
         await identities.write(self.env.disk, identity)
-        found = await self._open(identity)
-        found.identity = msgspec.structs.replace(identity, has_journal=True)
-        await identities.write(self.env.disk, found.identity)
+        opened = await self._open(identity)
+        opened.identity = msgspec.structs.replace(identity, has_journal=True)
+        await identities.write(self.env.disk, opened.identity)
         self.log("identity created", incarnation=identity.incarnation)
-        return found
+        return opened
 
     async def _open_or_quarantine(self, identity: Identity) -> _DataDirectory:
         if not identity.has_journal and not identity.is_lost:
             return await self._open_new(identity)
         try:
-            found = await self._open(identity)
-            if not self._has_lost_journal(found):
-                return found
+            opened = await self._open(identity)
+            if not self._has_lost_journal(opened):
+                return opened
             error = DamageError("journal", 0, "the journal is missing, so this incarnation's promises are lost")
         except DamageError as damage:
             error = damage
@@ -263,8 +262,8 @@ class ClusterMember:
         await self._quarantine(identity, error)
         return await self._open_new(self._identity(self._fresh_incarnation(), identity.cluster_id))
 
-    def _has_lost_journal(self, found: _DataDirectory) -> bool:
-        return found.recovered.is_fresh or found.identity.is_lost
+    def _has_lost_journal(self, opened: _DataDirectory) -> bool:
+        return opened.recovered.is_fresh or opened.identity.is_lost
 
     async def _quarantine(self, identity: Identity, error: DamageError) -> None:
         """Move damaged data aside. The identity is marked as lost first, so after a crash it cannot pass for an intact voter."""
@@ -297,17 +296,17 @@ class ClusterMember:
         """Return log fields that name the voters this node is waiting for, or what the voters disagree on."""
         missing = [int(n) for n in self._voters if n != self.config.node and n not in self._hellos]
         lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.bootstrap_state == BootstrapState.LOST]
-        awaited: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
+        fields: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
         if not missing and not lost:
             cluster_ids = ", ".join(
                 f"node {n} has {hello.cluster_id:x}" for n, hello in sorted(self._hellos.items()) if hello.cluster_id
             )
-            awaited["why"] = (
+            fields["why"] = (
                 f"no majority of the {len(self._voters)} voters has the same cluster id: {cluster_ids or 'none has one'}"
             )
         if not missing:
-            awaited["mend"] = DATA_LOSS_HINT
-        return awaited
+            fields["mend"] = DATA_LOSS_HINT
+        return fields
 
     def _identity_from_peers(self) -> Identity | None:
         """Return this node's first identity, or None if it cannot be determined yet.
@@ -341,12 +340,12 @@ class ClusterMember:
 
     # --- running -------------------------------------------------------------------------------------------------------------
 
-    async def _run(self, found: _DataDirectory, attach: Callable[[Replica], None]) -> None:
+    async def _run(self, opened: _DataDirectory, attach: Callable[[Replica], None]) -> None:
         registry = self._components.registry(list(self._make_machines()), lambda origin, epoch: False)
-        if found.reader is not None:
-            await replay.restore(registry, found.reader)
+        if opened.reader is not None:
+            await replay.restore(registry, opened.reader)
         replaying = partial(self._engine, self._components.replaying)
-        restored = await replay.replay(registry, self._restored(found), found.recovered, replaying)
+        restored = await replay.replay(registry, self._restored(opened), opened.recovered, replaying)
 
         def with_outbox(is_mine: Callable[[NodeId, int], bool]) -> StateMachineRegistry:
             registry.is_mine = is_mine
@@ -356,8 +355,8 @@ class ClusterMember:
             self.env,
             self.config.node,
             self._engine(self._components.engine, restored),
-            found.recovered.journal,
-            found.snapshots,
+            opened.recovered.journal,
+            opened.snapshots,
             self.mesh,
             with_outbox,
             self.metrics,
@@ -367,13 +366,13 @@ class ClusterMember:
             self._on_recovered,
             self._sizes,
         )
-        snapshot_bytes = found.reader.size_bytes if found.reader is not None else 0
-        replica.snapshots.creator.resume(found.recovered.deferred_bytes + entries_bytes(restored.entries), snapshot_bytes)
+        snapshot_bytes = opened.reader.size_bytes if opened.reader is not None else 0
+        replica.snapshots.creator.resume(opened.recovered.deferred_bytes + entries_bytes(restored.entries), snapshot_bytes)
         attach(replica)
         self.replica = replica
-        self.env.spawner.spawn(found.recovered.journal.keep_prepared(), "prepare-segments")
+        self.env.spawner.spawn(opened.recovered.journal.keep_prepared(), "prepare-segments")
         self.env.spawner.spawn(self._log_missing_leader(replica), "no-leader")
-        replica.start(campaign=not self._is_fresh(found) or self._all_have_identities())
+        replica.start(campaign=not self._is_fresh(opened) or self._all_have_identities())
         for node in sorted(self._hellos):
             replica.peer_hello(node, self._hellos[node])
 
@@ -404,14 +403,12 @@ class ClusterMember:
             return {"missing": missing, "lost": [int(mine)], "mend": DATA_LOSS_HINT}
         hanging = [int(node) for node in voters if node in incarnations and node not in answering]
         lost = [int(node) for node, voter in voters.items() if incarnations.get(node, voter.incarnation) != voter.incarnation]
-        found: dict[str, Any] = {"missing": missing, **({"hanging": hanging} if hanging else {})}
+        fields: dict[str, Any] = {"missing": missing, **({"hanging": hanging} if hanging else {})}
         if lost:
-            return {**found, "lost": lost, "mend": DATA_LOSS_HINT}
-        return (
-            found
-            if missing or hanging
-            else {"why": "all voters are connected but have not elected a leader: check for slow disks"}
-        )
+            return {**fields, "lost": lost, "mend": DATA_LOSS_HINT}
+        if missing or hanging:
+            return fields
+        return {"why": "all voters are connected but have not elected a leader: check for slow disks"}
 
     def _on_established(self) -> None:
         """Announce that this node may make promises from here on, so that an empty peer does not bootstrap a cluster with it."""
@@ -426,7 +423,7 @@ class ClusterMember:
         now_ms = int(self.env.clock.monotonic() * 1000)
         return kind(self.config.node, restored, now_ms=now_ms, random=self.env.entropy.below)
 
-    def _restored(self, found: _DataDirectory) -> RestoredState:
+    def _restored(self, opened: _DataDirectory) -> RestoredState:
         """Return the state that the engine starts from, given the snapshot and the journal."""
         membership = Membership(
             voters={node: Voter(INITIAL_INCARNATION, Slot(1)) for node in self._voters},
@@ -434,17 +431,17 @@ class ClusterMember:
         )
         slot = Slot(0)
         origin = Ballot(0)
-        if found.reader is not None:
-            meta = decode_meta(found.reader.meta)
+        if opened.reader is not None:
+            meta = decode_meta(opened.reader.meta)
             slot = Slot(meta.slot)
             origin = Ballot(meta.origin_applied)
             membership = meta.decode_membership().with_learners(membership.learners)
-        hard_state = found.recovered.hard_state
-        accepted = found.recovered.accepted
-        entries = tuple(entry for _, entry in sorted(found.recovered.entries.items()))
+        hard_state = opened.recovered.hard_state
+        accepted = opened.recovered.accepted
+        entries = tuple(entry for _, entry in sorted(opened.recovered.entries.items()))
         promised = max(hard_state.promised, accepted)
         chosen = Slot(max(hard_state.chosen, slot))
-        incarnation = Incarnation(found.identity.incarnation)
+        incarnation = Incarnation(opened.identity.incarnation)
         return RestoredState(HardState(promised, chosen), slot, membership, entries, incarnation, origin)
 
     def stop(self) -> None:

@@ -28,8 +28,10 @@ class OriginCheck:
         if (match := _HOST.fullmatch(host.lower())) is None:
             return "The Host header is missing, repeated or invalid: send the name or address of this node"
         name = (match[1] or match[2]).removesuffix(".")
-        if "." in name and parse_ip(name) is None and not name.endswith(_PRIVATE) and not {name, "*"} & self._names:
+        is_public_name = "." in name and parse_ip(name) is None and not name.endswith(_PRIVATE)
+        if is_public_name and not {name, "*"} & self._names:
             return f"Unknown host name {name}: use the node's IP address, or add the name to http_names in its configuration"
-        if site in ("cross-site", "same-site") or (origin is not None and origin.lower().partition("://")[2] != host.lower()):
+        has_other_origin = origin is not None and origin.lower().partition("://")[2] != host.lower()
+        if site in ("cross-site", "same-site") or has_other_origin:
             return "Cross-origin browser requests are not allowed: use a program, or enter the address directly"
         return ""

@@ -20,7 +20,9 @@ from loggos.base.limits import PROPOSALS_BYTES_MAX
 from loggos.node.batch import EPOCHS, EXPIRING, RUN_HEADER, encode_expiring, encode_run
 
 OwnCommand = tuple[int, object]  # size, proposer
-_MEMBERS, _OFFSETS = Priority.MEMBERS, Priority.OFFSETS  # compared for every write, and enum lookups are slow
+# These are compared for every write, and enum lookups are slow.
+_MEMBERS = Priority.MEMBERS
+_OFFSETS = Priority.OFFSETS
 
 
 class Outbox:
@@ -32,15 +34,16 @@ class Outbox:
     def __init__(self, node: NodeId, first_epoch: int, bytes_max: int = PROPOSALS_BYTES_MAX) -> None:
         self._node = node
         self.epoch = first_epoch % EPOCHS
-        self.queue: list[bytes] = []  # encoded runs by priority; on the leader, also blocks of forwarded runs
+        self.queue: list[bytes] = []  # commands with headers, by priority; on the leader, also blocks of forwarded ones
         self.queue_bytes = 0
         self.queue_commands = 0
-        self._owners: list[OwnCommand | None] = []  # for each element of the queue; None for forwarded runs
-        self._high_priority = self._low_priority = 0  # counts of MEMBERS at the queue's front and of OFFSETS at its end
-        self._sent_own: deque[OwnCommand] = deque()  # this node's sent runs
+        self._owners: list[OwnCommand | None] = []  # for each element of the queue; None for forwarded commands
+        self._high_priority = 0  # the number of MEMBERS commands at the queue's front
+        self._low_priority = 0  # the number of OFFSETS commands at its end
+        self._sent_own: deque[OwnCommand] = deque()  # this node's sent commands
         self._own_bytes = 0
         self._writable_waiters: list[tuple[int, Callable[[], None]]] = []  # the byte threshold, and the callback
-        self.proposer: object = None  # of the run that `is_mine` last matched; None if none was given
+        self.proposer: object = None  # of the command that `is_mine` last matched; None if none was given
         self.limit(bytes_max)
 
     def limit(self, bytes_max: int) -> None:
@@ -58,7 +61,8 @@ class Outbox:
     ) -> None:
         """Queue a command of this node. Raises OverloadedError, without queuing it, if too many bytes are pending."""
         if until_ms:
-            machine, command = EXPIRING, encode_expiring(machine, until_ms, command)
+            command = encode_expiring(machine, until_ms, command)
+            machine = EXPIRING
         size = len(command) + RUN_HEADER.size
         if self._own_bytes + size > self._bounds[priority] and self._own_bytes:
             raise OverloadedError(
@@ -118,7 +122,8 @@ class Outbox:
             self._owners = []
             self.queue_bytes = 0
             self.queue_commands = 0
-            self._high_priority = self._low_priority = 0
+            self._high_priority = 0
+            self._low_priority = 0
         else:
             size = len(self.queue[0])
             count = 1
@@ -131,10 +136,8 @@ class Outbox:
             self._owners = self._owners[count:]
             self.queue_bytes -= size
             self.queue_commands = len(self.queue)  # a lower bound
-            self._high_priority, self._low_priority = (
-                max(0, self._high_priority - count),
-                min(self._low_priority, len(self.queue)),
-            )
+            self._high_priority = max(0, self._high_priority - count)
+            self._low_priority = min(self._low_priority, len(self.queue))
         self._sent_own.extend([owner for owner in owners if owner is not None])
         return taken
 
@@ -169,7 +172,9 @@ class Outbox:
         self._owners = []
         self.queue_bytes = 0
         self.queue_commands = 0
-        self._high_priority = self._low_priority = self._own_bytes = 0
+        self._high_priority = 0
+        self._low_priority = 0
+        self._own_bytes = 0
         self._sent_own.clear()
         return True
 
@@ -178,4 +183,5 @@ class Outbox:
         own = [(runs, owner) for runs, owner in zip(self.queue, self._owners, strict=True) if owner is not None]
         self.queue = [runs for runs, _ in own]
         self._owners = [owner for _, owner in own]
-        self.queue_bytes, self.queue_commands = sum([len(runs) for runs in self.queue]), len(self.queue)
+        self.queue_bytes = sum([len(runs) for runs in self.queue])
+        self.queue_commands = len(self.queue)

@@ -203,7 +203,8 @@ class PeerLink:
 
     async def _dial(self) -> bool:
         """Try each address of the peer, and return whether a connection is open. `closed_event` signals its end."""
-        network, (host, port) = self._mesh.env.network, self.address
+        network = self._mesh.env.network
+        host, port = self.address
         try:
             for address in await network.resolve(host):
                 if await self._attempt_at(address, port):
@@ -425,7 +426,7 @@ class PeerMesh:
             )
         theirs = hello.known_levels
         ours = mine.known_levels
-        if theirs and ours and not range(max(theirs[0], ours[0]), min(theirs[-1], ours[-1]) + 1):
+        if theirs and ours and max(theirs[0], ours[0]) > min(theirs[-1], ours[-1]):
             levels = f"the feature levels {format_levels(theirs)}, this node {format_levels(ours)}"
             raise PeerError(f"node {hello.node} supports {levels}: run releases with a level in common")
         if hello.bootstrap_state not in tuple(BootstrapState):

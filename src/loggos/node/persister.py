@@ -132,7 +132,8 @@ class Persister:
                 self._release(readys)
                 has_released = True
                 continue
-            self._in_flight, self._since = readys, self._clock.monotonic()
+            self._in_flight = readys
+            self._since = self._clock.monotonic()
             self.batches += 1
             self._write = self._journal.persist(hard_state, entries, sync=sync)
             self._started.set()

@@ -224,7 +224,8 @@ class StateMachineRegistry:
 
     def _stamps_of(self, slot: Slot, payload: bytes) -> Stamps:
         """Return the clocks and the feature level that apply from this batch on. Cluster time and level never decrease."""
-        before, (wall_ms, cluster_ms, level) = self.stamps, decode_stamps(payload)
+        before = self.stamps
+        wall_ms, cluster_ms, level = decode_stamps(payload)
         if level > before.level or before.level == NO_LEVEL:
             check_level_known(level, self.levels, f"the entry in slot {slot}")
             self.level_has_risen = self.level_has_risen or before.level != NO_LEVEL
@@ -236,11 +237,11 @@ class StateMachineRegistry:
         is_mine = self.is_mine
         stamps = self.stamps
         batch_marks: list[int] = []
-        known_id = NO_MACHINE
+        cached_id = NO_MACHINE  # the state machine for which `fast_path` was looked up
         fast_path = None
         for machine_id, origin, epoch, at, end in parse_runs(payload, HEADER.size):
-            if machine_id != known_id:
-                known_id = machine_id
+            if machine_id != cached_id:
+                cached_id = machine_id
                 fast_path = self.fast_path(machine_id)
             mine = is_mine(origin, epoch)
             if fast_path is not None:
@@ -252,10 +253,10 @@ class StateMachineRegistry:
                     if not mine:
                         continue
                     self.notify_fast_outcome(machine_id, index, result)
-                    known_id = NO_MACHINE  # after a callback, the listener may need every command
+                    cached_id = NO_MACHINE  # after a callback, the listener may need every command
                     continue
             batch_marks += self._apply_command(machine_id, payload[at:end], mine)
-            known_id = NO_MACHINE
+            cached_id = NO_MACHINE
         return batch_marks
 
     def fast_path(self, machine_id: int) -> FastPath | None:
@@ -373,7 +374,9 @@ class StateMachineRegistry:
         def replace() -> None:
             for replacement in replacements:
                 replacement()
-            self.slot, self.index, self.rolling_digest = Slot(slot), Index(index), digest
+            self.slot = Slot(slot)
+            self.index = Index(index)
+            self.rolling_digest = digest
             self.stamps = Stamps(wall_ms, cluster_ms, level)
             self.level_has_risen = False
             self._activate_machines(level)
@@ -436,17 +439,17 @@ def _restore_machines(
     chunks: Iterator[bytes], machines: dict[int, StateMachine]
 ) -> Generator[None, None, list[Callable[[], None]]]:
     """Restore all state machines from chunks that are grouped by state machine. Return the functions that install them."""
-    made: dict[int, Callable[[], None]] = {}
+    installers: dict[int, Callable[[], None]] = {}
     for machine_id, part in groupby(chunks, lambda chunk: chunk[0] if chunk else NO_MACHINE):
         if machine_id not in machines:
             raise InternalError("the snapshot holds a state machine that is unknown to this version: upgrade this node")
-        if machine_id in made:
+        if machine_id in installers:
             raise InternalError(f"the snapshot holds state machine {machine_id} in two parts")
-        made[machine_id] = yield from machines[machine_id].restore_steps(chunk[1:] for chunk in part)
+        installers[machine_id] = yield from machines[machine_id].restore_steps(chunk[1:] for chunk in part)
     for machine_id, machine in machines.items():
-        if machine_id not in made:
-            made[machine_id] = yield from machine.restore_steps(())
-    return [made[machine_id] for machine_id in machines]
+        if machine_id not in installers:
+            installers[machine_id] = yield from machine.restore_steps(())
+    return [installers[machine_id] for machine_id in machines]
 
 
 def _full_digest(position: bytes, digests: list[tuple[int, int]]) -> int:

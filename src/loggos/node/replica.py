@@ -82,7 +82,9 @@ class Replica:
         self.mesh = mesh
         self.metrics = metrics
         self.log = log
-        self._fatal, self._on_established, self._on_recovered = fatal, on_established, on_recovered
+        self._fatal = fatal
+        self._on_established = on_established
+        self._on_recovered = on_recovered
         self._loop = env.loop
         self.outbox = Outbox(node, env.entropy.below(1 << 16))
         self.registry = make_registry(self.outbox.is_mine)
@@ -101,12 +103,13 @@ class Replica:
         self._chosen_at_start = self.leader_tracker.status.chosen  # the chosen prefix that was found on disk
         self._has_recovered = False  # whether that prefix has been applied
         self._level = NO_LEVEL  # the feature level that was last logged
-        self._ticking = self._turn_scheduled = False
+        self._ticking = False  # whether the engine's timers run
+        self._turn_scheduled = False
         self._alarm = Alarm(env.loop, self._tick)
         self._is_idle = False  # the next tick is more than TICK_MS away, so the engine's clock may be behind
         self.stopped = False
         self._group_commit = GroupCommit(engine, self.outbox, env.clock, env.loop, self.schedule)
-        self.writes_stopped = ""
+        self.writes_stopped = ""  # why writes are rejected after the replicas have diverged, or ""
         self._handlers: dict[FrameType, Callable[[NodeId, Incarnation, bytes], None]] = {
             FrameType.MESSAGE: self._on_message,
             FrameType.FORWARD: self._on_forward,
@@ -187,7 +190,7 @@ class Replica:
             self._has_recovered = True
             self._on_recovered()
         if self.log_level_change() and self.registry.level_has_risen:
-            # so that a later release, which may not support the previous level, can start from it
+            # A later release may not support the previous level, so it needs a snapshot at this one to start from.
             self.snapshots.creator.request()
         if self.registry.inactive:
             self.activator.tick()
@@ -343,7 +346,8 @@ class Replica:
             self.mesh.post(node, frame(FrameType.REFUSED, body[: EPOCH.size]))
 
     def _accept_forwarded(self, runs: bytes) -> bool:
-        count = count_valid_runs(runs, self.registry.machines)  # all of them, since a follower may learn first that one is active
+        # Inactive state machines count too, because a follower may learn before the leader that one has become active.
+        count = count_valid_runs(runs, self.registry.machines)
         return count >= 0 and self.outbox.put_forwarded(runs, count)
 
     def _on_refused(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
@@ -452,7 +456,7 @@ class Replica:
         self.metrics.count("disk_pressed" if on else "disk_relieved")
         self.log("disk backlog full" if on else "disk backlog drained")
         if not on:
-            self.schedule()  # queued runs can be proposed again, although the engine has no Ready
+            self.schedule()  # queued commands can be proposed again, although the engine has no Ready
 
     def space_changed(self, is_low: bool, free_bytes: int) -> None:
         """Announce this node's disk space. While it is low, the node leads only if no voter with space can."""

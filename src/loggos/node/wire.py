@@ -129,8 +129,8 @@ class FrameReader:
         self._sink = sink
         self._types = {kind.value: kind for kind in types}
         self._pieces: list[bytes] = []
-        self._held = 0
-        self._wanted = HEAD.size
+        self._held = 0  # the bytes in `_pieces`
+        self._wanted = HEAD.size  # the bytes needed to complete the next header or frame
 
     def feed(self, data: bytes) -> None:
         """Process received bytes, in linear time: pieces are joined only when a frame is complete. Raises PeerError."""

@@ -70,7 +70,8 @@ class CoordinationNodeService(NodeService):
         self.port = context.config.ports.zookeeper
 
     def attach(self, replica: Replica) -> None:
-        context, env = self._context, self._context.env
+        context = self._context
+        env = self._context.env
         extra_stats = partial(extra_monitor_values, context.config, env, replica)
         options = replace(
             service_options(context.config, context.limits),
@@ -86,7 +87,8 @@ class CoordinationNodeService(NodeService):
 
     async def open(self) -> None:
         assert self.service is not None
-        context, config = self._context, self._context.config
+        context = self._context
+        config = self._context.config
         self.listener = self._listener_type(self.service)
         server = await self.listener.listen(context.env.network, config.host, config.ports.zookeeper)
         self.port = server.port

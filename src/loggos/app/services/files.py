@@ -83,7 +83,8 @@ class FilesNodeService(DataService):
         await files.block_store.open()
         listener = WebHdfsServer(files, context.connections_max)
         context.metrics.add(METRICS, lambda: FilesMetrics(files, reconciler, listener))
-        host, network = context.config.host, context.env.network
+        host = context.config.host
+        network = context.env.network
         web = await network.listen(host, context.section.port, listener.connection)
         blocks = await network.listen(host, context.section.block_port, files.peers.accept)
         maintenance = (

@@ -31,7 +31,7 @@ class MembersNodeService(NodeService):
 
     async def stop(self) -> None:
         if self._context.members.registrations:
-            # so that other nodes take over from the stopped data process at once
+            # Once the log records that the data process has exited, other nodes take over its work at once.
             await self.failure_detector.wait_until_recorded()
         self.failure_detector.stop()
 

@@ -82,8 +82,10 @@ class StreamsNodeService(DataService):
     MACHINE = StreamsMachine
 
     def attach(self, replica: Replica) -> None:
-        machine, env = cast(StreamsMachine, self.machine), self.context.env
-        topics, transactions = machine.topics, machine.transactions
+        machine = cast(StreamsMachine, self.machine)
+        env = self.context.env
+        topics = machine.topics
+        transactions = machine.transactions
         elect = lambda changed, cluster_ms: (elections(topics, changed), None)
         end_overdue = lambda changed, cluster_ms: overdue(transactions, changed, cluster_ms)
         self._controllers = (
@@ -160,7 +162,8 @@ class StreamsNodeService(DataService):
         context.shutdown.push_async_callback(broker.store.close)
         listener = KafkaServer(broker, connections_max=context.connections_max)
         context.metrics.add(METRICS, BrokerMetrics(broker, listener).refreshed)
-        host, network = context.config.host, context.env.network
+        host = context.config.host
+        network = context.env.network
         kafka = await network.listen(host, context.section.port, listener.connection)
         replicas = await network.listen(host, context.section.replica_port, broker.accept_leader)
         advertised = (Address(ADVERTISED, context.section.advertised_at(kafka.port)),) if context.section.advertised else ()

@@ -53,12 +53,13 @@ class FailureDetector(BaseLogListener):
         self._leases: Leases[RegistrationKey] = Leases()
         self._exited: dict[str, int] = {}  # the incarnation of the last local process that exited, by kind
         self._exits_recorded = asyncio.Event()  # set when the log has recorded all those exits
-        self._unconfirmed: dict[
-            RegistrationKey, tuple[NodeId, LeaseHeartbeat]
-        ] = {}  # each registration's latest heartbeat, and its sender
+        # Each registration's latest unacknowledged heartbeat, and its sender.
+        self._unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]] = {}
         self._proposed_fences: dict[tuple[RegistrationKey, int], int] = {}  # when to repeat the fence for each epoch
         self._changed = machine.registrations.watch()
-        self._is_leader = self._ticking = self._stopped = False
+        self._is_leader = False
+        self._ticking = False
+        self._stopped = False
         log.subscribe(MEMBERS, self)
 
     def stop(self) -> None:
@@ -160,10 +161,14 @@ class FailureDetector(BaseLogListener):
     def _confirm(self) -> None:
         unconfirmed = self._unconfirmed
         self._unconfirmed = {}
-        if unconfirmed:
-            self._log.read_barrier(
-                lambda index: self._send_confirmations(unconfirmed) if index is not None and self._is_leader else None
-            )
+        if not unconfirmed:
+            return
+
+        def on_barrier(index: Index | None) -> None:
+            if index is not None and self._is_leader:
+                self._send_confirmations(unconfirmed)
+
+        self._log.read_barrier(on_barrier)
 
     def _send_confirmations(self, unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]]) -> None:
         for sender, heartbeat in unconfirmed.values():
@@ -211,5 +216,5 @@ class FailureDetector(BaseLogListener):
             )
         except (OverloadedError, NotReadyError):
             return  # retried later
-        self._proposed_fences = {asked: retry_ms for asked, retry_ms in self._proposed_fences.items() if retry_ms > now_ms}
+        self._proposed_fences = {fence: retry_ms for fence, retry_ms in self._proposed_fences.items() if retry_ms > now_ms}
         self._proposed_fences[registration.key, registration.epoch] = now_ms + REGISTRATION_RETRY_MS

@@ -110,9 +110,9 @@ class RegistrationManager(BaseLogListener):
         self._alarm.within(HEARTBEAT_MS)
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        confirmed = decode(message)
-        if isinstance(confirmed, LeaseAck) and confirmed.key == (self._node, self._kind) and confirmed.epoch == self.epoch:
-            self._confirmed_ms = max(self._confirmed_ms, confirmed.sent_ms)
+        ack = decode(message)
+        if isinstance(ack, LeaseAck) and ack.key == (self._node, self._kind) and ack.epoch == self.epoch:
+            self._confirmed_ms = max(self._confirmed_ms, ack.sent_ms)
 
     # --- reconciling ------------------------------------------------------------------------------------------------------------
 
@@ -144,11 +144,11 @@ class RegistrationManager(BaseLogListener):
             self._confirmed_ms = self._heartbeat_sent_ms = -self._lease_ms
             self._alarm.within(HEARTBEAT_MS)
             self._on_epoch_change()
-        missing = self._next_command(registration, is_known)
-        if missing is not None:
+        command = self._next_command(registration, is_known)
+        if command is not None:
             self._alarm.within(HEARTBEAT_MS)
-        if missing is not None and self._log.leader != NO_NODE and self._now_ms() - self._proposed_ms >= REGISTRATION_RETRY_MS:
-            self._propose(missing)
+            if self._log.leader != NO_NODE and self._now_ms() - self._proposed_ms >= REGISTRATION_RETRY_MS:
+                self._propose(command)
 
     def _next_command(self, registration: Registration | None, is_known: bool) -> Command | None:
         if registration is None or not is_known:

@@ -36,20 +36,19 @@ class ProcessSupervisor:
         arguments: Callable[[int], bytes],
         log: Callable[..., Any],
     ) -> None:
-        self._env, self._failure_detector, self._kind, self._program, self._arguments, self._log = (
-            env,
-            failure_detector,
-            kind,
-            program,
-            arguments,
-            log,
-        )
+        self._env = env
+        self._failure_detector = failure_detector
+        self._kind = kind
+        self._program = program
+        self._arguments = arguments
+        self._log = log
         self._child: ChildProcess | None = None
         self._stopping = False
         self._began_s = 0.0
         self._exits = 0  # since the last steady run
         self._reason = ""  # how the last process exited
-        self.starts = self.incarnation = 0  # the number of starts, and the incarnation of the last one
+        self.starts = 0
+        self.incarnation = 0  # a random number that identifies the latest start
 
     async def run(self) -> None:
         """Run and restart the process until `stop` is called."""

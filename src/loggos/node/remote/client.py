@@ -63,11 +63,8 @@ from loggos.node.wire import FrameReader, frame
 
 OutcomeCallback = Callable[[Any], None]  # called with the outcome of one command
 
-_AFTER_STATE = (
-    RemoteFrameType.BATCH,
-    RemoteFrameType.LEADER,
-    RemoteFrameType.PEER_MESSAGE,
-)  # buffered until the state is complete
+# These frames are buffered until the state transfer is complete.
+_AFTER_STATE = (RemoteFrameType.BATCH, RemoteFrameType.LEADER, RemoteFrameType.PEER_MESSAGE)
 
 
 class RemoteLog:
@@ -102,19 +99,21 @@ class RemoteLog:
         self._required_level = max(followed.level for followed in machines.values())
         self._outboxes = {priority: Outbox(node, 0, REMOTE_CREDIT_BYTES) for priority in Priority}
         self._barriers = BarrierQueue(BARRIER_TIMEOUT_MS / 1000)
-        self._barriers_in_flight: dict[int, None] = {}  # the contexts of those barriers
+        self._barriers_in_flight: dict[int, None] = {}  # the ids of the barrier requests that await a reply
         self._leader = NO_NODE
         self._leader_cluster_ms = 0
         self._leader_updated_s = 0.0
         self._stream: _Stream | None = None
-        self._connection = self._epoch = 0
+        self._connection = 0  # the number that the control process gave this connection; 0 before WELCOME
+        self._epoch = 0  # the number of BEGIN and INTERRUPTED frames received on it
         self._sync_generation = 0  # incremented when a sync starts or is abandoned, which ends the previous one
         self._chunks: dict[int, ChunkBuffer] = {}
         self._position = Index(0), Stamps(0, 0, NO_LEVEL)
         self._backlog: deque[tuple[RemoteFrameType, bytes]] = deque()
         self._backlog_bytes = 0
-        self._flush_scheduled = self._stopped = False
-        self._alarm = Alarm(env.loop, self._tick)  # set only while a barrier, or a wait for free space, is pending
+        self._flush_scheduled = False
+        self._stopped = False
+        self._alarm = Alarm(env.loop, self._tick)  # set only while a barrier, or a `when_writable` caller, is waiting
         self._refused = ""
         self.synced = False  # the state is complete and has caught up with the stream
         self._changed = asyncio.Event()  # set when synced, rejected or stopped, or when the feature level changes
@@ -271,7 +270,8 @@ class RemoteLog:
     def connected(self, stream: _Stream) -> None:
         """Send OPEN on a fresh connection."""
         self._stream = stream
-        self._connection = self._epoch = 0
+        self._connection = 0
+        self._epoch = 0
         stream.send(
             frame(RemoteFrameType.OPEN, msgspec.json.encode(msgspec.structs.replace(self._open, seen=self._mirrors.index)))
         )
@@ -365,12 +365,12 @@ class RemoteLog:
         assert self._stream is not None
         self.env.spawner.spawn(self._install_state(self._stream, self._sync_generation), "restore-state")
 
-    async def _install_state(self, stream: _Stream, state: int) -> None:
+    async def _install_state(self, stream: _Stream, generation: int) -> None:
         """Install the received state, yielding to the event loop every `state_turn_ms`."""
         clock = self.env.clock
         work = self._install_steps()
         turn_s = clock.monotonic()
-        while state == self._sync_generation and stream.attempt(lambda: next(work, None)) and not self.synced:
+        while generation == self._sync_generation and stream.attempt(lambda: next(work, None)) and not self.synced:
             if (clock.monotonic() - turn_s) * 1000 >= self.state_turn_ms:
                 await self.pause()
                 turn_s = clock.monotonic()
@@ -433,7 +433,8 @@ class RemoteLog:
 
     def _on_leader(self, body: bytes) -> None:
         leader, _, cluster_ms = unpack(LEADER, body)
-        self._leader_cluster_ms, self._leader_updated_s = cluster_ms, self.env.clock.monotonic()
+        self._leader_cluster_ms = cluster_ms
+        self._leader_updated_s = self.env.clock.monotonic()
         self._set_leader(NodeId(leader))
 
     def _set_leader(self, leader: NodeId) -> None:

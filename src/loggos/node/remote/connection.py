@@ -245,10 +245,9 @@ class RemoteConnection(asyncio.Protocol):
             raise PeerError("the proposal is malformed, or names a state machine without a subscription")
         if epoch == self.epoch:
             for machine, _, _, at, end in parse_runs(runs):
-                command = runs[at:end]
-                self._propose(
-                    Priority(priority), decode_expiring(command) if machine == EXPIRING else (machine, 0, command), end - at
-                )
+                data = runs[at:end]
+                command = decode_expiring(data) if machine == EXPIRING else (machine, 0, data)
+                self._propose(Priority(priority), command, len(data))
 
     def _propose(self, priority: Priority, command: RemoteCommand, length: int) -> None:
         size = length + RUN_HEADER.size

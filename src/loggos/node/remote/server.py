@@ -167,13 +167,16 @@ class LogServer:
         credit_bytes: int = REMOTE_CREDIT_BYTES,
         queue_bytes_max: int = REMOTE_QUEUE_BYTES_MAX,
     ) -> None:
-        self.env, self.replica, self.codecs, self.cluster, self.log = env, replica, dict(codecs), cluster, log
+        self.env = env
+        self.replica = replica
+        self.codecs = dict(codecs)
+        self.cluster = cluster
+        self.log = log
         self.credit_bytes = credit_bytes
         self.queue_bytes_max = queue_bytes_max
         self.event_signatures: dict[int, tuple[str, ...]] = {}  # of the events that each served state machine consumes
-        self.subscribers: dict[
-            int, RemoteConnection
-        ] = {}  # by number: the connections whose state transfer has begun, which receive the log
+        # By number: the connections whose state transfer has begun, and which therefore receive the log.
+        self.subscribers: dict[int, RemoteConnection] = {}
         # Proposals that found the log overloaded. They are retried after each applied batch.
         self.held: dict[Priority, deque[tuple[RemoteProposal, RemoteCommand]]] = {priority: deque() for priority in Priority}
         self._sync_queue: deque[RemoteConnection] = deque()  # the connections that need the state, in order

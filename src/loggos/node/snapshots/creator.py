@@ -30,7 +30,7 @@ class SnapshotCreator:
         self._store = store
         self._every_bytes = journal_bytes
         self._task: asyncio.Task[None] | None = None
-        self._mark = journal.bytes_written  # the journal's byte count at the newest snapshot
+        self._bytes_at_snapshot = journal.bytes_written  # the journal's byte count at the newest snapshot
         self._last_bytes = 0  # the size of the newest snapshot
         self._due_share = self._draw_share()
         self._is_wanted = False  # a snapshot was requested, however little was written
@@ -41,7 +41,7 @@ class SnapshotCreator:
 
         Otherwise a node that restarts often would never take a snapshot.
         """
-        self._mark -= journal_bytes
+        self._bytes_at_snapshot -= journal_bytes
         self._last_bytes = snapshot_bytes
 
     def tick(self) -> None:
@@ -66,7 +66,7 @@ class SnapshotCreator:
             self.begin()
 
     def _grown(self) -> int:
-        return self._journal.bytes_written - self._mark
+        return self._journal.bytes_written - self._bytes_at_snapshot
 
     async def wait_until_idle(self) -> None:
         """Wait until no snapshot is being taken."""
@@ -90,7 +90,8 @@ class SnapshotCreator:
         except OutOfSpaceError as error:
             self._replica.log("no snapshot", why=str(error))
         finally:
-            self._mark, self._due_share = self._journal.bytes_written, self._draw_share()
+            self._bytes_at_snapshot = self._journal.bytes_written
+            self._due_share = self._draw_share()
             self._task = None
 
     def make_meta(self) -> SnapshotMeta:

@@ -47,9 +47,9 @@ class IncomingSnapshot:
         self.slot = slot
         self.meta = meta
         self.last_chunk_s = now
-        self.is_complete = False  # all chunks have arrived, so the sender can no longer stall it
+        self.is_complete = False  # all chunks have arrived, so the transfer cannot stall
         self.queue: asyncio.Queue[bytes | None] = asyncio.Queue()
-        self.taken = 0
+        self.taken = 0  # the number of chunks received
         self.broken = False
 
 
