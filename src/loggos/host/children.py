@@ -14,23 +14,32 @@ import signal
 import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from loggos import __released__, __version__
 from loggos.base.interfaces import Program, Spawner
 from loggos.base.limits import CHILD_OUTPUT_BYTES_KEPT
 
-if TYPE_CHECKING:
-    from loggos.host.prefork import PreforkedProcess
-
 RELEASE: Final = f"{__version__} of {__released__}"
 _READ_BYTES: Final = 64 << 10
+
+
+class PreforkedChild(Protocol):
+    """A child process that was forked in advance and is waiting for the name of its program. prefork.py implements it."""
+
+    pid: int
+    directory: str
+    stdout: asyncio.StreamReader
+
+    async def begin(self, request: bytes) -> None: ...
+    async def wait(self) -> int: ...
+    def send_signal(self, number: signal.Signals) -> None: ...
 
 
 class HostChildProcess:
     """Implements `ChildProcess`."""
 
-    def __init__(self, process: asyncio.subprocess.Process | PreforkedProcess) -> None:
+    def __init__(self, process: asyncio.subprocess.Process | PreforkedChild) -> None:
         self._process = process
         self._output = b""
         self._exited = asyncio.Event()
@@ -79,7 +88,7 @@ class HostProcessLauncher:
     def __init__(self, root: Path, spawner: Spawner) -> None:
         self._root = root
         self._spawner = spawner
-        self.preforked: PreforkedProcess | None = None  # a child that is waiting for its program
+        self.preforked: PreforkedChild | None = None  # a child that is waiting for its program
         self._running: dict[HostChildProcess, None] = {}
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> HostChildProcess:
@@ -112,7 +121,7 @@ class HostProcessLauncher:
             process.stdin.write(request_line)
         return self._started(process, directory)
 
-    def _started(self, process: asyncio.subprocess.Process | PreforkedProcess, directory: str) -> HostChildProcess:
+    def _started(self, process: asyncio.subprocess.Process | PreforkedChild, directory: str) -> HostChildProcess:
         child = HostChildProcess(process)
         self._running[child] = None
         self._spawner.spawn(self._watch(child), f"child-{directory}")

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 import msgspec
 
 from loggos.base.errors import NotReadyError, PeerError
 from loggos.base.ids import Index, NodeId
-from loggos.base.interfaces import Buffer, Priority
+from loggos.base.interfaces import Buffer, Environment, Priority
 from loggos.base.limits import REMOTE_BARRIERS_MAX, REMOTE_OPEN_DEADLINE_MS, REMOTE_STALL_MS
 from loggos.node.batch import EXPIRING, RUN_HEADER, count_valid_runs, decode_expiring, parse_runs
 from loggos.node.remote.codec import (
@@ -29,10 +29,8 @@ from loggos.node.remote.codec import (
     size_of,
     unpack,
 )
+from loggos.node.replica import Replica
 from loggos.node.wire import FrameReader, frame
-
-if TYPE_CHECKING:
-    from loggos.node.remote.server import LogServer
 
 _WRITE_HIGH_BYTES: Final = 1 << 20  # a snapshot transfer pauses when this much is buffered
 
@@ -54,12 +52,30 @@ class RemoteProposal(NamedTuple):
         return not self.connection.closed and self.connection.epoch == self.epoch
 
 
+class ConnectionOwner(Protocol):
+    """The attributes and methods of `LogServer` (server.py) that a child process's connection uses."""
+
+    env: Environment
+    replica: Replica
+    cluster: str
+    log: Callable[..., Any]
+    credit_bytes: int
+    queue_bytes_max: int
+    event_signatures: dict[int, tuple[str, ...]]
+
+    def propose(self, proposed: RemoteProposal, command: RemoteCommand) -> None: ...
+    def sync(self, connection: RemoteConnection) -> None: ...
+    def send_progress(self) -> None: ...
+    def closed(self, connection: RemoteConnection) -> None: ...
+    def forget(self, connection: RemoteConnection) -> None: ...
+
+
 class RemoteConnection(asyncio.Protocol):
     """The connection of one subscriber process."""
 
     opened: OpenRequest  # its first frame
 
-    def __init__(self, server: LogServer, number: int) -> None:
+    def __init__(self, server: ConnectionOwner, number: int) -> None:
         self._server = server
         self.number = number
         self._reader = FrameReader(self._frame, RemoteFrameType)
