@@ -41,12 +41,13 @@ groups:
           description: "The disks are full, or the nodes' states have diverged. `loggos status` shows the reason."
 
       - alert: LoggosDiskSpaceLow
-        expr: loggos_disk_free_bytes / loggos_disk_size_bytes < 0.15
+        # On a volume below 6 GiB, topics and files stop taking data when a sixth is left, so the threshold must be higher.
+        expr: loggos_disk_free_bytes / loggos_disk_size_bytes < 0.2
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "Less than 15% of the data volume of {{ $labels.instance }} is free."
+          summary: "Less than 20% of the data volume of {{ $labels.instance }} is free."
           description: "Delete files, shorten the retention of topics, or enlarge the volume."
 
       - alert: LoggosSlowDisk
@@ -74,6 +75,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not serve streams or files."
           description: "Its data process has exited or hangs. See /health/streams, /health/files and the node's log."
+
+      - alert: LoggosDataProcessRestarts
+        # A process that serves briefly between its crashes never triggers LoggosDataProcessDown.
+        expr: increase(loggos_data_process_starts_total[15m]) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data process of {{ $labels.instance }} restarts repeatedly."
+          description: "`loggos status` and the node's log show why it exits."
 
   - name: loggos-streams
     rules:
@@ -132,8 +142,9 @@ groups:
           description: "Check the disks and the CPU load of this broker and of its followers."
 
       - alert: LoggosLongTransaction
-        expr: max by (job) (loggos_streams_oldest_transaction_age_seconds) > 900
-        for: 5m
+        # The brokers abort a transaction after at most 15 minutes, so the threshold must be lower.
+        expr: max by (job) (loggos_streams_oldest_transaction_age_seconds) > 300
+        for: 1m
         labels:
           severity: warning
         annotations:
@@ -167,7 +178,17 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} blocks are under-replicated."
-          description: "Repair is automatic, but needs enough live nodes with free space."
+          description: "Repair is automatic, but needs as many live nodes with free space as the replication factor."
+
+      - alert: LoggosBlockStoreFull
+        # A full node resumes only with an eighth of its reserve free again, which is at most 2.5% of its capacity.
+        expr: loggos_files_free_bytes / loggos_files_capacity_bytes < 0.03
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has little or no space left for blocks."
+          description: "Uploads fail when too few nodes have space. Delete files, or enlarge the volume."
 
       - alert: LoggosCorruptBlocks
         expr: max by (job) (loggos_files_corrupt_blocks) > 0
