@@ -1,0 +1,45 @@
+"""The disk metrics of a real node whose volume fills up and is freed again."""
+
+from __future__ import annotations
+
+import urllib.request
+from pathlib import Path
+
+import pytest
+from prometheus_client.openmetrics.parser import text_string_to_metric_families
+
+from tests.chaos.streams.brokers import Brokers
+from tests.chaos.volumes import fill, small_volume
+from tests.interop.cluster import DEADLINE_S, HOST, Node, eventually
+
+pytestmark = pytest.mark.process
+
+
+def scrape(node: Node) -> dict[str, float]:
+    """Return the node's samples without labels, by name."""
+    url = f"http://{HOST}:{node.ports.console}/metrics"
+    request = urllib.request.Request(url, headers={"Accept": "application/openmetrics-text"})
+    with urllib.request.urlopen(request, timeout=DEADLINE_S) as response:
+        families = text_string_to_metric_families(response.read().decode())
+    return {sample.name: sample.value for family in families for sample in family.samples if not sample.labels}
+
+
+def test_a_full_disk_is_reported_until_space_is_freed(tmp_path: Path) -> None:
+    with small_volume(tmp_path, 100), Brokers.running(tmp_path, nodes=1) as brokers:
+
+        def flags() -> tuple[float | None, float]:
+            samples = scrape(brokers[1])
+            return samples.get("loggos_streams_disk_full"), samples["loggos_writes_refused"]
+
+        eventually("the broker reports that it has space", lambda: flags() == (0, 0))
+        fill(tmp_path / "filler")
+        eventually("the disk is reported as full", lambda: flags() == (1, 1))
+        full = scrape(brokers[1])
+        assert full["loggos_disk_free_bytes"] < full["loggos_disk_size_bytes"] / 8
+        assert full["loggos_disk_low_total"] == 1
+
+        (tmp_path / "filler").unlink()
+        eventually("the disk is reported as free", lambda: flags() == (0, 0))
+        freed = scrape(brokers[1])
+        assert freed["loggos_disk_free_bytes"] > freed["loggos_disk_size_bytes"] / 2
+        assert freed["loggos_disk_space_recoveries_total"] == 1
