@@ -1,3 +1,1 @@
-"""The composition root. It builds a node from the log, the services and an environment, and is the only layer that knows them
-all.
-"""
+"""Assembles a node from the replicated log, the services, and a real or simulated host. No other package knows all of them."""

@@ -1,6 +1,6 @@
-"""Builds a node from its components and an environment.
+"""Builds a node from its component classes and an environment, which supplies the clock, disk and network.
 
-Simulated, embedded and real nodes differ only in their environment. A node with a planted bug differs only in its components.
+Simulated, embedded and real nodes differ only in their environment. Tests inject a deliberate bug by replacing a component.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from loggos.node.replica import Replica
 
 @dataclass(frozen=True, slots=True)
 class Components:
-    """The classes that a node is built from.
+    """The classes that a node is built from. Tests replace them with faulty subclasses.
 
-    `services` is the same on all nodes of a release, whichever of them are configured.
+    `services` lists all optional services of this release, whether or not the node is configured to run them.
     """
 
     member: MemberComponents = field(default_factory=MemberComponents)
@@ -44,7 +44,7 @@ class Components:
 
 
 class Node:
-    """One node: its cluster member and its services. `members` is the state machine of the data processes' registrations."""
+    """One Loggos node: its copy of the replicated log (`member`), and the coordination, stream and file services on top of it."""
 
     def __init__(
         self,
@@ -99,12 +99,12 @@ class Node:
 
     @property
     def machine(self) -> CoordinationStateMachine:
-        """The coordination state machine."""
+        """The state machine that holds the znodes and sessions."""
         return self.coordination.machine
 
     @property
     def service(self) -> CoordinationService | None:
-        """The coordination service, or None before the node has started."""
+        """The service behind the ZooKeeper protocol (sessions, watches, reads), or None before the node has started."""
         return self.coordination.service
 
     @property
@@ -120,12 +120,12 @@ class Node:
 
     @property
     def is_open(self) -> bool:
-        """Whether every configured service is serving."""
+        """Whether the node has a leader, and all its configured services are accepting clients."""
         return self.is_serving and all(service.is_serving for service in self.services)
 
     @property
     def crash_loop(self) -> str:
-        """Why the data process keeps exiting, or "" if it does not."""
+        """Why the child process that serves streams and files keeps exiting, or "" if it does not."""
         return "".join([service.crash_loop for service in self.services])
 
     @property
@@ -141,7 +141,7 @@ class Node:
         return replica is not None and replica.leader == self.config.node
 
     def status(self) -> dict[str, Any]:
-        """Return the node's status as JSON-compatible values, for `loggos status` and the console."""
+        """Return the node's status as JSON-compatible values, for `loggos status` and the node's HTTP status page."""
         replica = self.member.replica
         if replica is None:
             return {"node": self.config.id, "cell": self.config.cluster, "role": "starting", "leader": 0}
@@ -170,7 +170,10 @@ class Node:
         }
 
     def full_digest(self) -> dict[str, Any]:
-        """Return this node's newest digest of the whole state, its slot, and the newest slot on whose digest a quorum agreed."""
+        """Return status fields about the checksum of the whole replicated state, which nodes compare to detect divergence.
+
+        They are this node's latest checksum, its log slot, and the latest slot at which a majority had the same checksum.
+        """
         replica = self.member.replica
         full = replica.consistency.full if replica is not None else None
         slot, digest = (full and full.newest) or (0, 0)
@@ -178,9 +181,10 @@ class Node:
         return {"full_digest": shown, "full_slot": int(slot), "full_agreed_slot": int(full.agreed_slot) if full else 0}
 
     def scrub(self) -> dict[str, Any]:
-        """Start an incremental digest of the current state, and return the current slot together with `full_digest`.
+        """Start computing a checksum of the whole replicated state in the background, for comparison with other nodes.
 
-        The caller polls until `full_slot` has reached that slot.
+        Return the current log position as `slot`, with the fields of `full_digest`. The caller polls until `full_slot` reaches
+        it.
         """
         replica = self.member.replica
         if replica is None or replica.stopped:
@@ -207,7 +211,7 @@ async def start_node(
     fatal: Callable[[BaseException], None],
     components: Components | None = None,
 ) -> Node:
-    """Build and start a node. Raises the same errors as `Node.start`."""
+    """Build a node, start it, and return it once clients can connect. Raises the same errors as `Node.start`."""
     node = Node(config, env, log, fatal, components or Components())
     await node.start()
     return node

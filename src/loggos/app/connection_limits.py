@@ -25,7 +25,7 @@ from loggos.base.limits import (
 
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:
-    """The connection limits of the control process.
+    """The connection limits for the ports of a node's main process.
 
     `clients` applies to the ZooKeeper port, and `clients_per_address` to one address on it. `peer_handshakes` limits the
     connections to the peer port that have not identified themselves yet.
@@ -38,7 +38,7 @@ class ConnectionLimits:
 
 
 def connection_limits(descriptors: int, peers: int) -> ConnectionLimits:
-    """Return the limits for a process that may open this many descriptors. Raises ConfigError if they are too few for a node."""
+    """Divide a process's file descriptors into connection limits. Raises ConfigError if they are too few for a node."""
     least = math.ceil((_reserved_descriptors(peers) + CONNECTIONS_MIN) / (1 - 2 / MINOR_LISTENER_SHARE))
     if descriptors < least:
         raise ConfigError(
@@ -54,14 +54,15 @@ def connection_limits(descriptors: int, peers: int) -> ConnectionLimits:
 
 
 def descriptors_for_all(peers: int) -> int:
-    """Return the number of descriptors with which every listener gets its full limit."""
+    """Return how many file descriptors a node with this many peers needs so that no connection limit has to be lowered."""
     return _reserved_descriptors(peers) + CONSOLE_CONNECTIONS_MAX + PEER_HANDSHAKES_MAX + CONNECTIONS_MAX
 
 
 def data_process_limits(descriptors: int | None, wanted: Mapping[str, int], files: int = 0) -> dict[str, int]:
-    """Return the connection limit of each service of a data process that may open `descriptors` (None for no limit).
+    """Divide the file descriptors (None: unlimited) of the process that serves streams and files into a limit per service.
 
-    Each service gets what it wants, or else all get the same fraction of that. `files` descriptors are reserved for open files.
+    Each service gets the connections that it `wanted`, or else all get the same fraction of that. `files` descriptors are
+    reserved for open files.
     """
     total = sum(wanted.values())
     if descriptors is None or descriptors - DESCRIPTORS_RESERVED - files >= total:

@@ -1,8 +1,8 @@
-"""A node's data process, which runs the data services outside the control process.
+"""A node's data process: the child process that runs the Kafka broker and the block store.
 
-The control process starts and restarts it (data_process_supervisor.py). It replicates the log through the node's local socket,
-registers with the cluster, and opens the listeners of every configured service. If its copy of the state can no longer be
-trusted, it exits at once. If it is asked to stop, it first hands its work over to other nodes.
+The node's main (control) process starts and restarts it (data_process_supervisor.py). It follows the replicated log through a
+local socket, registers with the cluster, and opens the listeners of every configured service. If its copy of the state can no
+longer be trusted, it exits at once. If it is asked to stop, it first hands its work over to other nodes.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _ID_BYTES: Final = 8
 
 
 class DataProcessArguments(msgspec.Struct, frozen=True):
-    """The arguments of the data process. `services` names classes as "module:name"."""
+    """What a node passes to its child process for streams and files. `services` names classes as "module:name"."""
 
     config: NodeConfig
     incarnation: int = msgspec.field(name="life")  # a random number that identifies this start of the process
@@ -47,7 +47,7 @@ class DataProcessArguments(msgspec.Struct, frozen=True):
 
 
 def import_name(kind: type[DataService]) -> str:
-    """Return the "module:name" by which the data process imports a service class."""
+    """Return the "module:name" by which a node's child process imports the service class `kind`."""
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
@@ -58,12 +58,12 @@ def _service(name: str) -> type[DataService]:
 
 
 async def data_process(env: Environment, encoded: bytes) -> None:
-    """Run the data process with JSON-encoded `DataProcessArguments`. This is an `interfaces.Program`."""
+    """The main function of the child process that serves streams and files. `encoded` is `DataProcessArguments` as JSON."""
     await DataProcess(env, msgspec.json.decode(encoded, type=DataProcessArguments)).run()
 
 
 class DataProcess:
-    """One incarnation of the data process."""
+    """The child process that runs a node's Kafka broker and block store, from one start until it exits."""
 
     def __init__(self, env: Environment, arguments: DataProcessArguments) -> None:
         self._env = env
@@ -71,7 +71,7 @@ class DataProcess:
         self._failed: asyncio.Future[None] = env.loop.create_future()
 
     async def run(self) -> None:
-        """Serve until the task is cancelled or the connection to the log fails fatally."""
+        """Start the configured services, and serve until cancelled or until the local copy of the state becomes unusable."""
         config = self._arguments.config
         services = [_service(name) for name in self._arguments.services]
         members = MembersStateMachine()
@@ -116,7 +116,7 @@ class DataProcess:
             registration.stop()
 
     async def _report_metrics(self, log: Log, registration: RegistrationManager, metrics: Sequence[MetricSet]) -> None:
-        """Periodically send the services' metrics to the control process."""
+        """Periodically send the services' metrics to the node's main process, which exports them."""
         node = self._arguments.config.node
         while True:
             read = tuple(metric for each in metrics for metric in each.read())
@@ -153,7 +153,7 @@ class DataProcess:
 
 
 async def directory_id(env: Environment) -> int:
-    """Return the id of the data directory, creating it if needed. A directory that was lost and recreated gets a new id."""
+    """Return the random id stored in the data directory, creating it if needed. A lost and recreated directory gets another."""
     names = await env.disk.list("")
     file = await env.disk.open(DIRECTORY_ID, create=DIRECTORY_ID not in names)
     stored = await file.read(0, _ID_BYTES)
@@ -166,11 +166,11 @@ async def directory_id(env: Environment) -> int:
 
 
 async def reset_directory_id(env: Environment) -> None:
-    """Delete the directory's id, so that the cluster treats the data of the next incarnation as lost."""
+    """Delete the data directory's id, so that after the next start the cluster treats its replicas as lost."""
     await env.disk.remove(DIRECTORY_ID)
     await env.disk.sync_dir("")
 
 
 def arguments(**fields: Any) -> bytes:
-    """Encode the arguments of `data_process`."""
+    """Encode the fields of `DataProcessArguments` as JSON, for starting the child process that serves streams and files."""
     return msgspec.json.encode(DataProcessArguments(**fields))

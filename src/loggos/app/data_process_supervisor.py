@@ -1,6 +1,7 @@
-"""The control process's side of the data process: it serves the log to that process, supervises it, and receives its metrics.
+"""Runs in a node's main process and manages the data process, the child that runs the Kafka broker and the block store.
 
-Only nodes that have a data service in their configuration run a data process.
+It serves the replicated log to that child, restarts it, and receives its metrics. Only nodes that are configured for streams or
+files have such a child.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ SOCKET: Final = "log.sock"
 
 
 class MetricsReceiver(BaseLogListener):
-    """Receives the metrics that this node's data process reports."""
+    """Receives the metrics that this node's child process for streams and files reports periodically."""
 
     def __init__(self, context: ServiceContext, replica: Replica) -> None:
         self._node = context.config.node
@@ -40,18 +41,19 @@ class MetricsReceiver(BaseLogListener):
         replica.subscribe(MEMBERS, self)
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        """Keep the metrics from a message, if it is a report from this node's own child process."""
         report = decode(message)
         if sender == self._node and isinstance(report, MetricsReport):
             self._metrics = report.metrics
             self._received_s = self._clock.monotonic()
 
     def newest(self) -> tuple[Metric, ...]:
-        """Return the last reported metrics, or none if the report is too old."""
+        """Return the last reported metrics, or an empty tuple if the report is too old."""
         return self._metrics if (self._clock.monotonic() - self._received_s) * 1000 < METRICS_AGE_MS_MAX else ()
 
 
 class DataProcessService(NodeService):
-    """Runs the node's data process. `served` are the data services in the node's configuration."""
+    """Starts and supervises the child process that runs the services in `served`: streams, files or both."""
 
     def __init__(self, context: ServiceContext, served: Sequence[DataService], members: MembersNodeService) -> None:
         self._context = context
@@ -60,7 +62,10 @@ class DataProcessService(NodeService):
         self._path = os.path.join(context.config.data, SOCKET)
 
     def attach(self, replica: Replica) -> None:
-        """Create the log server and the supervisor. The members service must be attached first."""
+        """Create the child process's supervisor, and the server that streams the replicated log to it.
+
+        `MembersNodeService` must be attached first, because the supervisor uses its failure detector.
+        """
         context = self._context
         codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), COORDINATION: CODEC}
         codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
@@ -83,7 +88,7 @@ class DataProcessService(NodeService):
 
     @property
     def is_serving(self) -> bool:
-        """Whether the current incarnation of the data process is registered as live, with its listeners open."""
+        """Whether the currently running child process is registered with the cluster as live, with its ports open."""
         registration = self._context.members.registrations.get((self._context.config.id, KIND))
         return (
             registration is not None
@@ -93,13 +98,16 @@ class DataProcessService(NodeService):
 
     @property
     def crash_loop(self) -> str:
+        """Why the child process keeps exiting, or "" if it does not."""
         return str(self._supervisor.status()["why"]) if self._supervisor.is_crash_looping else ""
 
     async def open(self) -> None:
+        """Open the local socket for the replicated log, and start the child process."""
         await self._server.start(self._path)
         self._context.env.spawner.spawn(self._supervisor.run(), f"supervise-{KIND}")
 
     def status(self) -> dict[str, Any]:
+        """Return the fields of the node's status that describe the child process: its starts, last exit and readiness."""
         return {
             "processes": {KIND: self._supervisor.status()},
             "crash_looping": self._supervisor.is_crash_looping,
@@ -107,5 +115,6 @@ class DataProcessService(NodeService):
         }
 
     async def stop(self) -> None:
+        """Stop the child process, killing it after a timeout, and close the local socket."""
         await self._supervisor.stop(PROCESS_STOP_MS / 1000)
         self._server.stop()

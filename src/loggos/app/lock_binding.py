@@ -1,8 +1,8 @@
-"""Binds a data service's work to a coordination lock, although the data process has no copy of the tree.
+"""Ties work in streams or files to a ZooKeeper-style lock, so that the work is fenced when the lock is lost.
 
-The service names the lock by its path and fencing token, and names the holder in its own format. On every node, the service's
-state machine learns at the same index that the lock is bound, and later that it is gone (base/events.py). That state machine
-records what depends on each token.
+These services run in a process that has no copy of the znode tree. A service names the lock by its path and fencing token, and
+names the holder in its own format. On every node, the service's state machine learns at the same log index that the lock is
+bound, and later that it is gone (base/events.py). That state machine records what depends on each token.
 """
 
 from __future__ import annotations
@@ -24,17 +24,16 @@ BindCallback = Callable[[bool | None], None]
 
 
 class LockBinder:
-    """Proposes BIND commands for all services of one data process."""
+    """Lets streams and files tie their work to a ZooKeeper-style lock, so that they are notified when the lock is lost."""
 
     def __init__(self, log: RemoteLog) -> None:
         self._log = log
 
     def bind(self, path: bytes, token: int, holder: bytes, on_done: BindCallback) -> None:
-        """Bind `holder` to a lock, and call `on_done` with the result.
+        """Record on the log that `holder`, such as a producer, depends on the lock with this znode path and fencing token.
 
-        True means that the lock is bound and the local state machine has applied that. False means that the lock is gone. None
-        means that the outcome is unknown, and the caller should retry. Raises OverloadedError or NotReadyError if nothing was
-        proposed.
+        `on_done` receives True once the local state machine has applied that, False if the lock is gone, and None if the outcome
+        is unknown and the caller should retry. Raises OverloadedError or NotReadyError if nothing was proposed.
         """
         on_outcome = lambda outcome: on_done(None if outcome is None else outcome.codes == _BOUND)
         self._log.propose(COORDINATION, encode_bind(path, token, holder), on_outcome)

@@ -1,4 +1,4 @@
-"""The metrics of a node's replica of the log, of its disk, and of its data process."""
+"""The metrics of a node's copy of the replicated log, of its disk, and of its child process for streams and files."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from loggos.node.replica import Replica
 
 
 class ReplicaMetrics(NamedTuple):
-    """The source that REPLICA_METRICS are read from."""
+    """The values from which a node's log and disk metrics are read: its log replica and the size of its volume."""
 
     replica: Replica
     volume_bytes: int
 
 
 class DataProcessMetrics(NamedTuple):
-    """The source that DATA_PROCESS_METRICS are read from."""
+    """The values for the metrics of the child process for streams and files: whether it is up, and its number of starts."""
 
     is_up: bool
     starts: int

@@ -54,7 +54,7 @@ _IDENTITY_FLAGS = {"cluster": "--cluster", "node": "--id", "voters": "--voters"}
 
 @dataclass(frozen=True, slots=True)
 class RecoverySummary:
-    """What a recovery would keep and lose. The operator confirms it before anything is changed."""
+    """What a disaster recovery would keep and lose. The operator confirms it before anything is changed."""
 
     identity: Identity  # the node's identity after the recovery
     znodes: int
@@ -66,10 +66,11 @@ class RecoverySummary:
 
 
 def recover(data: Path, confirm: Callable[[RecoverySummary], bool], **overrides: Any) -> Path | None:
-    """Recover a stopped node's data. Return where the old data is kept, or None if `confirm` declined and nothing changed.
+    """Turn a stopped node's data into the start of a new cluster, after a majority of the nodes has lost theirs.
 
-    `overrides` may set `cluster`, `node` and `voters`, if they should differ from the stored identity or if that is lost. Raises
-    ConfigError if recovery is impossible, for example while the node runs.
+    Return the directory that keeps the old data, or None if `confirm` declined and nothing changed. `overrides` may set
+    `cluster`, `node` and `voters`, if they should differ from the stored values or if those are lost. Raises ConfigError if
+    recovery is impossible, for example while the node runs.
     """
     _check_directory(data)
     return run(lambda: _recover(data, confirm, overrides))
@@ -106,7 +107,7 @@ async def _rejoin(data: Path, confirm: Callable[[], bool]) -> Path | None:
 
 
 async def _is_freshly_recovered(env: Environment) -> bool:
-    """Return whether the node was recovered and has not started since. Without its state, an empty cluster would be created."""
+    """Return whether `loggos recover` made this directory the start of a new cluster, and its node has not run since."""
     try:
         found = await identities.load(env.disk)
     except DamageError:
@@ -116,7 +117,10 @@ async def _is_freshly_recovered(env: Environment) -> bool:
 
 
 def _keep_replicas(data: Path, aside: Path) -> Path:
-    """Hard-link blocks and partitions into `aside`: the node will delete those that the recovered metadata does not list."""
+    """Back up the node's blocks and partitions as hard links in the directory `aside`, and return that directory.
+
+    The node will delete the ones that the recovered metadata does not list.
+    """
     for name in (BLOCKS_FOLDER, PARTITIONS_FOLDER):
         source = data / KIND / name
         try:
@@ -142,7 +146,10 @@ async def _recover(data: Path, confirm: Callable[[RecoverySummary], bool], overr
 async def _build_recovered(
     env: Environment, data: Path, confirm: Callable[[RecoverySummary], bool], overrides: dict[str, Any]
 ) -> bool:
-    """Write the recovered state to a directory next to the old data. Return False if `confirm` declined."""
+    """Read what survives of the node's state, and write it to a subdirectory as the first snapshot of a new cluster.
+
+    Return False, without writing, if `confirm` declined.
+    """
     identity = new_identity(await _identity(env, overrides), env.entropy)
     if identity.node not in identity.voters:  # the voters would not fetch its state, and would start an empty cluster
         raise ConfigError(f"this is the data of node {identity.node}, which is not among the new voters: add it to --voters")
@@ -180,7 +187,7 @@ async def _build_recovered(
 
 
 async def _directory_id(directory: Path) -> int:
-    """Return the id of the data process's directory, or 0 if the node has none."""
+    """Return the random id stored in the directory of a node's blocks and partitions, or 0 if it has none."""
     if not (directory / DIRECTORY_ID).exists():
         return 0
     env = HostEnvironment(directory)
@@ -213,7 +220,7 @@ async def _identity(env: Environment, overrides: dict[str, Any]) -> Identity:
 
 
 def end_sessions(registry: StateMachineRegistry, machine: CoordinationStateMachine) -> None:
-    """Expire all sessions, which deletes their ephemerals."""
+    """Expire all ZooKeeper sessions in the recovered state, which deletes their ephemeral znodes."""
     items = [ExpireItem(session.id, session.last_seen) for session in machine.sessions.values()]
     if items:
         run = encode_run(MACHINE_ID, NO_NODE, 0, encode_expire(items))
@@ -221,7 +228,7 @@ def end_sessions(registry: StateMachineRegistry, machine: CoordinationStateMachi
 
 
 def _fence_data_processes(registry: StateMachineRegistry, members: MembersStateMachine) -> None:
-    """End every registration, so that streams and files count no node as live before it has registered again."""
+    """Fence every registered broker and block store in the recovered state, so that none is live until it registers again."""
     fences = [
         Fence(registration.node, registration.kind, registration.epoch, FenceReason.ENDED)
         for registration in members.registrations

@@ -1,6 +1,4 @@
-"""Cluster information in ZooKeeper's formats: the content of /zookeeper/config, and the mntr values about followers and
-descriptors.
-"""
+"""Cluster information in ZooKeeper's formats: the content of /zookeeper/config, and some values of the `mntr` command."""
 
 from __future__ import annotations
 
@@ -39,7 +37,7 @@ def bracketed(host: str) -> str:
 
 
 def extra_monitor_values(config: NodeConfig, env: Environment, replica: Replica) -> dict[str, object]:
-    """Return further mntr values under ZooKeeper's names: file descriptors, the quorum size, and a leader's followers."""
+    """Return values for ZooKeeper's `mntr` command: file descriptors, the quorum size, and a leader's follower counts."""
     found: dict[str, object] = {}
     descriptors = env.descriptors()
     if descriptors is not None:
@@ -58,5 +56,5 @@ def extra_monitor_values(config: NodeConfig, env: Environment, replica: Replica)
 
 
 def is_synced(replica: Replica, node: NodeId) -> bool:
-    """Return whether a follower has caught up with this leader, apart from one window of slots in flight."""
+    """Return whether a follower is at most WINDOW_SLOTS log slots behind this leader, and so counts as synced in `mntr`."""
     return replica.engine.peer_chosen(node) + WINDOW_SLOTS >= replica.status.chosen

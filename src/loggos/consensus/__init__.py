@@ -1,17 +1,22 @@
-"""The replicated log: Multi-Paxos without I/O. Events go in and effects come out; there is no clock or socket, and payloads are
-opaque.
+"""The replicated log: Multi-Paxos without I/O.
+
+Events go in and effects come out; there is no clock or socket, and payloads are opaque. The *engine* is this logic, and its
+*driver* is the code that does the I/O (node/replica.py). As in etcd's Raft, a `Ready` lists the writes, messages and chosen
+entries that the driver must handle next. The *chosen prefix* is the slot up to which everything is chosen (Raft's commit index).
+An *incarnation* identifies a node's data directory, and changes when the node loses its data. A leader is *settled* once the
+no-op that opens its term is chosen.
 
 A driver runs one engine per log through the interface below. Any other engine must pass the same test suite.
 
     step(sender, incarnation, message)   handle a message from that incarnation of a peer
     tick(now_ms)                         advance the monotonic time
     peer_lost(node)                      a peer's connection broke; if it was the leader's, an election starts at once
-    propose(payload, kind=DATA) -> bool  append one batch; False if not the leader, not settled, or the window is full
+    propose(payload, kind=DATA) -> bool  append one batch; False if not a settled leader, or too many slots are in flight
     can_propose() -> bool                whether `propose` would accept a batch
     in_flight() -> int                   the number of slots that are proposed and not yet chosen
     read_barrier(context)                request a linearizable read point; the answer comes in Ready.reads
     admit(node, incarnation)             a voter came back empty with another incarnation (safety rule 6); the leader proposes
-                                         its Rejoin once it has caught up. Call this on every node for every hello
+                                         its Rejoin once it has caught up. Call this on every node for every peer handshake
     ready() -> Ready | None              return the work that the driver must do next
     has_ready() -> bool                  whether `ready` may return work
     idle_ms() -> int                     how long the engine needs no tick
@@ -47,7 +52,7 @@ The driver's duties for every Ready, in order:
 6. After a received snapshot is durable and installed, call `snapshot_installed`.
 7. Call `ready` again until it returns None. Call `tick` every 10 ms, or after `idle_ms` if that is longer.
 8. If persisting fails, stop the node. Never retry.
-9. Messages from an earlier incarnation of a peer may still arrive, so pass `step` the incarnation from the connection's hello. If
-   `step` raises PeerError, close that connection; the engine remains usable.
+9. Messages from an earlier incarnation of a peer may still arrive, so pass `step` the incarnation from the handshake.
+   If `step` raises PeerError, close that connection; the engine remains usable.
 10. Never use a `read_barrier` context twice in one run of a node.
 """

@@ -3,7 +3,7 @@
 - A promise or an acceptance is sent only after it is durable (`send_after`).
 - Nothing is accepted at a ballot below the promise.
 - A node may use only its own ballots.
-- Only slots within the window above the chosen prefix are accepted, which bounds memory and the size of promises.
+- Only a fixed number of slots above the chosen prefix are accepted, which bounds memory and the size of promises.
 
 Sources: Lamport, Paxos Made Simple, section 2.2; safety rules 1 to 4 and 6.
 """
@@ -21,12 +21,12 @@ NO_SLOT = Slot(0)
 
 
 class Acceptor(Core):
-    """The engine layer that handles Prepare and Accept."""
+    """The part of the Paxos engine that handles Prepare (phase 1a) and Accept (phase 2a) messages."""
 
     # --- phase 1b ------------------------------------------------------------------------------------------------------------
 
     def on_prepare(self, sender: NodeId, incarnation: Incarnation, message: Prepare) -> None:
-        """Promise the ballot, or reject it with a Nack.
+        """Handle a candidate's Prepare: promise its ballot, or reject it with a Nack.
 
         If the candidate repeats its Prepare while the promise is still being written, reply with a PreVoteReply. That shows the
         candidate that this voter is alive, so it keeps waiting and does not start another ballot.
@@ -56,12 +56,12 @@ class Acceptor(Core):
         self.election_due_ms = self.now + self.election_timeout_ms
 
     def favor_candidate(self, candidate: NodeId) -> None:
-        """Grant no other node a pre-vote for a grace period, because the candidate holds the highest known ballot."""
+        """For a grace period, grant pre-votes to no node but `candidate`, which holds the highest known ballot."""
         self.favored_candidate = candidate
         self.granted_until_ms = self.now + self.grace_ms()
 
     def may_promise(self, ballot: Ballot) -> bool:
-        """Return whether `ballot` is at least the current promise."""
+        """Return whether `ballot` is at least the highest ballot that this node has promised."""
         return ballot >= self.promised
 
     def promise(self, ballot: Ballot) -> None:
@@ -71,7 +71,10 @@ class Acceptor(Core):
         self.save_promise()
 
     def send_promise(self, to: NodeId, ballot: Ballot, first: Slot) -> None:
-        """Send a Promise with every entry accepted from `first` on, once they are durable. A large one is split into parts."""
+        """Once this node's pending writes are durable, send a Promise with every entry that it accepted from slot `first` on.
+
+        A large Promise is split into several messages.
+        """
         log = self.log
         start = first
         while True:
@@ -85,7 +88,7 @@ class Acceptor(Core):
             start = Slot(upto + 1)
 
     def accepted_since(self, first: Slot) -> tuple[Entry, ...]:
-        """Return the accepted entries from `first` on, as many as fit in one message."""
+        """Return the accepted entries from slot `first` on, as many as fit in one message."""
         return self.log.since(first, self.log.last, self.bounds.entries_bytes)
 
     # --- phase 2b ------------------------------------------------------------------------------------------------------------
@@ -102,7 +105,7 @@ class Acceptor(Core):
         self.learn_upto(sender, message.ballot, message.chosen)
 
     def may_accept(self, ballot: Ballot) -> bool:
-        """Return whether `ballot` is at least the current promise."""
+        """Return whether `ballot` is at least the highest ballot that this node has promised."""
         return ballot >= self.promised
 
     def accept_entries(self, sender: NodeId, ballot: Ballot, entries: tuple[Entry, ...]) -> None:
@@ -124,17 +127,17 @@ class Acceptor(Core):
             self.send_after(sender, Accepted(ballot, entries[0].slot, Slot(last), log.chosen))
 
     def is_new_entry(self, held: Entry | None, entry: Entry) -> bool:
-        """Return False if `entry` is a retransmission of what was already accepted at the same ballot."""
+        """Return whether `entry` must be stored: its slot is empty (`held` is None), or holds an entry of a lower ballot."""
         return held is None or held.ballot < entry.ballot
 
     def nack(self, to: NodeId, ballot: Ballot) -> None:
-        """Notify a proposer that its ballot is superseded, so that it gives up or picks a higher round."""
+        """Send a Nack to a proposer whose ballot is below this node's promise, so that it gives up or picks a higher one."""
         self.send(to, Nack(ballot, self.promised))
 
     # --- following a leader -----------------------------------------------------------------------------------------------------
 
     def follow(self, leader: NodeId, ballot: Ballot) -> None:
-        """Record a message from the leader of `ballot`, which is at least the promise, and reset the election timer."""
+        """Treat `leader` as the current leader after a message at its `ballot`, and restart the election timer."""
         assert ballot >= self.promised, (ballot, self.promised)
         if ballot != self.leader_ballot or leader != self.leader:
             self.abandon_ballot()
@@ -159,7 +162,7 @@ class Acceptor(Core):
 
     @abstractmethod
     def reset_for_new_leader(self) -> None:
-        """Reset the state that refers to the previous leader. `Learner` implements this."""
+        """Forget the votes and catch-up requests that refer to the previous leader. `Learner` implements this."""
         raise NotImplementedError
 
 

@@ -80,7 +80,7 @@ _READ_INDEX_REPLY: Final = 13  # the only message with a field that may be negat
 
 
 def encode_entry_header(entry: Entry) -> bytes:
-    """Return the header that precedes an entry's payload."""
+    """Return the header that precedes a log entry's payload: its slot, ballots, kind and payload length."""
     return ENTRY_HEADER.pack(entry.slot, entry.ballot, entry.origin, entry.kind, len(entry.payload))
 
 
@@ -121,7 +121,7 @@ def _decode_entries(view: memoryview, offset: int, consecutive: bool) -> tuple[E
 
 
 def encode_parts(message: Message) -> Buffers:
-    """Encode a message as buffers to be written in order. Payloads are not copied."""
+    """Encode a consensus message as a list of buffers to be written in order. Payloads are not copied."""
     kind = _WIRE_KIND[type(message)]
     _, layout, position, _ = _LAYOUT[kind]
     if position is None:
@@ -188,12 +188,12 @@ _CHECKS: Final[dict[type, Callable[[Any], bool]]] = {
 
 
 def encode_rejoin(rejoin: Rejoin) -> bytes:
-    """Encode the payload of a CONFIG entry."""
+    """Encode the payload of the log entry that readmits a voter after it has lost its data."""
     return _REJOIN.pack(rejoin.node, rejoin.incarnation)
 
 
 def decode_rejoin(payload: bytes) -> Rejoin:
-    """Decode the payload of a CONFIG entry. Raises PeerError if it has the wrong size."""
+    """Decode the payload of the log entry that readmits a voter after data loss. Raises PeerError on a wrong size."""
     if len(payload) != _REJOIN.size:
         raise PeerError(f"configuration entry with the invalid length of {len(payload)} bytes")
     node, incarnation = _REJOIN.unpack(payload)
@@ -201,7 +201,7 @@ def decode_rejoin(payload: bytes) -> Rejoin:
 
 
 def encode_membership(membership: Membership) -> bytes:
-    """Encode a membership for a snapshot. Nodes are sorted, so equal memberships have equal encodings."""
+    """Encode the voters and learners for a snapshot. Nodes are sorted, so equal memberships have equal encodings."""
     parts = [_MEMBERSHIP.pack(_MEMBERSHIP_VERSION, len(membership.voters), len(membership.learners))]
     parts += [_VOTER.pack(node, *membership.voters[node]) for node in sorted(membership.voters)]
     parts += [_LEARNER.pack(node, membership.learners[node]) for node in sorted(membership.learners)]

@@ -1,4 +1,4 @@
-"""The state that all layers of the engine share: the acceptor's log, the effects for the next Ready, and the membership.
+"""The state that all parts of the Paxos engine share: the acceptor's log, the pending writes and messages, and the membership.
 
 The engine is one object, built from one class per file. Each layer calls only the layers below it, or abstract hooks:
 
@@ -27,7 +27,7 @@ StatusKey = tuple[Role, NodeId, bool, Ballot, bool]  # role, leader, settled, pr
 
 
 class EngineLimits(NamedTuple):
-    """The engine's limits. The defaults come from base/limits.py; tests pass smaller values."""
+    """The timeouts and size limits of the Paxos engine. The defaults come from base/limits.py; tests pass smaller values."""
 
     heartbeat_ms: int = limits.HEARTBEAT_MS
     election_timeout_ms: int = limits.ELECTION_TIMEOUT_MS
@@ -53,7 +53,10 @@ class EngineLimits(NamedTuple):
 
 
 class PendingWrite(NamedTuple):
-    """What this node may count once a Ready is durable. It is identified by the Ready's number, not by a slot (safety rule 2)."""
+    """A disk write in progress, with this node's own promises and votes, which count only once the write is durable.
+
+    It is identified by a sequence number and not by a slot, because a slot may be overwritten meanwhile (safety rule 2).
+    """
 
     number: int
     promise: Ballot  # this node's own promise as a candidate, or NO_BALLOT
@@ -66,12 +69,15 @@ class PendingWrite(NamedTuple):
 
 
 def with_waiters(message: Message) -> Message:
-    """Return the message with `has_waiters` set if it is a HeartbeatReply, and any other message unchanged."""
+    """Return a HeartbeatReply marked to show that clients on this node wait for commits, and any other message unchanged."""
     return message._replace(has_waiters=True) if isinstance(message, HeartbeatReply) else message
 
 
 class AppliedState(NamedTuple):
-    """The consensus state after `slot` was delivered. A snapshot at `slot` stores it."""
+    """The consensus state that a snapshot at `slot` stores.
+
+    `origin_applied` is the ballot of the leader whose entries take effect after that slot, or 0 (see learner.py).
+    """
 
     slot: Slot
     membership: Membership
@@ -79,7 +85,7 @@ class AppliedState(NamedTuple):
 
 
 class Core:
-    """The lowest layer of the engine: shared state, pending effects and membership."""
+    """The base class of the Paxos engine: its shared state, its unsent messages and unwritten entries, and the membership."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
@@ -154,7 +160,10 @@ class Core:
         return node in self.voter_bit or node in self.membership.learners
 
     def is_current_voter(self, sender: NodeId, incarnation: Incarnation) -> bool:
-        """Return whether the sender is a voter in its current incarnation. Only then do its votes count (safety rule 6)."""
+        """Return whether the sender's votes count: it is a voter, and `incarnation` is the one in the membership.
+
+        An incarnation identifies a node's data directory, and changes when the node loses its data (safety rule 6).
+        """
         member = self.membership.voters.get(sender)
         return member is not None and member.incarnation == incarnation
 
@@ -163,22 +172,26 @@ class Core:
         return self.quorum == 2
 
     def may_vote(self) -> bool:
-        """Return whether this node's incarnation is a voter. If not, it follows the log but takes no part in elections."""
+        """Return whether this node may vote. A learner may not, nor may a voter that lost its data and is not readmitted yet."""
         return self.is_current_voter(self.node, self.incarnation)
 
     def own_vouches_from(self) -> Slot:
-        """Return the first slot for which this incarnation can vouch that it accepted nothing (safety rule 6)."""
+        """Return the first slot from which this node knows everything that it has accepted (safety rule 6).
+
+        That is slot 1, unless the node lost its data; then it is the slot after the one that readmitted it.
+        """
         return self.membership.voters[self.node].vouches_from
 
     def vouches_from(self, sender: NodeId, claimed: Slot) -> Slot:
-        """Return the first slot from which a voter's silence means "nothing accepted".
+        """Return the first slot from which a gap in the sender's Promise proves that the sender accepted nothing there.
 
-        This is the voter's own claim, but never less than what the membership records.
+        A voter that lost its data cannot speak for earlier slots. The result is the slot that the voter has `claimed`, but never
+        less than what the membership records.
         """
         return max(claimed, self.membership.voters[sender].vouches_from)
 
     def change_member(self, node: NodeId, incarnation: Incarnation, slot: Slot) -> None:
-        """Apply a Rejoin that was chosen at `slot`. The votes of the given incarnation count for later slots only."""
+        """Readmit a voter that lost its data, under its new `incarnation` id. Its votes count only for slots after `slot`."""
         old = self.membership.voters.get(node)
         if old is None or old.incarnation == incarnation:
             return
@@ -196,7 +209,7 @@ class Core:
         self.messages.append(Outgoing(to, message))
 
     def send_after(self, to: NodeId, message: Message) -> None:
-        """Queue a message that may be sent only when the next Ready and all earlier ones are durable."""
+        """Queue a message that may be sent only after everything that this node has stored so far is durable."""
         self.messages_after.append(Outgoing(to, message))
 
     def broadcast(self, to: Iterable[NodeId], message: Message) -> None:
@@ -205,7 +218,7 @@ class Core:
             self.messages.append(Outgoing(node, message))
 
     def set_backpressure(self, on: bool) -> None:
-        """Set whether the disk's backlog is at its limit. While it is, this node stores and proposes no entries."""
+        """Set whether too many writes are waiting for the disk. While that holds, this node stores and proposes no entries."""
         self.has_backpressure = on
 
     def prefer_others(self, on: bool) -> None:
@@ -213,34 +226,34 @@ class Core:
         self.prefers_others = on
 
     def set_has_waiters(self, on: bool) -> None:
-        """Set whether clients on this node are waiting for chosen entries.
+        """Set whether clients on this node are waiting for commits, in which case the leader announces each commit at once.
 
-        Queued heartbeat replies are updated too. They are sent after the driver's forwarded proposals, so they must not report to
-        the leader that there are no waiters.
+        Heartbeat replies carry this flag, and the queued ones are updated too. They are sent after any forwarded proposals, so
+        they must not report that no client is waiting.
         """
         if on and not self.has_waiters:
             self.messages = [Outgoing(to, with_waiters(message)) for to, message in self.messages]
         self.has_waiters = on
 
     def may_store(self) -> bool:
-        """Return whether this node may store further entries. Skipped entries are retransmitted or fetched later."""
+        """Return False while too many writes are waiting for the disk. Skipped entries are retransmitted or fetched later."""
         return not self.has_backpressure
 
     def store(self, entry: Entry) -> None:
-        """Add an entry to the log in memory, and schedule it to be persisted with the next Ready."""
+        """Add an entry to the log in memory, and queue it for the next disk write."""
         self.log.put(entry)
         self.unsaved.append(entry)
         self.see_ballot(entry.ballot)
 
     def save_promise(self) -> None:
-        """Make the next Ready persist the current promise, if it has changed."""
+        """Include the promised ballot in the next disk write, if it has changed since it was last saved."""
         if self.promised != self.saved.promised:
             self.must_save = self.must_sync = True
 
     # --- disk speed -------------------------------------------------------------------------------------------------------------
 
     def disk_allowance_ms(self) -> int:
-        """Return the time that a candidate needs for disk writes: first its own, then those of the other voters.
+        """Return how long a candidate may need for the disk writes of phase 1: first its own, then those of the other voters.
 
         Their disks are assumed to be about as slow as this node's.
         """
@@ -265,12 +278,12 @@ class Core:
 
     @abstractmethod
     def voter_changed(self, node: NodeId) -> None:
-        """Discard the promises and votes of a voter's previous incarnation."""
+        """Discard the promises and votes that a voter gave before it lost its data and was readmitted."""
         raise NotImplementedError
 
     @abstractmethod
     def own_vote_changed(self) -> None:
-        """React to this node gaining or losing its vote."""
+        """Update this node's role after a membership change has given it the right to vote, or has taken that away."""
         raise NotImplementedError
 
     @abstractmethod

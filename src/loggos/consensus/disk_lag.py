@@ -11,7 +11,7 @@ from loggos.base.ids import Slot
 
 
 class DiskLag:
-    """The disk lag during one term. `late_ms` is how long the leader's disk has lacked a slot that the others have chosen."""
+    """Measures for how long (`late_ms`) the leader's disk has lacked a slot that the other voters have already chosen."""
 
     __slots__ = ("_since_ms", "_slot", "late_ms")
 
@@ -21,7 +21,10 @@ class DiskLag:
         self.late_ms = 0
 
     def update(self, own: Slot, chosen: Slot, now_ms: int) -> None:
-        """Update the lag, given that the leader's disk has all slots up to `own`. The measurement restarts when it catches up."""
+        """Update the lag, given that the leader's disk has all slots up to `own` and that all slots up to `chosen` are chosen.
+
+        The measurement restarts when the disk catches up.
+        """
         if own >= self._slot:
             self._slot = chosen
             self._since_ms = now_ms

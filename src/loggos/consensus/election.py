@@ -4,10 +4,10 @@
         ─ quorum promises, own promise durable ─► LEADER
 
 - A pre-vote uses up no ballot, and a voter that has a live leader rejects it.
-- A voter that knows that its incarnation is not the current one takes no part.
+- A voter that has lost its data takes no part until a membership change has readmitted it.
 - A candidate sends Prepare only after its own promise is durable.
 - A candidate that is behind another voter's compaction point gives up and catches up first (safety rule 3).
-- A Promise counts only for slots from its `vouches_from` on (safety rule 6).
+- The Promise of such a voter counts only for slots after its readmission, from `vouches_from` on (safety rule 6).
 
 Sources: Lamport, Paxos Made Simple, section 2.5; Ongaro, dissertation, section 9.6 (pre-vote).
 """
@@ -25,7 +25,7 @@ ALL_SLOTS = Slot(1 << 62)  # `covered` of a promise that has no upper bound
 
 
 class VoterPromise:
-    """One voter's promise, as far as its parts have arrived."""
+    """What a candidate has received of one voter's Promise, which may be split into several messages."""
 
     __slots__ = ("covered", "incarnation", "vouches_from")
 
@@ -36,12 +36,12 @@ class VoterPromise:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all parts of the promise have arrived."""
+        """Whether all the messages into which the voter split its Promise have arrived."""
         return self.covered == ALL_SLOTS
 
 
 class Campaign:
-    """One attempt to become leader, from the pre-vote until the last open slot is closed."""
+    """One attempt to become leader, from the pre-vote until every slot that earlier leaders left undecided is proposed again."""
 
     __slots__ = ("ballot", "best", "first", "grants", "contact_ms", "prepared_ms", "promises")
 
@@ -56,12 +56,12 @@ class Campaign:
 
     @property
     def preparing(self) -> bool:
-        """Whether phase 1 has begun, which uses up the ballot."""
+        """Whether the campaign has passed the pre-vote and begun Paxos phase 1, after which its ballot cannot be used again."""
         return self.prepared_ms is not None
 
 
 class Election(Learner):
-    """The engine layer that runs pre-vote and phase 1."""
+    """The part of the Paxos engine that runs for leader: a pre-vote as in Raft, and then phase 1."""
 
     campaign: Campaign | None = None
 
@@ -78,7 +78,7 @@ class Election(Learner):
             self.send_prepares(campaign)
 
     def may_still_win(self, campaign: Campaign) -> bool:
-        """Return whether phase 1 can still complete.
+        """Return whether this node's phase 1 can still complete, so that it should keep waiting and not try a higher ballot.
 
         Slow disks, including this node's own, are tolerated as long as a quorum of voters responds. Another ballot would only add
         one more write for each of them.
@@ -95,7 +95,7 @@ class Election(Learner):
         return campaign is not None and campaign.preparing and self.may_still_win(campaign)
 
     def may_campaign(self) -> bool:
-        """Return whether this node may campaign. A learner may not, nor may a node whose state machine is being replaced."""
+        """Return whether this node may run for leader. A learner may not, nor may a node that is installing a snapshot."""
         return self.role is not Role.LEARNER and not self.is_apply_paused
 
     def has_live_leader(self) -> bool:
@@ -116,7 +116,7 @@ class Election(Learner):
             self.start_pre_vote()
 
     def peer_lost(self, node: NodeId) -> None:
-        """Handle a broken connection to a peer."""
+        """Handle a broken connection to a peer: start an election if it was the leader, and stop waiting for its replies."""
         if node == self.leader:
             self.on_leader_lost()
         elif self.granted_until_ms > self.now:
@@ -165,7 +165,7 @@ class Election(Learner):
         return self.now >= self.granted_until_ms or self.favored_candidate == sender
 
     def on_pre_vote_reply(self, sender: NodeId, incarnation: Incarnation, message: PreVoteReply) -> None:
-        """Count a granted pre-vote. During phase 1 the reply means that the voter is still writing its promise."""
+        """Count a granted pre-vote. During phase 1, such a reply instead shows that the voter is still writing its promise."""
         self.see_ballot(message.promised)
         self.fetch_if_behind(sender, message.chosen)
         campaign = self.campaign
@@ -219,14 +219,14 @@ class Election(Learner):
             self.promises_changed(campaign)
 
     def count_own_promise(self, campaign: Campaign) -> None:
-        """Add this node's own accepted entries to the campaign. It has accepted nothing below the ballot since its promise."""
+        """Count the candidate's promise to itself, and add the entries that it has accepted to those that phase 1 collects."""
         own = VoterPromise(self.incarnation, campaign.first, self.own_vouches_from())
         own.covered = ALL_SLOTS
         campaign.promises[self.node] = own
         self.collect_accepted(campaign, self.log.since(campaign.first, self.log.last, 1 << 62))
 
     def on_promise(self, sender: NodeId, incarnation: Incarnation, message: Promise) -> None:
-        """Record one part of a voter's promise."""
+        """Record a voter's Promise, or one piece of a large one, and collect the accepted entries in it."""
         campaign = self.campaign
         if campaign is None or not campaign.preparing or message.ballot != campaign.ballot:
             return
@@ -248,8 +248,9 @@ class Election(Learner):
         self.promises_changed(campaign)
 
     def must_catch_up(self, message: Promise) -> bool:
-        """Return whether the voter has compacted chosen entries that this node lacks. Phase 1 cannot recover them (safety rule
-        3).
+        """Return whether the sender of a Promise has compacted chosen entries that this candidate lacks.
+
+        Phase 1 cannot recover such entries, so the candidate must fetch a snapshot first (safety rule 3).
         """
         return message.compacted > self.log.chosen
 
@@ -275,14 +276,15 @@ class Election(Learner):
         return sum(1 for promise in campaign.promises.values() if promise.is_complete and self.covers_slot(promise, slot))
 
     def may_void_promises(self, slot: int) -> bool:
-        """Return whether an undelivered membership change below `slot` may invalidate the promises for it.
+        """Return whether a membership change below `slot`, which is not applied yet, may invalidate the promises for that slot.
 
-        The change may admit another incarnation of a voter. The old incarnation's promise does not report what that one accepted.
+        The change may readmit a voter that lost its data. A promise from before the loss does not report what the voter accepted
+        after it.
         """
         return self.log.has_config_between(self.delivered, slot)
 
     def covers_slot(self, promise: VoterPromise, slot: int) -> bool:
-        """Return whether the voter's incarnation can vouch for `slot`."""
+        """Return whether a voter's promise counts for `slot`. After data loss, it counts only for slots after the readmission."""
         return slot >= promise.vouches_from
 
     def has_promise_quorum(self, campaign: Campaign) -> bool:
@@ -308,12 +310,14 @@ class Election(Learner):
     # --- hooks ---------------------------------------------------------------------------------------------------------------
 
     def voter_changed(self, node: NodeId) -> None:
+        """Drop from the current campaign the promise and pre-vote that a voter gave before it lost its data."""
         campaign = self.campaign
         if campaign is not None:
             campaign.promises.pop(node, None)
             campaign.grants &= ~self.voter_bit.get(node, 0)
 
     def own_vote_changed(self) -> None:
+        """Become a follower if a membership change has given this node a vote, or a learner if it has taken the vote away."""
         if self.may_vote() and self.role is Role.LEARNER:
             self.role = Role.FOLLOWER  # it keeps following the same leader
         elif not self.may_vote():
@@ -328,5 +332,5 @@ class Election(Learner):
 
     @abstractmethod
     def promises_changed(self, campaign: Campaign) -> None:
-        """React to a further promise, which may complete a quorum for the campaign or for an open slot."""
+        """Continue after a Promise has arrived: become leader on a quorum, or propose the slots that waited for that Promise."""
         raise NotImplementedError

@@ -1,7 +1,7 @@
-"""The top layer of the engine. It dispatches messages to their handlers and returns the resulting effects from `ready`.
+"""The entry point of the Paxos engine. It dispatches messages to their handlers, and `ready` returns the resulting I/O work.
 
-The package docstring lists the driver's duties. The engine has no clock, socket or randomness of its own, so the same calls
-always produce the same effects.
+The package docstring lists the duties of the caller that does this I/O. The engine has no clock, socket or randomness of its own,
+so the same calls always produce the same effects.
 """
 
 from __future__ import annotations
@@ -55,12 +55,18 @@ HANDLERS: Final[dict[type, str]] = {
 
 
 class Paxos(ReadBarriers):
-    """One node's Multi-Paxos engine for one replicated log: `Paxos(node, restored, now_ms=…, random=below)`."""
+    """One node's Multi-Paxos engine for one replicated log. It does no I/O itself.
+
+    Create it with the state found on disk, the monotonic time, and a function `random(n)` that returns an integer below n.
+    """
 
     # --- events --------------------------------------------------------------------------------------------------------------
 
     def step(self, sender: NodeId, incarnation: Incarnation, message: Message) -> None:
-        """Handle a message from this incarnation of a peer. If it raises PeerError, close that peer's connection."""
+        """Handle a consensus message from a peer. If this raises PeerError, close that peer's connection.
+
+        `incarnation` is the id of the peer's data directory, from the handshake of its connection.
+        """
         if self.is_member(sender) and sender != self.node:
             getattr(self, HANDLERS[type(message)])(sender, incarnation, message)
 
@@ -75,8 +81,10 @@ class Paxos(ReadBarriers):
         self.tick_reads()
 
     def idle_ms(self) -> int:
-        """How long the engine needs no tick, if no event arrives; at most one heartbeat interval. It is 0 while an election, a
-        slot, a fetch or a read barrier is in progress, because those have short timeouts."""
+        """Return how long the caller may wait before the next `tick` if no event arrives: at most one heartbeat interval.
+
+        It is 0 while an election, a write, a catch-up or a linearizable read is in progress, because those have short timeouts.
+        """
         has_reads = self.rounds or self.waiting or self.asked
         if self.pending_writes or self.campaign is not None or self.fetch_from != NO_NODE or has_reads:
             return 0
@@ -92,7 +100,10 @@ class Paxos(ReadBarriers):
         return max(0, min(due_ms - self.now, self.bounds.heartbeat_ms))
 
     def persisted(self, number: int) -> None:
-        """Record that all Readys up to `number` are durable. Only then does this node count its own promises and votes."""
+        """Record that the disk writes requested by `ready` are durable, up to the one with sequence number `number`.
+
+        Only then does this node count its own promises and votes.
+        """
         while self.pending_writes and self.pending_writes[0].number <= number:
             write = self.pending_writes.popleft()
             self.disk_ms = max(self.now - write.since_ms, self.disk_ms * 3 // 4)
@@ -111,7 +122,7 @@ class Paxos(ReadBarriers):
     # --- effects -------------------------------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Return whether `ready` may have work. If not, there is nothing to do until the next event, proposal or barrier."""
+        """Return whether `ready` may have I/O work for the caller. If not, there is none until the next event or request."""
         lead = self.lead
         return bool(
             self.messages
@@ -128,7 +139,7 @@ class Paxos(ReadBarriers):
         )
 
     def ready(self) -> Ready | None:
-        """Return the work that the driver must do next, or None if there is none."""
+        """Return the caller's next I/O work (entries to write, messages to send, entries to apply), or None if there is none."""
         if not self.has_ready():
             return None
         committed = self.deliver()
@@ -163,10 +174,10 @@ class Paxos(ReadBarriers):
         return ready
 
     def take_unsaved(self) -> tuple[HardState | None, tuple[Entry, ...]]:
-        """Return the hard state (None if unchanged) and the entries to persist.
+        """Return what must be written to disk: the promised ballot and chosen prefix (None if unchanged), and the new entries.
 
-        The chosen prefix is only a hint, so it waits for another write. It covers only entries that are known to be durable,
-        because a crash may keep a write's hard state and lose its entries.
+        The stored chosen prefix is only a hint, so it is saved only along with another write. It covers only entries that are
+        known to be durable, because a crash may keep that part of a write and lose its entries.
         """
         entries = tuple(self.unsaved)
         hard_state = None
@@ -185,14 +196,15 @@ class Paxos(ReadBarriers):
         return hard_state, entries
 
     def must_save_config(self) -> bool:
-        """Return whether the chosen prefix must be saved because it includes a membership change.
+        """Return whether the chosen prefix must be written to disk at once, because it has passed a membership change.
 
-        After a crash of all nodes, a rejoined voter could not vote without it, and losing one more voter would leave no quorum.
+        Otherwise, after a crash of all nodes, a readmitted voter would not know that it may vote, and losing one more voter would
+        leave no quorum.
         """
         return self.saved.chosen < self.config_slot <= self.durable_chosen
 
     def record_pending_write(self, has_entries: bool) -> None:
-        """Record what this node may count once the current Ready is durable (safety rule 2)."""
+        """Remember which of this node's own promises and votes will count once the current disk write is durable."""
         if has_entries or self.own_promise != NO_BALLOT or self.sent_promise != NO_BALLOT:
             lead = self.lead
             log = self.log
@@ -208,11 +220,11 @@ class Paxos(ReadBarriers):
             self.own_votes = None
 
     def status_key(self) -> StatusKey:
-        """Return the parts of the status whose changes are reported to the driver."""
+        """Return the status fields whose change `ready` reports: role, leader, readiness, promised ballot and reachability."""
         return self.role, self.leader, self.lead is not None and self.lead.settled, self.promised, self.is_leader_usable()
 
     def is_leader_usable(self) -> bool:
-        """Return whether services on this node can use the leader: it receives their proposals, and entries are applied here."""
+        """Return whether this node can serve clients: the leader receives its messages, and no snapshot is being installed."""
         return self.is_reachable and not self.is_apply_paused
 
     def changed_status(self) -> Status | None:
@@ -224,7 +236,7 @@ class Paxos(ReadBarriers):
         return self.status()
 
     def peer_chosen(self, node: NodeId) -> Slot:
-        """Return a peer's chosen prefix, as known from its replies to this leader or from its last Fetch."""
+        """Return the slot up to which a peer knows the log to be chosen, judging by its last reply or catch-up request."""
         peer = self.lead.peers.get(node) if self.lead is not None else None
         if peer is not None and peer.incarnation:
             return peer.chosen

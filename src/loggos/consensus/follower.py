@@ -16,7 +16,7 @@ from loggos.consensus.types import Accepted, Heartbeat, HeartbeatReply, Restored
 
 
 class Follower(Election):
-    """The engine layer that handles the leader's heartbeats."""
+    """The part of the Paxos engine that handles the leader's heartbeats."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
@@ -25,7 +25,7 @@ class Follower(Election):
         self.voted_again_ms = now_ms  # when votes were last repeated
 
     def on_heartbeat(self, sender: NodeId, incarnation: Incarnation, message: Heartbeat) -> None:
-        """Follow the sender, advance to its chosen prefix, and reply with this node's progress."""
+        """Treat the sender as the leader, advance to its chosen prefix, and reply with this node's progress."""
         check_owner(sender, message.ballot)
         if not self.may_accept(message.ballot):
             self.nack(sender, message.ballot)
@@ -59,6 +59,7 @@ class Follower(Election):
             self.fail_read_requests()
 
     def lose_leader(self) -> None:
+        """Forget the current leader, and fail the linearizable read requests that were sent to it."""
         if self.leader != NO_NODE:
             self.leader = NO_NODE
             self.record_reachability(True)
@@ -66,5 +67,5 @@ class Follower(Election):
 
     @abstractmethod
     def fail_read_requests(self) -> None:
-        """Fail the read barriers that this node has sent to the leader. `ReadBarriers` implements this."""
+        """Fail the linearizable read requests that this node has sent to the leader. `ReadBarriers` implements this."""
         raise NotImplementedError

@@ -1,11 +1,11 @@
-"""The leader: it closes open slots, proposes entries, counts votes, replicates to followers, and steps down when it must.
+"""The leader: it recovers undecided slots, proposes entries, counts votes, replicates to followers, and steps down when it must.
 
-- A new leader closes every open slot before it proposes anything else. An adopted value keeps its origin, and a gap gets a no-op
-  of the leader's ballot (safety rule 1).
+- A new leader first proposes again every slot that earlier leaders left undecided (*open*). A value found in phase 1 keeps its
+  *origin*, the ballot that first proposed it, and a gap gets a no-op of the leader's ballot (safety rule 1).
 - It then proposes a no-op of its own. When that is chosen, the leader is *settled* and accepts proposals and reads.
-- It works only on slots up to its chosen prefix plus the window (safety rule 4).
-- Votes are counted per slot, at this ballot, from voters in their current incarnation. The leader's own vote counts only when the
-  entry is on its own disk (safety rule 2).
+- It works only on a fixed number of slots after its chosen prefix, the *window* (safety rule 4).
+- Votes are counted per slot, at this ballot. A voter that lost its data does not count until it is readmitted. The leader's own
+  vote counts only when the entry is on its own disk (safety rule 2).
 - It steps down if a quorum has not replied within an election timeout (safety rule 10).
 
 Sources: van Renesse and Altinbuken, Paxos Made Moderately Complex; Chandra et al., Paxos Made Live.
@@ -65,7 +65,7 @@ class Leadership:
 
 
 class Leader(Follower):
-    """The engine layer that runs the proposer's side of phase 2."""
+    """The part of the Paxos engine that runs the proposer's side of phase 2."""
 
     lead: Leadership | None = None
 
@@ -76,15 +76,17 @@ class Leader(Follower):
         self.admissions: dict[NodeId, Incarnation] = {}  # voters that came back empty, as reported by the driver
 
     def is_leading(self) -> bool:
-        """Return whether this node is the leader, settled or not."""
+        """Return whether this node has won phase 1, even if it is still recovering the slots of earlier leaders."""
         return self.lead is not None
 
     def own_ballot(self) -> Ballot:
+        """Return the ballot with which this node leads, or NO_BALLOT if it does not lead."""
         return self.lead.ballot if self.lead is not None else NO_BALLOT
 
     # --- start of a term --------------------------------------------------------------------------------------------------------
 
     def promises_changed(self, campaign: Campaign) -> None:
+        """Become the leader if a quorum has promised. A leader proposes the slots that waited for a further Promise."""
         if self.lead is None:
             if self.has_promise_quorum(campaign):
                 self.begin_term(campaign)
@@ -93,7 +95,7 @@ class Leader(Follower):
             self.close_open_slots(self.lead)
 
     def begin_term(self, campaign: Campaign) -> None:
-        """Become the leader after winning phase 1, and start closing the open slots."""
+        """Become the leader after winning phase 1, and start proposing again the slots that earlier leaders left undecided."""
         first = Slot(self.log.chosen + 1)
         peers = {node: PeerProgress(self.now) for node in self.followers}
         highest_accepted = max([self.log.chosen, *campaign.best])
@@ -105,7 +107,10 @@ class Leader(Follower):
         self.close_open_slots(lead)
 
     def close_open_slots(self, lead: Leadership) -> None:
-        """Adopt or fill each open slot, in order, as far as a quorum has reported on it. Then propose the opening no-op."""
+        """Propose again, in order, each slot that earlier leaders left undecided, once a quorum's promises cover it.
+
+        A slot gets the value with the highest ballot, or else a no-op. One more no-op then opens this leader's term.
+        """
         campaign = lead.campaign
         while campaign is not None and lead.next <= self.window_end():
             if self.promise_count(campaign, lead.next) < self.quorum:
@@ -119,25 +124,28 @@ class Leader(Follower):
                 self.propose_entry(lead, self.gap_entry(lead) if adopted is None else self.adopted_entry(lead, adopted))
 
     def adopted_entry(self, lead: Leadership, accepted: Entry) -> Entry:
-        """Return a value that may already be chosen, at this leader's ballot. It keeps its origin (safety rule 1)."""
+        """Return an earlier leader's entry, which may already be chosen, for proposing again at this leader's ballot.
+
+        Its `origin` field keeps the ballot that first proposed it (safety rule 1).
+        """
         return accepted._replace(ballot=lead.ballot)
 
     def gap_entry(self, lead: Leadership) -> Entry:
-        """Return the no-op for a slot in which a quorum accepted nothing. Its origin is this ballot (safety rule 1)."""
+        """Return the no-op that a new leader proposes for a slot in which a quorum accepted nothing (safety rule 1)."""
         return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def opening_entry(self, lead: Leadership) -> Entry:
-        """Return the no-op that opens this leader's term."""
+        """Return the no-op that a new leader proposes after recovering all earlier slots, and before it serves clients."""
         return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def window_end(self) -> int:
-        """Return the last slot that may be proposed (safety rule 4)."""
+        """Return the last slot that may be proposed: a fixed number of slots after the chosen prefix (safety rule 4)."""
         return self.log.chosen + self.bounds.window_slots
 
     # --- proposing -----------------------------------------------------------------------------------------------------------
 
     def can_propose(self) -> bool:
-        """Return whether `propose` would accept a batch."""
+        """Return whether `propose` would succeed: this node leads, has finished recovery, and is below its in-flight limit."""
         lead = self.lead
         if lead is None or not lead.settled or not self.may_store():
             return False
@@ -153,7 +161,7 @@ class Leader(Follower):
         return lead.settled and self.may_store() and lead.next <= self.window_end()
 
     def propose(self, payload: bytes, kind: EntryKind = EntryKind.DATA) -> bool:
-        """Append one batch. Return False if this node is not a settled leader, or has too many slots in flight."""
+        """Propose `payload` for the next slot. Return False if this node is not a serving leader or is at its in-flight limit."""
         lead = self.lead
         if lead is None or not (self.can_propose() or (kind is EntryKind.CONFIG and self.can_propose_config(lead))):
             return False
@@ -173,7 +181,7 @@ class Leader(Follower):
         self.record_own_vote(entry.slot)
 
     def record_own_vote(self, slot: Slot) -> None:
-        """Record that this node's own vote for `slot` counts once the next Ready is durable."""
+        """Record that the leader's own vote for `slot` counts once its next disk write is durable."""
         first = slot if self.own_votes is None else self.own_votes[0]
         self.own_votes = (first, slot)
 
@@ -206,7 +214,7 @@ class Leader(Follower):
             self.count_votes(lead, self.voter_bit[sender], message.first, message.last)
 
     def count_votes(self, lead: Leadership, bit: int, first: Slot, last: Slot) -> None:
-        """Add one voter's votes for the slots from `first` to `last`, and advance the chosen prefix."""
+        """Add the votes of one voter, given as its `bit` in a bit set, for slots `first` to `last`. Advance the chosen prefix."""
         votes = lead.votes
         for slot in range(max(first, self.log.chosen + 1), min(last, lead.next - 1) + 1):
             votes[Slot(slot)] |= bit
@@ -228,7 +236,10 @@ class Leader(Follower):
         return lead.votes.get(slot, 0).bit_count() >= self.quorum
 
     def record_contact(self, lead: Leadership, sender: NodeId, incarnation: Incarnation) -> PeerProgress | None:
-        """Record a follower's reply at this ballot, and return its progress. Another incarnation starts from nothing."""
+        """Record that a follower has replied, and return the leader's record of its progress, or None for an unknown node.
+
+        The record is reset if the follower has lost its data, which a changed `incarnation` id shows.
+        """
         peer = lead.peers.get(sender)
         if peer is None:
             return None
@@ -242,7 +253,7 @@ class Leader(Follower):
         return peer
 
     def on_heartbeat_reply(self, sender: NodeId, incarnation: Incarnation, message: HeartbeatReply) -> None:
-        """Update a follower's progress, and count its confirmation of a read round."""
+        """Update a follower's progress, and count its reply as a confirmation of leadership for pending linearizable reads."""
         lead = self.lead
         if lead is None or message.ballot != lead.ballot:
             return
@@ -260,7 +271,7 @@ class Leader(Follower):
     # --- replication ------------------------------------------------------------------------------------------------------------
 
     def flush_leader(self, lead: Leadership) -> None:
-        """Send the entries proposed since the last Ready together with the chosen prefix, or else the chosen prefix alone."""
+        """Send the followers an Accept with the entries not sent yet. If there are none, announce any newly chosen slots."""
         if lead.campaign is not None:
             self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
         chosen = self.log.chosen
@@ -279,14 +290,14 @@ class Leader(Follower):
             self.announce(lead)
 
     def is_in_window(self, peer: PeerProgress, slot: int) -> bool:
-        """Return whether the slot is within the follower's window. A follower that lags further must fetch first."""
+        """Return whether `slot` is close enough to a follower's chosen prefix for the follower to accept an entry there."""
         return slot <= peer.chosen + self.bounds.window_slots or not peer.incarnation
 
     def send_own_vote(self, lead: Leadership) -> None:
-        """If two voters are a quorum, send the leader's own vote to the followers that have waiters.
+        """If two voters are a quorum, send the leader's own vote to each follower whose clients are waiting for commits.
 
-        Such a follower then learns that a slot is chosen at the same time as the leader does. Each vote covers all open slots, so
-        a lost or skipped vote leaves no gap.
+        Such a follower then learns that a slot is chosen at the same time as the leader does. Each vote covers all undecided
+        slots, so a lost or skipped vote leaves no gap.
         """
         if self.two_are_a_quorum():
             vote = Accepted(lead.ballot, Slot(self.log.chosen + 1), Slot(lead.next - 1), self.log.chosen)
@@ -297,7 +308,7 @@ class Leader(Follower):
                     self.send_after(node, vote)
 
     def announce(self, lead: Leadership) -> None:
-        """Send the chosen prefix to each follower that has waiters and cannot derive it from the votes."""
+        """Send the chosen prefix to each follower whose clients wait for commits, unless it can derive it from the votes."""
         chosen = lead.announced = self.log.chosen
         announcement = Accept(lead.ballot, (), chosen)
         for node, peer in lead.peers.items():
@@ -305,13 +316,13 @@ class Leader(Follower):
                 self.send(node, announcement)
 
     def peer_has_waiters(self, node: NodeId) -> None:
-        """Record that a peer has clients waiting for chosen entries."""
+        """Record that clients on a follower are waiting for commits, so that each commit is announced to it at once."""
         peer = self.lead.peers.get(node) if self.lead is not None else None
         if peer is not None:
             peer.has_waiters = True
 
     def split_into_messages(self, entries: list[Entry]) -> list[tuple[Entry, ...]]:
-        """Split consecutive entries into runs that each fit in one message."""
+        """Split consecutive entries into groups that each fit in one message."""
         found: list[tuple[Entry, ...]] = []
         run: list[Entry] = []
         size = 0
@@ -325,7 +336,7 @@ class Leader(Follower):
         return [*found, tuple(run)]
 
     def heartbeat(self, lead: Leadership) -> None:
-        """Send a heartbeat to every follower. It reports whether the follower has replied recently."""
+        """Send every follower a heartbeat, which also states whether the leader has recently received anything from it."""
         lead.heartbeat_due_ms = self.now + self.bounds.heartbeat_ms
         lead.announced = self.log.chosen
         reachable = Heartbeat(lead.ballot, self.log.chosen, self.read_round(), is_reachable=True)
@@ -334,7 +345,10 @@ class Leader(Follower):
             self.send(node, reachable if self.is_recently_active(peer) else unreachable)
 
     def retransmit(self, lead: Leadership) -> None:
-        """Resend a bounded run of the open slots that an active follower seems to lack. It fetches chosen slots by itself."""
+        """Resend, up to a size limit, the entries not chosen yet that a responsive follower has not acknowledged in time.
+
+        A follower fetches missing chosen entries by itself.
+        """
         bounds = self.bounds
         for node, peer in lead.peers.items():
             wait_ms = self.retransmit_wait_ms(peer)
@@ -363,7 +377,7 @@ class Leader(Follower):
     # --- timers -----------------------------------------------------------------------------------------------------------------
 
     def tick_leader(self, lead: Leadership) -> None:
-        """Run the leader's timers: check-quorum, Prepare retries, heartbeats, retransmissions and admissions."""
+        """Run the leader's timers: step down without a quorum, resend lost messages, send heartbeats and readmit voters."""
         if not self.has_active_quorum(lead):
             self.step_down("no replies from a quorum")
             return
@@ -389,7 +403,7 @@ class Leader(Follower):
         return max(0, lead.disk_lag.late_ms - 2 * max(response_ms, default=0))
 
     def has_active_quorum(self, lead: Leadership) -> bool:
-        """Check-quorum: return whether a quorum of voters, including this one, has replied within the election timeout."""
+        """Return whether a quorum of voters, including this leader, has been in contact within the election timeout."""
         active = 1
         for node in self.other_voters:
             peer = lead.peers[node]
@@ -398,13 +412,16 @@ class Leader(Follower):
         return active >= self.quorum
 
     def may_count(self, node: NodeId, peer: PeerProgress) -> bool:
-        """Return whether the peer is a voter in its current incarnation, as far as this node knows."""
+        """Return whether a peer counts towards a quorum: it does unless it has lost its data and is not readmitted yet."""
         return not peer.incarnation or self.is_current_voter(node, peer.incarnation)
 
     # --- voters that lost their data --------------------------------------------------------------------------------------------
 
     def admit(self, node: NodeId, incarnation: Incarnation) -> None:
-        """Record a voter's incarnation. If it differs from the membership, the leader proposes a Rejoin once it has caught up."""
+        """Record the `incarnation` id of a voter's data directory. If the membership has another id, the voter has lost its data.
+
+        The leader then proposes to readmit the voter once it has caught up.
+        """
         member = self.membership.voters.get(node)
         if member is None or member.incarnation == incarnation or node == self.node:
             self.admissions.pop(node, None)
@@ -412,7 +429,7 @@ class Leader(Follower):
             self.admissions[node] = incarnation
 
     def admit_caught_up(self, lead: Leadership) -> None:
-        """Propose a Rejoin for each returning voter that has caught up."""
+        """Propose a membership change that readmits each voter which lost its data and has since caught up."""
         for node, incarnation in sorted(self.admissions.items()):
             if self.membership.voters[node].incarnation == incarnation:
                 del self.admissions[node]
@@ -422,7 +439,7 @@ class Leader(Follower):
                 lead.rejoining[node] = incarnation
 
     def has_caught_up(self, lead: Leadership, node: NodeId, incarnation: Incarnation) -> bool:
-        """Return whether this incarnation of the node is active and close to the leader's chosen prefix."""
+        """Return whether a voter that lost its data is responding under its new `incarnation` id and has nearly the whole log."""
         peer = lead.peers[node]
         near = peer.chosen + self.bounds.in_flight_slots >= self.log.chosen
         return peer.incarnation == incarnation and self.is_recently_active(peer) and near
@@ -439,6 +456,7 @@ class Leader(Follower):
             self.election_due_ms = self.now + self.election_timeout_ms
 
     def abandon_ballot(self) -> None:
+        """Stop leading or campaigning and become a follower, without notifying other nodes."""
         if self.lead is not None:
             self.fail_reads(self.lead)
             self.lead = None
@@ -448,11 +466,13 @@ class Leader(Follower):
             self.role = Role.FOLLOWER
 
     def peer_lost(self, node: NodeId) -> None:
+        """Handle a broken connection to a peer. A leader also forgets the response times that it measured for it."""
         super().peer_lost(node)
         if self.lead is not None and node in self.lead.peers:
             self.lead.peers[node].reset_timing()  # messages in flight are lost, and the next connection may differ in speed
 
     def voter_changed(self, node: NodeId) -> None:
+        """Discard the promises and votes that a voter gave before it lost its data and was readmitted."""
         super().voter_changed(node)
         if self.lead is not None:
             bit = ~self.voter_bit.get(node, 0)
@@ -460,7 +480,7 @@ class Leader(Follower):
                 self.lead.votes[slot] &= bit
 
     def config_delivered(self) -> None:
-        """Resume closing the slots that waited for a membership change, and request any promises that it invalidated."""
+        """After a membership change, resume recovering earlier leaders' slots, and request again any promises that it voided."""
         lead = self.lead
         if lead is not None and lead.campaign is not None:
             self.election_due_ms = self.now
@@ -470,15 +490,15 @@ class Leader(Follower):
 
     @abstractmethod
     def read_round(self) -> int:
-        """Return the number of the latest read round, which heartbeats carry."""
+        """Return the sequence number of the latest leadership check for linearizable reads. Heartbeats carry it."""
         raise NotImplementedError
 
     @abstractmethod
     def complete_confirmed_reads(self, lead: Leadership) -> None:
-        """Complete the read rounds that a quorum has confirmed."""
+        """Answer the linearizable read requests for which a quorum has confirmed that this node still leads."""
         raise NotImplementedError
 
     @abstractmethod
     def fail_reads(self, lead: Leadership) -> None:
-        """Fail all read barriers that wait on this leader."""
+        """Fail all linearizable read requests that are waiting on this leader."""
         raise NotImplementedError

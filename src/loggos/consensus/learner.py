@@ -7,11 +7,11 @@ Catching up. Chosen entries and snapshots may come from any node. A node has one
 at a time. Repeats back off, and a repeat is not answered at once. Answering every repeat would fill a slow link with copies, and
 heartbeats would queue behind them.
 
-Primary order (safety rule 1). Of each leader's batches, a prefix is applied, in that leader's order. A leader proposes batches in
-consecutive slots after its opening no-op is chosen. So a batch is applied only if every slot from that no-op up to it has the
-same origin, which takes one comparison with the origin of the current run. Everything after a hole in the run, including a
-membership change, becomes a no-op on every node. Comparing with the highest applied origin would not be enough: the hole may be
-filled by a batch that an older leader left there, which is superseded but does not raise that origin
+Primary order (safety rule 1), as in ZooKeeper. Of each leader's batches, a prefix is applied, in that leader's order. Every entry
+records its *origin*, the ballot that first proposed it. A leader proposes batches in consecutive slots after the no-op that opens
+its term. So a batch is applied only if every slot from that no-op up to it has the same origin, which `origin_applied` tracks.
+Everything after a hole in that sequence, including a membership change, becomes a no-op on every node. Comparing with the highest
+applied origin would not be enough: the hole may be filled by an older leader's batch, which is skipped and does not raise it
 (tests/golden/consensus/primary_order_hole_filled_by_older_leader.txt).
 """
 
@@ -31,7 +31,7 @@ _BACKOFF_STEPS_MAX = 16  # enough to reach any backoff limit, and keeps the shif
 
 
 class FetchReply(NamedTuple):
-    """The last Learn message that was sent to one peer."""
+    """The slots and the time of the last catch-up reply to one peer, kept so that quick repeats of its request are ignored."""
 
     first: Slot
     last: Slot
@@ -40,7 +40,7 @@ class FetchReply(NamedTuple):
 
 
 class Learner(Acceptor):
-    """The engine layer for learning, delivery, catch-up and snapshots."""
+    """The part of the Paxos engine that learns chosen entries, hands them to the state machine, and catches up from peers."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
@@ -75,7 +75,7 @@ class Learner(Acceptor):
             log.choose_next()
 
     def on_accepted(self, sender: NodeId, incarnation: Incarnation, message: Accepted) -> None:
-        """Record the leader's own vote.
+        """On a follower, record the leader's report that the leader's disk holds a range of slots.
 
         If two voters are a quorum, an entry that both this node and the leader hold durably at the leader's ballot is chosen.
         This node then need not wait for the leader to announce it.
@@ -87,7 +87,7 @@ class Learner(Acceptor):
         self.learn_by_votes()
 
     def own_held_durable(self, ballot: Ballot, upto: Slot) -> None:
-        """Record that this follower's entries at `ballot` are durable up to `upto`."""
+        """Record that this follower's disk holds the entries accepted at `ballot` up to slot `upto`."""
         if self.leader != NO_NODE and ballot == self.leader_ballot:
             self.held_here = max(self.held_here, upto)
             self.learn_by_votes()
@@ -99,7 +99,10 @@ class Learner(Acceptor):
             self.learn_upto(self.leader, self.leader_ballot, upto)
 
     def may_learn(self, entry: Entry, ballot: Ballot) -> bool:
-        """Return whether the entry was accepted at `ballot`. If not, another value may have been chosen (safety rule 3)."""
+        """Return whether a local entry is the one that the leader of `ballot` reports as chosen.
+
+        That is certain only if it was accepted at that ballot. Otherwise another value may have been chosen (safety rule 3).
+        """
         return entry.ballot == ballot
 
     def learn_chosen(self, entries: tuple[Entry, ...], upto: Slot) -> None:
@@ -121,7 +124,7 @@ class Learner(Acceptor):
     # --- delivery ------------------------------------------------------------------------------------------------------------
 
     def deliver(self) -> tuple[Entry, ...]:
-        """Return the next chosen entries for the state machine, as many as fit in one Ready."""
+        """Return the next chosen entries for the state machine to apply, up to a size limit."""
         if self.delivered == self.log.chosen or self.is_apply_paused:
             return ()
         entries = self.log.since(self.delivered + 1, self.log.chosen, self.bounds.entries_bytes)
@@ -129,7 +132,10 @@ class Learner(Acceptor):
         return tuple([self.deliver_one(entry) for entry in entries])
 
     def deliver_one(self, entry: Entry) -> Entry:
-        """Deliver one entry and apply any membership change in it. A superseded entry is returned as a no-op."""
+        """Return the next chosen entry as the state machine must see it, and apply any membership change in it.
+
+        The entry becomes a no-op if an earlier proposal of the leader that first proposed it was lost.
+        """
         assert entry.slot == self.delivered + 1, (entry.slot, self.delivered)
         self.delivered = entry.slot
         membership = self.membership
@@ -149,12 +155,15 @@ class Learner(Acceptor):
         return entry
 
     def is_superseded(self, entry: Entry) -> bool:
-        """Return whether the entry breaks primary order, because its leader's run since the opening no-op has a hole."""
+        """Return whether a chosen entry must be skipped because an earlier proposal of its leader was lost.
+
+        This keeps ZooKeeper's primary order: of each leader's proposals, only a prefix takes effect.
+        """
         return entry.origin != self.origin_applied
 
     @abstractmethod
     def config_delivered(self) -> None:
-        """React to a delivered membership change. `Leader` implements this."""
+        """Called when a chosen membership change has taken effect. `Leader` implements this."""
         raise NotImplementedError
 
     # --- fetching ---------------------------------------------------------------------------------------------------------------
@@ -165,7 +174,10 @@ class Learner(Acceptor):
             self.fetch(sender)
 
     def fetch(self, source: NodeId) -> None:
-        """Request the entries after the chosen prefix, unless a reply is still expected."""
+        """Ask a peer for the chosen entries that this node lacks, unless the reply to an earlier request is still expected.
+
+        The request goes to the peer that last supplied entries, or else to `source`.
+        """
         if self.is_leading() or self.now < self.fetch_due_ms() or not self.may_store():
             if self.fetch_from == NO_NODE:
                 self.fetch_from = source
@@ -181,29 +193,29 @@ class Learner(Acceptor):
         self.send(target, Fetch(Slot(self.log.chosen + 1)))
 
     def fetch_due_ms(self) -> int:
-        """Return the earliest time at which another Fetch may be sent."""
+        """Return the earliest monotonic time at which this node may send another request for missing entries."""
         return max(self.fetch_sent_ms + self.fetch_timeout_ms(), self.snapshot_until_ms)
 
     def fetch_timeout_ms(self) -> int:
-        """Return how long to wait for a reply: a multiple of recent response times, and longer after each repeat."""
+        """Return how long to wait for requested missing entries: a multiple of recent response times, with backoff."""
         bounds = self.bounds
         backoff_ms = min(bounds.retransmit_ms << min(self.fetch_repeats, _BACKOFF_STEPS_MAX), bounds.fetch_backoff_ms)
         return max(backoff_ms, min(3 * self.fetch_response_ms, bounds.fetch_timeout_ms))
 
     def record_fetch_reply(self) -> None:
-        """Record a reply that advanced the log, so that the next Fetch may be sent at once."""
+        """Record that a request for missing entries has advanced the log, so that the next request may be sent at once."""
         if self.fetch_sent_ms != _NEVER:
             self.fetch_response_ms = max(self.now - self.fetch_began_ms, self.fetch_response_ms * 3 // 4)
         self.fetch_from = NO_NODE
         self.reset_fetch()
 
     def reset_fetch(self) -> None:
-        """Stop waiting for the outstanding Fetch or the offered snapshot."""
+        """Stop waiting for requested entries or an offered snapshot, so that another catch-up request may be sent at once."""
         self.fetch_sent_ms = self.snapshot_until_ms = _NEVER
         self.fetch_repeats = 0
 
     def on_learn(self, sender: NodeId, incarnation: Incarnation, message: Learn) -> None:
-        """Store fetched entries, and fetch more if the sender is still ahead."""
+        """Store the chosen entries that a peer has sent for catching up, and request more if that peer is still ahead."""
         if self.is_leading():
             return
         before = self.log.chosen
@@ -217,14 +229,14 @@ class Learner(Acceptor):
         self.fetch_if_behind(sender, message.chosen)
 
     def on_snapshot_offer(self, sender: NodeId, incarnation: Incarnation, message: SnapshotOffer) -> None:
-        """Suspend fetching while the offered snapshot is on its way."""
+        """Stop requesting missing entries for a while, because a peer has announced that it is sending a snapshot."""
         if sender == self.supplier:
             self.supplier = NO_NODE
         if message.slot > self.log.chosen:
             self.snapshot_until_ms = self.now + self.bounds.snapshot_wait_ms
 
     def tick_fetch(self) -> None:
-        """Repeat a Fetch whose reply is overdue."""
+        """Repeat the request for missing entries if its reply is overdue."""
         if self.fetch_from != NO_NODE:
             target = self.leader if self.leader not in (NO_NODE, self.node) else self.fetch_from
             if self.now >= self.fetch_due_ms():
@@ -232,6 +244,7 @@ class Learner(Acceptor):
                 self.fetch_from = NO_NODE  # a peer that is still ahead will report that again
 
     def reset_for_new_leader(self) -> None:
+        """Forget the votes and catch-up requests that refer to the previous leader."""
         self.held_here = self.held_by_leader = NO_SLOT
         self.supplier = NO_NODE
         self.reset_fetch()
@@ -239,7 +252,7 @@ class Learner(Acceptor):
     # --- serving fetches --------------------------------------------------------------------------------------------------------
 
     def on_fetch(self, sender: NodeId, incarnation: Incarnation, message: Fetch) -> None:
-        """Reply with chosen entries, or offer a snapshot if the requested entries are compacted."""
+        """Answer a lagging peer's request with chosen entries, or offer a snapshot if the requested entries are compacted."""
         log = self.log
         self.asked_from[sender] = message.first
         if message.first > log.chosen:
@@ -252,12 +265,15 @@ class Learner(Acceptor):
             self.answer_fetch(sender, message.first)
 
     def should_answer_fetch(self, sender: NodeId, first: Slot) -> bool:
-        """Return False if the same entries were sent a moment ago. That reply is still in flight, or the peer will ask again."""
+        """Return whether to answer a peer's request for the entries from slot `first` on: not if they were sent a moment ago."""
         last = self.answers.get(sender)
         return last is None or not last.first <= first <= last.last or self.now >= last.sent_ms + last.pause_ms
 
     def answer_fetch(self, to: NodeId, first: Slot) -> None:
-        """Send chosen entries from `first` on. Each repeat doubles the time for which further repeats are ignored."""
+        """Send a lagging peer the chosen entries from slot `first` on.
+
+        Each time the peer asks for the same entries again, the time for which further repeats are ignored doubles.
+        """
         last = self.answers.get(to)
         bounds = self.bounds
         pause_ms = bounds.heartbeat_ms  # less than the requester's timeout, so that its first repeat is answered
@@ -268,28 +284,31 @@ class Learner(Acceptor):
         self.send(to, Learn(entries, self.log.chosen))
 
     def offer_snapshot(self, to: NodeId) -> None:
-        """Offer a snapshot to a peer, and ask the driver to send it unless a transfer is already in progress."""
+        """Announce a snapshot to a lagging peer, and request its transfer unless one is already in progress."""
         if to not in self.sending:
             self.sending[to] = self.log.compacted
             self.snapshots_wanted.append(to)
         self.send(to, SnapshotOffer(self.promised, self.log.compacted))
 
     def snapshot_sent(self, node: NodeId, slot: Slot, ok: bool) -> None:
-        """Record that a transfer has ended, successfully or not. A peer that still needs a snapshot will fetch again."""
+        """Record that a snapshot transfer to `node` has ended, successfully or not. After a failure the peer asks again."""
         self.sending.pop(node, None)
 
     # --- snapshots and compaction --------------------------------------------------------------------------------------------
 
     def snapshot_wanted(self, slot: Slot) -> bool:
-        """Return whether a snapshot at `slot` would advance this node."""
+        """Return whether a snapshot at `slot` is ahead of this node's chosen prefix, and so worth receiving."""
         return slot > self.log.chosen
 
     def snapshot_arriving(self) -> None:
-        """Suspend fetching because a snapshot chunk has arrived. Entries or another snapshot would be of no use."""
+        """Stop requesting missing entries for a while, because a snapshot that covers them is being received."""
         self.snapshot_until_ms = self.now + self.bounds.snapshot_wait_ms
 
     def pause_apply(self, on: bool) -> None:
-        """Pause or resume delivery. It is paused, and this node does not lead, while a snapshot replaces the state machine."""
+        """Pause or resume handing chosen entries to the state machine, around the installation of a snapshot.
+
+        This node does not lead during the pause.
+        """
         self.is_apply_paused = on
         if on:
             was_leading = self.is_leading()
@@ -334,11 +353,11 @@ class Learner(Acceptor):
             self.last_applied_state = self.applied_states.popleft()
 
     def applied_state(self) -> AppliedState:
-        """Return the consensus state that a snapshot must store: the membership and origin as of the applied slot."""
+        """Return the consensus state that a snapshot at the applied slot must store, such as the membership at that slot."""
         return self.last_applied_state._replace(slot=self.applied_slot)
 
     def compact(self, slot: Slot) -> None:
-        """Drop applied entries up to `slot` from memory. The driver decides how much to keep, also for snapshot transfers."""
+        """Drop the entries up to `slot` from memory, but none that the state machine has not applied."""
         self.log.compact(min(slot, self.applied_slot))
 
     # --- hooks ---------------------------------------------------------------------------------------------------------------

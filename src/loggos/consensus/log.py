@@ -11,7 +11,7 @@ from loggos.consensus.types import Entry, EntryKind
 
 
 class SlotLog:
-    """The chosen entries from `compacted` + 1 to `chosen`, and the accepted entries above them."""
+    """An acceptor's log in memory: the chosen entries that are not compacted yet, and the accepted entries above them."""
 
     def __init__(self, snapshot_slot: Slot) -> None:
         self.entries: dict[Slot, Entry] = {}
@@ -24,7 +24,7 @@ class SlotLog:
 
     @property
     def first(self) -> Slot:
-        """The lowest slot that may still be held."""
+        """The lowest slot that has not been compacted."""
         return Slot(self.compacted + 1)
 
     def get(self, slot: int) -> Entry | None:
@@ -59,7 +59,7 @@ class SlotLog:
         self.chosen = slot
 
     def held_at(self, ballot: Ballot) -> Slot:
-        """Return the end of the unbroken run of entries at `ballot` that follows the chosen prefix. Takes amortised O(1)."""
+        """Return the last slot up to which all slots after the chosen prefix hold an entry of `ballot`. Takes amortised O(1)."""
         if ballot != self._run_ballot or self._run_last < self.chosen:
             self._run_ballot = ballot
             self._run_last = self.chosen
@@ -68,7 +68,7 @@ class SlotLog:
         return self._run_last
 
     def since(self, first: int, upto: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Return the entries from `first` to `upto` in slot order, limited to `bytes_max` of payload but at least one."""
+        """Return the entries in slots `first` to `upto`, in order, limited to `bytes_max` of payload but at least one."""
         found: list[Entry] = []
         size = 0
         for slot in range(max(first, self.compacted + 1), min(upto, self.last) + 1):

@@ -27,7 +27,7 @@ class PeerProgress:
         self.reset_timing()
 
     def reset_timing(self) -> None:
-        """Forget the measured response times and the furthest progress. What the follower had only in memory may be lost."""
+        """Forget the follower's measured response times and reported progress, after a disconnect or a long silence."""
         self.furthest = NO_SLOT  # the furthest slot that it has reported since the reset
         self.leader_vote_sent = NO_SLOT  # the leader's own votes up to this slot are sent once they are durable
         self.backoff_ms = 0  # grows with each retransmission that has no effect
@@ -36,7 +36,7 @@ class PeerProgress:
         self.vote_timed: tuple[Slot, int] | None = None  # the same as `timed`, for measuring the time until its vote
 
     def record_sent(self, upto: Slot, now_ms: int) -> None:
-        """Record that entries up to `upto` were sent for the first time."""
+        """Record that the entries up to slot `upto` were first sent to the follower, and start timing its response."""
         self.waiting_since_ms = now_ms
         if self.timed is None:
             self.timed = upto, now_ms
@@ -44,7 +44,7 @@ class PeerProgress:
             self.vote_timed = upto, now_ms
 
     def record_vote(self, last: Slot, now_ms: int) -> None:
-        """Record that the follower's disk has everything up to `last`."""
+        """Record that the follower's disk has all entries up to slot `last`."""
         self.voted = max(self.voted, last)
         if self.vote_timed is not None and self.vote_timed[0] <= self.voted:
             self.vote_response_ms = max(now_ms - self.vote_timed[1], self.vote_response_ms * 3 // 4)

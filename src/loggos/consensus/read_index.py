@@ -5,7 +5,7 @@ this ballot, no other leader can have had anything chosen before those requests.
 when the round began include every acknowledged write. Its chosen prefix alone might not, because a follower may learn first that
 a slot is chosen.
 
-No round starts before the leader is settled (safety rule 8), because until then it may not know what its predecessors
+No round starts before the leader's first own entry is chosen (safety rule 8), because it may not yet know what its predecessors
 acknowledged. Followers forward their barriers to the leader. Every barrier is answered exactly once, with a slot or with -1.
 
 Source: Ongaro, dissertation, section 6.4, with ballots in place of terms.
@@ -25,7 +25,7 @@ ReadRequest = tuple[NodeId, int]  # the requesting node and its context
 
 
 class ReadRound:
-    """One quorum round and the barriers it serves."""
+    """One heartbeat exchange that confirms leadership with a quorum, and the linearizable read requests that wait for it."""
 
     __slots__ = ("requests", "number", "slot", "started_ms")
 
@@ -37,7 +37,7 @@ class ReadRound:
 
 
 class ReadBarriers(Leader):
-    """The engine layer that serves read barriers, for this node and for its followers."""
+    """The part of the Paxos engine that answers read barriers: requests for the slot that a linearizable read must wait for."""
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
@@ -52,7 +52,10 @@ class ReadBarriers(Leader):
     # --- requesting -------------------------------------------------------------------------------------------------------------
 
     def read_barrier(self, context: int) -> None:
-        """Request a read point, which is returned in Ready.reads. `context` must be unique within this run of the node."""
+        """Ask which slot must be applied before a local read is linearizable. The answer comes in the `reads` field of `ready()`.
+
+        `context` identifies the request, and must be unique until the node restarts.
+        """
         if self.lead is not None:
             self.queue_read(self.node, context)
         elif self.leader == NO_NODE or len(self.asked) >= self.bounds.read_waiting:
@@ -62,25 +65,26 @@ class ReadBarriers(Leader):
             self.send(self.leader, ReadIndex(context))
 
     def on_read_index_reply(self, sender: NodeId, incarnation: Incarnation, message: ReadIndexReply) -> None:
-        """Complete a barrier with the leader's reply."""
+        """Complete this follower's linearizable read request with the slot from the leader's reply."""
         if self.asked.pop(message.context, None) is not None:
             self.reads_done.append((message.context, Slot(message.slot)))
 
     def fail_read_requests(self) -> None:
+        """Fail the linearizable read requests that this node has sent to the leader."""
         self.reads_done.extend([(context, REFUSED) for context in self.asked])
         self.asked.clear()
 
     # --- serving ----------------------------------------------------------------------------------------------------------------
 
     def on_read_index(self, sender: NodeId, incarnation: Incarnation, message: ReadIndex) -> None:
-        """Queue a follower's barrier, or reject it if this node is not the leader."""
+        """Queue a follower's linearizable read request, or reject it if this node is not the leader."""
         if self.lead is None:
             self.send(sender, ReadIndexReply(message.context, REFUSED))
         else:
             self.queue_read(sender, message.context)
 
     def queue_read(self, requester: NodeId, context: int) -> None:
-        """Queue a barrier for the next round, or reject it if the queue is full."""
+        """Queue a linearizable read request for the next leadership check with a quorum, or reject it if the queue is full."""
         if len(self.waiting) >= self.bounds.read_waiting:
             self.answer([(requester, context)], REFUSED)
             return
@@ -89,7 +93,7 @@ class ReadBarriers(Leader):
         self.waiting.append((requester, context))
 
     def answer(self, requests: list[ReadRequest], slot: Slot) -> None:
-        """Answer barriers with `slot`, locally or by message."""
+        """Answer local and remote linearizable read requests with the slot that they must wait for, or with -1 for a failure."""
         for requester, context in requests:
             if requester == self.node:
                 self.reads_done.append((context, slot))
@@ -97,11 +101,11 @@ class ReadBarriers(Leader):
                 self.send(requester, ReadIndexReply(context, slot))
 
     def may_serve_reads(self, lead: Leadership) -> bool:
-        """Return whether the leader's first own entry is chosen. No read is served before that (safety rule 8)."""
+        """Return whether the first entry of this leader's term is chosen. No read is served before that (safety rule 8)."""
         return lead.settled
 
     def start_round(self, lead: Leadership) -> None:
-        """Start one round for all queued barriers, and send its heartbeat at once."""
+        """Send a heartbeat at once to confirm leadership with a quorum, on behalf of all queued linearizable read requests."""
         if not self.waiting or not self.may_serve_reads(lead) or len(self.rounds) >= self.bounds.read_rounds:
             return
         self.round_number += 1
@@ -118,16 +122,18 @@ class ReadBarriers(Leader):
         return max(self.log.chosen, lead.voted) if self.two_are_a_quorum() else self.log.chosen
 
     def read_round(self) -> int:
+        """Return the sequence number of the latest leadership check for linearizable reads. Heartbeats carry it."""
         return self.round_number
 
     def complete_confirmed_reads(self, lead: Leadership) -> None:
+        """Answer the linearizable read requests for which a quorum has confirmed that this node still leads."""
         rounds = self.rounds
         while rounds and self.is_confirmed(lead, rounds[0].number):
             done = rounds.popleft()
             self.answer(done.requests, done.slot)
 
     def is_confirmed(self, lead: Leadership, number: int) -> bool:
-        """Return whether a quorum, including the leader, has replied to this round or a later one at this ballot."""
+        """Return whether a quorum, counting the leader, has answered the leadership check numbered `number` or a later one."""
         confirmed = 1
         for node in self.other_voters:
             peer = lead.peers[node]
@@ -138,6 +144,7 @@ class ReadBarriers(Leader):
     # --- failures and timeouts --------------------------------------------------------------------------------------------------
 
     def fail_reads(self, lead: Leadership) -> None:
+        """Fail all linearizable read requests that are waiting on this leader."""
         for round_ in self.rounds:
             self.answer(round_.requests, REFUSED)
         self.answer(self.waiting, REFUSED)
@@ -145,7 +152,7 @@ class ReadBarriers(Leader):
         self.waiting = []
 
     def tick_reads(self) -> None:
-        """Fail the barriers that have timed out."""
+        """Fail the linearizable read requests that have timed out."""
         cutoff_ms = self.now - self.bounds.barrier_timeout_ms
         while self.rounds and self.rounds[0].started_ms <= cutoff_ms:
             self.answer(self.rounds.popleft().requests, REFUSED)

@@ -1,7 +1,7 @@
-"""The values that the engine exchanges with its driver and its peers: entries, messages and `Ready`.
+"""The values that the Paxos engine exchanges with its peers and with the code that does its I/O: entries, messages and `Ready`.
 
-All of them are immutable, and payloads are opaque bytes. A message does not name its sender; the driver passes the sender and its
-incarnation to `step`. Sequences of entries have consecutive slots unless stated otherwise.
+All of them are immutable, and payloads are opaque bytes. A message does not name its sender; the caller passes the sender to the
+engine's `step`. Sequences of entries have consecutive slots unless stated otherwise.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 
 
 class EntryKind(IntEnum):
-    """What a log entry holds."""
+    """What a log entry holds: a no-op, a batch of commands, or a membership change."""
 
     NOOP = 0  # fills a gap or opens a leader's term; the payload is empty
     DATA = 1  # one batch of commands, opaque
@@ -22,7 +22,10 @@ class EntryKind(IntEnum):
 
 
 class Entry(NamedTuple):
-    """A value accepted in a slot. `origin` is the ballot that first proposed it, and survives adoption (safety rule 1)."""
+    """A value accepted in a slot.
+
+    `origin` is the ballot that first proposed it, and stays the same when a later leader proposes it again (safety rule 1).
+    """
 
     slot: Slot
     ballot: Ballot  # the ballot at which it was last accepted
@@ -32,14 +35,17 @@ class Entry(NamedTuple):
 
 
 class HardState(NamedTuple):
-    """The acceptor's durable state, apart from its entries. `chosen` is a hint: all slots up to it are known to be chosen."""
+    """An acceptor's durable state apart from its entries: its promised ballot, and a slot up to which all are known chosen."""
 
     promised: Ballot
     chosen: Slot
 
 
 class Voter(NamedTuple):
-    """A voter's current incarnation. Only its votes count, and only for slots from `vouches_from` on (safety rule 6)."""
+    """A voter in the membership. `incarnation` identifies its data directory, and changes when the voter loses its data.
+
+    Only votes under this incarnation count, and only for slots from `vouches_from` on (safety rule 6).
+    """
 
     incarnation: Incarnation
     vouches_from: Slot
@@ -66,7 +72,7 @@ class Membership(NamedTuple):
 
 
 class Rejoin(NamedTuple):
-    """The payload of a CONFIG entry: voter `node` lost its data and returns with another incarnation."""
+    """A membership change that readmits voter `node` after it lost its data. `incarnation` identifies its new data directory."""
 
     node: NodeId
     incarnation: Incarnation
@@ -76,7 +82,10 @@ class Rejoin(NamedTuple):
 
 
 class PreVote(NamedTuple):
-    """Asks whether the receiver would promise `ballot`, without using up the ballot. `chosen` is the sender's chosen prefix."""
+    """Asks whether the receiver would promise `ballot`, without changing any state, as in Raft's pre-vote.
+
+    `chosen` is the sender's chosen prefix.
+    """
 
     ballot: Ballot
     chosen: Slot
@@ -93,7 +102,7 @@ class PreVoteReply(NamedTuple):
 
 
 class Prepare(NamedTuple):
-    """Phase 1a, for every slot from `first` on."""
+    """Paxos phase 1a: asks a voter to promise `ballot` for every slot from `first` on."""
 
     ballot: Ballot
     first: Slot
@@ -102,9 +111,9 @@ class Prepare(NamedTuple):
 class Promise(NamedTuple):
     """Phase 1b. `entries` are all entries accepted from `first` on; they may have gaps, and those up to `chosen` are chosen.
 
-    A missing slot means that the replier accepted nothing there if the slot is at least `vouches_from`; otherwise its state is
-    unknown. Slots up to `compacted` are chosen and no longer held, so a proposer that is behind that point must give up and catch
-    up first (safety rule 3).
+    A missing slot means that the replier accepted nothing there if the slot is at least `vouches_from`; it may have lost
+    its data for earlier slots. Slots up to `compacted` are chosen and dropped, so a proposer that is behind that point must give
+    up and catch up first (safety rule 3).
 
     A large promise is sent in parts. This part covers the slots from `first` to `upto`, and the next begins at `upto` + 1. In the
     last part `upto` is 0, which means unbounded.
@@ -143,14 +152,16 @@ class Accepted(NamedTuple):
 
 
 class Nack(NamedTuple):
-    """Rejects `ballot` because it is below the replier's promise."""
+    """A voter's rejection of `ballot`, because it has promised the higher ballot `promised`."""
 
     ballot: Ballot
     promised: Ballot
 
 
 class Heartbeat(NamedTuple):
-    """The leader's heartbeat. All slots up to `chosen` are chosen, and `read_round` is the latest read round.
+    """The leader's heartbeat, which also announces that all slots up to `chosen` are chosen.
+
+    `read_round` numbers the latest leadership check for linearizable reads; the follower echoes it.
 
     `is_reachable` is False if the leader has received nothing from this follower within an election timeout.
     """
@@ -162,10 +173,10 @@ class Heartbeat(NamedTuple):
 
 
 class HeartbeatReply(NamedTuple):
-    """The reply to a heartbeat. It counts for check-quorum and confirms the read round that it echoes.
+    """A follower's reply to a heartbeat. It confirms the leadership, also for the linearizable reads numbered `read_round`.
 
-    `chosen` is the replier's chosen prefix, and `last` the end of the unbroken run after it at this ballot, so that the leader
-    can send what is missing. Without `has_waiters`, the replier learns of chosen slots only with the next entries or heartbeat.
+    `chosen` is the follower's chosen prefix, and it holds all later slots up to `last` at this ballot, so that the leader can
+    send what is missing. `has_waiters` means that its clients are waiting, so the leader must announce each commit at once.
     """
 
     ballot: Ballot
@@ -176,33 +187,33 @@ class HeartbeatReply(NamedTuple):
 
 
 class Fetch(NamedTuple):
-    """Requests the chosen entries from `first` on."""
+    """A lagging node's request for the chosen entries from slot `first` on."""
 
     first: Slot
 
 
 class Learn(NamedTuple):
-    """The reply to a Fetch: consecutive chosen entries from its `first` on. `chosen` is the sender's chosen prefix."""
+    """The reply to a lagging node's Fetch: chosen entries from the requested slot on, and the sender's chosen prefix."""
 
     entries: tuple[Entry, ...]
     chosen: Slot
 
 
 class ReadIndex(NamedTuple):
-    """A follower's request for a read barrier. The reply echoes `context`."""
+    """A follower's request for the slot that it must apply before a linearizable read. The reply echoes the id `context`."""
 
     context: int
 
 
 class ReadIndexReply(NamedTuple):
-    """Every write acknowledged before the request is in a slot up to `slot`. Slot -1 means that the request failed."""
+    """The leader's reply to ReadIndex: every write acknowledged before the request is in a slot up to `slot`; -1 is a failure."""
 
     context: int
     slot: int
 
 
 class SnapshotOffer(NamedTuple):
-    """The reply to a Fetch for compacted entries: the driver will stream a snapshot that covers `slot`."""
+    """The reply to a request for entries that are already compacted: the sender will stream a snapshot that covers `slot`."""
 
     ballot: Ballot
     slot: Slot
@@ -250,7 +261,7 @@ class Role(IntEnum):
 
 
 class Status(NamedTuple):
-    """The engine's state, for status output, metrics and services."""
+    """A node's consensus role, its leader and its log positions, for status output, metrics and services."""
 
     role: Role
     leader: NodeId  # 0 if none is known
@@ -264,7 +275,10 @@ class Status(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """One round of work for the driver. The package docstring lists the driver's duties."""
+    """The I/O that the Paxos engine asks its caller to do next, as in etcd's Raft: what to write, send and apply.
+
+    The package docstring lists the caller's duties.
+    """
 
     number: int  # Readys are numbered consecutively
     hard_state: HardState | None = None  # to persist together with `entries`, unless None
@@ -280,7 +294,7 @@ class Ready(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RestoredState:
-    """The state that recovery found on disk, from which the engine starts.
+    """The consensus state that a node found on disk at startup, from which its Paxos engine continues.
 
     `entries` may have gaps and may extend beyond `hard_state.chosen`.
     """

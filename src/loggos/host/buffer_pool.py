@@ -21,7 +21,7 @@ _TAKEN = b"\1"
 
 
 class BufferPool:
-    """A pool of `size_bytes`. Buffers must be allocated on one thread, but may be released on any."""
+    """A pool of `size_bytes` of memory for I/O buffers. They must be allocated on one thread, but may be released on any."""
 
     def __init__(self, size_bytes: int) -> None:
         self._memory = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE)

@@ -41,7 +41,7 @@ _LOCK_POLL_S: Final = 0.01
 
 
 def main(directory: str) -> int:
-    """Run the program that standard input names, and return the exit code."""
+    """Run a child process on its data directory: read a function's name from standard input, run it, and return the exit code."""
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     request = json.loads(_first_line())
@@ -63,7 +63,7 @@ def main(directory: str) -> int:
 
 
 def _first_line() -> bytes:
-    """Read the request line without buffering, because the lifeline thread reads the same pipe afterwards."""
+    """Read the parent's one-line request from standard input, unbuffered, because another thread then watches the same pipe."""
     line = b""
     while not line.endswith(b"\n"):
         piece = os.read(_LIFELINE, 1 << 16)
@@ -80,13 +80,13 @@ def _exit_with_parent() -> None:
 
 
 def check_release(release: str) -> None:
-    """Raise ConfigError if the installed package is not the release that the parent runs."""
+    """Raise ConfigError if the installed Loggos is not the `release` that the parent process runs, as after an upgrade."""
     if release != RELEASE:
         raise ConfigError(f"this node runs Loggos {release}, and {RELEASE} is installed now: restart the node")
 
 
 def load(name: str) -> Program:
-    """Import the program "module:function". Raises ConfigError if it does not exist."""
+    """Import and return the function that `name` gives as "module:function". Raises ConfigError if it does not exist."""
     module, _, function = name.partition(":")
     try:
         program: Program = getattr(importlib.import_module(module), function)
@@ -96,7 +96,7 @@ def load(name: str) -> Program:
 
 
 async def run_program(program: Program, arguments: bytes, directory: str) -> int:
-    """Run the program until it returns or SIGTERM cancels it, then close its environment."""
+    """Run the child's main coroutine until it returns or SIGTERM cancels it. Then close the disk, and return exit code 0."""
     env = open_environment(directory)
     task = env.spawner.spawn(program(env, arguments), "program")
     env.loop.add_signal_handler(signal.SIGTERM, task.cancel)
@@ -106,7 +106,10 @@ async def run_program(program: Program, arguments: bytes, directory: str) -> int
 
 
 def open_environment(directory: str) -> HostEnvironment:
-    """Return this process's environment once its directory is unlocked. Raises ConfigError if it stays unusable."""
+    """Lock the data directory, and return the clock, disk and network objects of this child process.
+
+    An earlier child that holds the lock is killed. Raises ConfigError if the directory stays unusable.
+    """
     deadline = time.monotonic() + CHILD_LOCK_WAIT_MS / 1000
     while True:
         try:
@@ -131,9 +134,9 @@ def kill_previous(directory: str) -> None:
 
 
 def lock_holders(directory: str) -> list[int]:
-    """Return the pids that hold the directory's lock, if the system reports them.
+    """Return the pids that hold the lock on a data directory, from /proc/locks, or an empty list if that is unavailable.
 
-    A preforked child (prefork.py) cannot be recognised by its command line.
+    This also finds a child that was forked without exec (prefork.py), which cannot be recognised by its command line.
     """
     try:
         number = f":{os.stat(directory).st_ino}"

@@ -37,7 +37,7 @@ class PreforkedChild(Protocol):
 
 
 class HostChildProcess:
-    """Implements `ChildProcess`."""
+    """A real child process that can be awaited, stopped and killed. It implements the `ChildProcess` interface."""
 
     def __init__(self, process: asyncio.subprocess.Process | PreforkedChild) -> None:
         self._process = process
@@ -64,14 +64,17 @@ class HostChildProcess:
         self._exited.set()
 
     async def wait(self) -> str:
+        """Wait for the process to exit, and return its last line of output with its exit code or signal."""
         await self._exited.wait()
         return self._exit_reason
 
     def stop(self) -> None:
+        """Ask the process to exit, with SIGTERM."""
         self._signal(signal.SIGTERM)
         self._signal(signal.SIGCONT)  # a paused process must receive it too
 
     def kill(self) -> None:
+        """Kill the process with SIGKILL."""
         self._signal(signal.SIGKILL)
 
     def _signal(self, number: signal.Signals) -> None:
@@ -83,7 +86,7 @@ class HostChildProcess:
 
 
 class HostProcessLauncher:
-    """Implements `ProcessLauncher` for the process whose data directory is `root`."""
+    """Starts real child processes, each with a data directory below `root`. It implements the `ProcessLauncher` interface."""
 
     def __init__(self, root: Path, spawner: Spawner) -> None:
         self._root = root
@@ -92,6 +95,7 @@ class HostProcessLauncher:
         self._running: dict[HostChildProcess, None] = {}
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> HostChildProcess:
+        """Run `program(env, arguments)` in a child process on the given subdirectory. Raises OSError if it cannot be started."""
         path = str((self._root / directory).absolute())
         name = f"{program.__module__}:{program.__qualname__}"
         request = {
@@ -140,5 +144,5 @@ class HostProcessLauncher:
 
 
 def _environment(own: Mapping[str, str]) -> dict[str, str]:
-    """Return this process's environment variables, with PYTHONPATH set to `sys.path`. child.py restores the original value."""
+    """Return the environment variables `own` for a child, with PYTHONPATH set to `sys.path` so that it finds the same modules."""
     return {**own, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}

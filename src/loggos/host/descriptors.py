@@ -14,7 +14,7 @@ _OPEN_MAX: Final = 10_240  # the most that macOS grants when it reports no hard 
 
 
 def raise_descriptor_limit() -> int:
-    """Raise the soft limit as far as possible, and return the resulting limit."""
+    """Raise this process's soft limit on open files as far as possible, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (hard, max(soft, _OPEN_MAX)):
         try:

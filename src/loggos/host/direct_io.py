@@ -28,7 +28,7 @@ NONE: Final = -1
 
 
 def open_direct(descriptor: int) -> int:
-    """Open a second descriptor for the same file with O_DIRECT. Return NONE if that is not supported."""
+    """Open a second descriptor for the same file with O_DIRECT. Return NONE (-1) if that is not supported."""
     if not hasattr(os, "O_DIRECT"):
         return NONE
     try:
@@ -68,7 +68,7 @@ def fits_journal(offset: int, size_bytes: int) -> bool:
 
 
 def fits_bulk(offset: int, size_bytes: int) -> bool:
-    """Return whether a bulk transfer consists of whole pages and fits in the buffer.
+    """Return whether a large read or write can use direct I/O: it consists of whole pages and fits in the aligned buffer.
 
     Direct I/O pays off there, because allocating a page cache page costs several times as much as copying into it.
     """

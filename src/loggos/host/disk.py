@@ -63,7 +63,7 @@ class SystemCalls:
 
 
 class HostFile:
-    """Implements `File` for an open file in the data directory."""
+    """An open file in the data directory, whose I/O runs on worker threads. It implements the `File` interface."""
 
     def __init__(self, disk: HostDisk, path: str, descriptor: int) -> None:
         self.path = path
@@ -81,15 +81,19 @@ class HostFile:
     # --- the File interface -----------------------------------------------------------------------------------------------------
 
     async def size(self) -> int:
+        """Return the size of the file in bytes."""
         return await self._disk.run(self._size)
 
     async def read(self, offset: int, size_bytes: int) -> bytes:
+        """Read up to `size_bytes` from `offset`. The result is shorter only at the end of the file."""
         return await self._disk.run(self._read, offset, size_bytes)
 
     async def read_uncached(self, offset: int, size_bytes: int) -> Buffer:
+        """Read up to `size_bytes` from `offset`, bypassing the page cache if possible."""
         return await self._disk.run(self._read_uncached, offset, self._disk.allocate_buffer(size_bytes))
 
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
+        """Return the requested bytes without blocking if they are all in the page cache, and otherwise None."""
         if not self._is_open or not hasattr(os, "RWF_NOWAIT"):
             return None
         found = self._disk.allocate_buffer(size_bytes)
@@ -99,15 +103,19 @@ class HostFile:
             return None
 
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
+        """Start writing the chunks at `offset`, and return an awaitable that completes when they are durable."""
         return self._disk.write_sync(self, offset, chunks)
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
+        """Write the chunks at `offset`, without syncing."""
         await self._disk.run(self.write_now, offset, chunks)
 
     async def sync(self) -> None:
+        """Make all earlier writes to the file durable."""
         await self._disk.run(self.sync_now)
 
     async def close(self) -> None:
+        """Close the file, if it is still open."""
         if self._is_open:
             self._is_open = False
             await self._disk.run(self._close)
@@ -234,7 +242,7 @@ class HostFile:
             self._dropped = end
 
     def _write_direct(self, write: direct_io.WriteSync, offset: int, chunks: Sequence[Buffer], size_bytes: int) -> int:
-        """Write with direct I/O. Return the number of bytes written, or NONE if it is not supported. Raises OSError."""
+        """Write with direct I/O. Return the number of bytes written, or -1 if direct I/O is not supported. Raises OSError."""
         calls = self._disk.calls
         if self._direct is None:
             self._direct = calls.open_direct(self._descriptor)
@@ -258,7 +266,7 @@ class HostFile:
         return self._disk.calls.has_write_sync and self._is_open and not self._is_unsynced and len(chunks) <= _VECTORS_MAX
 
     def _failed(self, what: str, error: OSError) -> StorageError | OutOfSpaceError:
-        """Return the error to raise, and mark the file as permanently failed unless the disk is merely full."""
+        """Return the exception for a failed write or sync, and mark the file as failed for good unless the disk is full."""
         self._is_unsynced = True
         if error.errno not in _FULL:
             self._disk.failed[self.path] = None
@@ -266,7 +274,7 @@ class HostFile:
 
 
 class HostDisk:
-    """Implements `Disk` for one data directory, which it creates and locks. Tests pass `calls` that fail."""
+    """One real data directory, which this class creates and locks. Tests pass `calls` to inject failing system calls."""
 
     def __init__(
         self,
@@ -289,7 +297,7 @@ class HostDisk:
         self._is_closed = False
 
     def close(self) -> None:
-        """Finish the pending writes, stop the threads and unlock the directory. This blocks the event loop; see `finish`.
+        """Finish the pending writes, stop the I/O threads and unlock the directory. Unlike `finish`, this blocks the event loop.
 
         Writes that the disk does not confirm in time are abandoned, and the directory then stays locked until the process exits.
         """
@@ -297,7 +305,7 @@ class HostDisk:
             self._release()
 
     async def finish(self) -> None:
-        """Close the disk like `close`, without blocking the event loop."""
+        """Finish the pending writes, stop the I/O threads and unlock the directory, without blocking the event loop."""
         timeout_s = self._close_timeout_s
         pending = [future for future in self._journal.pending() if not future.done()]
         if pending and (await asyncio.wait(pending, timeout=timeout_s))[1]:
@@ -316,7 +324,7 @@ class HostDisk:
         os.close(self._lock)
 
     def write_sync(self, file: HostFile, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
-        """Submit a write to the journal thread, and return a future that completes when it is durable."""
+        """Submit a write to the thread that syncs the journal, and return a future that completes when it is durable."""
         if self._is_closed:
             raise StorageError(f"{file.path}: the data directory is closed")
         future: asyncio.Future[None] = self._loop.create_future()
@@ -324,7 +332,7 @@ class HostDisk:
         return future
 
     async def run(self, work: Callable[..., Result], *args: object) -> Result:
-        """Run `work` on the thread that handles everything except journal writes."""
+        """Run `work(*args)` on the thread that does all disk I/O except journal writes, and return its result."""
         return await self._loop.run_in_executor(self._others, work, *args)
 
     def raise_if_failed(self, path: str) -> None:
@@ -341,6 +349,7 @@ class HostDisk:
     # --- the Disk interface -----------------------------------------------------------------------------------------------------
 
     async def open(self, path: str, *, create: bool = False) -> HostFile:
+        """Open an existing file for reading and writing, or with `create` make an empty one, which must not exist yet."""
         return await self.run(self._open, path, create)
 
     def _open(self, path: str, create: bool) -> HostFile:
@@ -357,6 +366,7 @@ class HostDisk:
             raise _storage_error("open", path, error) from error
 
     async def list(self, directory: str) -> Names:
+        """Return the sorted names in a directory, or an empty list if it does not exist."""
         return await self.run(self._list, directory)
 
     def _list(self, directory: str) -> Names:
@@ -368,12 +378,15 @@ class HostDisk:
             raise _storage_error("list", directory, error) from error
 
     async def make_directory(self, path: str) -> None:
+        """Create a directory and any missing parents, without syncing them."""
         await self._change("make directory", path, lambda: self._resolve(path).mkdir(0o700, parents=True, exist_ok=True))
 
     async def rename(self, old: str, new: str) -> None:
+        """Rename a file or directory atomically, replacing `new`."""
         await self._change("rename", old, lambda: os.replace(self._resolve(old), self._resolve(new)))
 
     async def remove(self, path: str) -> None:
+        """Remove a file or an empty directory. Raises FileNotFoundError if it does not exist."""
         await self._change("remove", path, lambda: self._remove(path))
 
     def _remove(self, path: str) -> None:
@@ -384,17 +397,21 @@ class HostDisk:
             target.unlink()
 
     async def sync_dir(self, directory: str) -> None:
+        """Make the entries of a directory durable. The empty string names the data directory itself."""
         await self._change("sync", directory or ".", lambda: sync_directory(self._resolve(directory)))
 
     async def free_bytes(self) -> int:
+        """Return the free space on the data directory's volume, or a huge number if the file system reports no size."""
         found = await self.run(self._volume)
         return found.f_bavail * found.f_frsize if found.f_blocks else _UNKNOWN_BYTES
 
     async def volume_bytes(self) -> int:
+        """Return the size of the data directory's volume, or a huge number if the file system reports none."""
         found = await self.run(self._volume)
         return found.f_blocks * found.f_frsize or _UNKNOWN_BYTES
 
     def allocate_buffer(self, size_bytes: int) -> memoryview:
+        """Return an uninitialised buffer for bulk I/O. A large one ends on a page boundary if it comes from the pool."""
         return self._buffer_pool.allocate(size_bytes)
 
     def _volume(self) -> os.statvfs_result:

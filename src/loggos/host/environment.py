@@ -1,4 +1,4 @@
-"""`HostEnvironment`, which implements `Environment` on a real host.
+"""`HostEnvironment`: the real clock, randomness, disk, network, tasks and child processes of one process, in one object.
 
 A supervised task that fails, or a loop callback that raises, is reported to `on_failure` exactly once. That handler is expected
 to stop the node; the other tasks continue until it does.
@@ -26,27 +26,31 @@ FailureHandler = Callable[[str, BaseException], None]
 
 
 class HostClock:
-    """Implements `Clock` with the system's clocks."""
+    """The system's monotonic and wall clocks, behind the `Clock` interface."""
 
     def monotonic(self) -> float:
+        """Return the monotonic time in seconds."""
         return time.monotonic()
 
     def wall_ms(self) -> int:
+        """Return the wall-clock time in milliseconds since 1970."""
         return time.time_ns() // 1_000_000
 
 
 class HostEntropy:
-    """Implements `Entropy` with the system's secure random source."""
+    """The system's secure random source, behind the `Entropy` interface."""
 
     def token(self, size_bytes: int) -> bytes:
+        """Return `size_bytes` random bytes."""
         return secrets.token_bytes(size_bytes)
 
     def below(self, bound: int) -> int:
+        """Return a uniformly distributed integer from 0 to `bound` - 1."""
         return secrets.randbelow(bound)
 
 
 class HostSpawner:
-    """Implements `Spawner`. It keeps a reference to each task, and reports the tasks that fail."""
+    """Starts asyncio tasks, keeps a reference to each, and calls `on_failure` for any that raises."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_failure: FailureHandler) -> None:
         self._loop = loop
@@ -54,6 +58,7 @@ class HostSpawner:
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run `coroutine` as a task whose failure is logged and reported to the failure handler."""
         task = self._loop.create_task(coroutine, name=name)
         self._tasks[task] = None
         task.add_done_callback(self._ended)
@@ -84,9 +89,10 @@ class HostSpawner:
 
 
 class HostEnvironment:
-    """The environment of one real process. Create it inside a running event loop.
+    """The real clock, randomness, disk, network, tasks and child processes of one process. Create it in a running event loop.
 
-    `on_failure(task_name, error)` must stop the node; by default the event loop is stopped. `calls` is passed to `HostDisk`.
+    `on_failure(task_name, error)` is called when a task fails, and must stop the node; by default the event loop is stopped.
+    `calls` lets tests inject failing system calls.
     """
 
     def __init__(
@@ -107,9 +113,11 @@ class HostEnvironment:
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop of this process."""
         return self._loop
 
     def descriptors(self) -> tuple[int, int] | None:
+        """Return the number of open file descriptors and their limit, or None if the platform does not show them."""
         try:
             opened = len(os.listdir("/dev/fd")) - 1  # minus the descriptor that lists the directory
         except OSError:

@@ -31,7 +31,7 @@ Outcome = StorageError | OutOfSpaceError | None
 
 
 class WritableFile(Protocol):
-    """The blocking operations that the thread needs from a file. All may raise StorageError or OutOfSpaceError."""
+    """The blocking operations that the journal's I/O thread needs from a file. All may raise StorageError or OutOfSpaceError."""
 
     def write_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
         """Write the chunks without syncing."""
@@ -68,7 +68,7 @@ class JournalThread:
         self._thread.start()
 
     def submit(self, write: Write) -> None:
-        """Queue a write. Its future reports the outcome."""
+        """Queue a write. Its future completes when the write is durable, or raises its error."""
         self._pending.append(write)
         self._held.append(write)
         if sum(map(len, write.chunks)) > JOURNAL_HOLD_BYTES_MAX:
@@ -133,7 +133,7 @@ class JournalThread:
             return  # the loop is closed, so nothing is waiting
 
     def _write_files(self, batch: list[Write]) -> list[Outcome]:
-        """Write each file on its own thread, so that the disk works on one while the next is copied to the page cache."""
+        """Write and sync each file of the batch on its own thread, and return each write's error or None, in order."""
         files: dict[WritableFile, list[Write]] = {}
         for write in batch:
             files.setdefault(write.file, []).append(write)
@@ -151,7 +151,7 @@ class JournalThread:
 
 
 def _write_file(writes: list[Write]) -> list[Outcome]:
-    """Carry out writes to one file with a single sync, and return the outcome of each."""
+    """Carry out writes to one file with a single sync, and return each write's error, or None for success."""
     file = writes[0].file
     if len(writes) == 1:
         return [_attempt(file.write_sync_now, writes[0].offset, writes[0].chunks)]

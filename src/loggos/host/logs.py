@@ -31,7 +31,10 @@ Logger = Callable[..., None]
 
 
 class EventLog:
-    """A callable that writes one event: `log("leader", leader=2)`. Every line includes `node`, unless that is None."""
+    """A callable that writes one structured log line to stderr and a file, as in `log("leader", leader=2)`.
+
+    Every line includes the id `node`, unless that is None.
+    """
 
     def __init__(self, path: Path | None, node: int | None, stderr: IO[str] | None = None) -> None:
         self._path = path
@@ -93,7 +96,10 @@ class _TokenBucket:
 
 
 class EventHandler(logging.Handler):
-    """A `logging` handler that writes to an event log. A message with fields becomes that event, and any other `logged`.
+    """A `logging` handler that writes records as `event: key=value` lines.
+
+    If a record's argument is a dict, its message is the event and the dict gives the fields. Any other record becomes the event
+    "logged".
 
     Each event, and each logger's plain messages, are limited to bursts of LOG_EVENTS_BURST and a rate of LOG_EVENTS_PER_S. The
     next line that is written reports how many were dropped. CRITICAL records are always written.
@@ -106,7 +112,7 @@ class EventHandler(logging.Handler):
         self._buckets: dict[str, _TokenBucket] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write a record as an event, unless its rate limit is exceeded."""
+        """Write a logging record as a structured log line, unless its kind has exceeded its rate limit."""
         is_event = isinstance(record.args, Mapping)
         now_s = self._monotonic()
         kind = str(record.msg) if is_event else record.name

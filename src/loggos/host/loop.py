@@ -44,13 +44,13 @@ def run(main: Callable[[], Coroutine[Any, Any, Result]], prefer_uvloop: bool = T
 
 
 def disable_full_gc() -> None:
-    """Turn off automatic full collections and make the others rare. Call this before the state is restored."""
+    """Turn off automatic full garbage collections and make the others rare. Call this before the node loads its state."""
     gc.collect()
     gc.set_threshold(_YOUNG_THRESHOLD, _MIDDLE_THRESHOLD, _FULL_THRESHOLD)
 
 
 def shorten_gc_pauses() -> None:
-    """Make full collections rare, and exclude everything imported so far from them.
+    """Make full garbage collections rare, and exclude everything imported so far from them.
 
     This is for a process that creates reference cycles and so needs full collections. Without it, each one stops a broker for 30
     to 130 ms, every few seconds under load.
@@ -75,5 +75,5 @@ def tune_malloc() -> None:
 
 
 def freeze_gc() -> None:
-    """Exclude all existing objects from future collections. Call this after the state is restored."""
+    """Exclude all existing objects from future garbage collections. Call this after the node has loaded its state."""
     gc.freeze()

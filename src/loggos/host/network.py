@@ -27,23 +27,26 @@ _DESCRIPTORS: Final = "/proc/self/fd"  # on Linux, an open directory has a short
 
 
 class HostServer:
-    """Implements `Server`."""
+    """A real listening socket and its port, behind the `Server` interface."""
 
     def __init__(self, server: asyncio.AbstractServer, port: int) -> None:
         self.port = port
         self._server = server
 
     def close(self) -> None:
+        """Stop accepting connections."""
         self._server.close()
 
 
 class HostNetwork:
-    """Implements `Network`."""
+    """Listens on and connects to real TCP and Unix domain sockets. It implements the `Network` interface."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
 
     async def listen(self, host: str, port: int, factory: ProtocolFactory) -> HostServer:
+        """Listen on a TCP port, or on a free one if `port` is 0. Raises OSError if the port is in use."""
+
         def accepted() -> asyncio.BaseProtocol:
             return factory()
 
@@ -53,6 +56,7 @@ class HostNetwork:
         return HostServer(server, server.sockets[0].getsockname()[1])
 
     async def resolve(self, host: str) -> Sequence[str]:
+        """Return the IP addresses of `host` in the order to try them. Raises OSError if the name is unknown."""
         try:
             ipaddress.ip_address(host)
         except ValueError:
@@ -61,12 +65,15 @@ class HostNetwork:
         return [host]
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+        """Open a TCP connection, and return its transport and protocol. Raises OSError on failure."""
         transport, protocol = await self._loop.create_connection(factory, host, port)
         set_no_delay(transport)
         set_user_timeout(transport)
         return transport, protocol
 
     async def listen_local(self, path: str, factory: ProtocolFactory) -> HostServer:
+        """Listen on a Unix domain socket that only this user can open. Raises OSError if a live process listens there."""
+
         def accepted() -> asyncio.BaseProtocol:
             return factory()
 
@@ -81,6 +88,7 @@ class HostNetwork:
         return HostServer(server, 0)
 
     async def connect_local(self, path: str, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+        """Connect to a Unix domain socket. Raises OSError if no process listens at `path`."""
         with _short_socket_path(path) as short_path:
             return await self._loop.create_unix_connection(factory, short_path)
 
@@ -111,7 +119,10 @@ def _numeric(address: Sequence[Any]) -> str:
 
 @contextmanager
 def _short_socket_path(path: str) -> Iterator[str]:
-    """Yield `path`, or on Linux a shorter alias that is valid within the block if it is too long for a socket."""
+    """Yield `path`, or on Linux a shorter alias under /proc if the path is too long for a Unix socket.
+
+    The alias is valid only within the `with` block.
+    """
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX or not os.path.isdir(_DESCRIPTORS):
         yield path

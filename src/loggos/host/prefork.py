@@ -1,4 +1,4 @@
-"""Forks a child process before the node has a thread or an event loop, so that the first data process starts at once.
+"""Forks a child before the node has a thread or an event loop, so that the process for streams and files starts at once.
 
 The child has everything imported already, and waits for a request that names its program. Later children are fresh interpreters
 (children.py). This needs pidfd, so it works only on Linux; elsewhere the first start is merely slower.
@@ -18,7 +18,7 @@ _DESCRIPTORS_MAX: Final = 1 << 16  # descriptors up to this number are closed in
 
 
 class PreforkedProcess:
-    """A forked child that imitates as much of `asyncio.subprocess.Process` as children.py needs.
+    """A child that was forked in advance and waits for work. It offers part of the `asyncio.subprocess.Process` interface.
 
     Create it with `prefork`, then call `begin` once inside an event loop.
     """
@@ -32,7 +32,10 @@ class PreforkedProcess:
         self._ended: asyncio.Future[int]
 
     async def begin(self, request: bytes) -> None:
-        """Send the request that names the program. The pipe stays open, because the child exits when it closes."""
+        """Send the waiting child the request that names the function to run.
+
+        The pipe stays open afterwards, because the child exits when it closes.
+        """
         loop = asyncio.get_running_loop()
         self.stdout = asyncio.StreamReader()
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(self.stdout), os.fdopen(self._output, "rb"))
@@ -60,7 +63,10 @@ class PreforkedProcess:
 
 
 def prefork(directory: str) -> PreforkedProcess | None:
-    """Fork a child for this data directory, or return None without pidfd. Call it before any thread or event loop exists."""
+    """Fork an idle child that will later run on this data directory, or return None on a system without pidfd.
+
+    Call it before any thread or event loop exists.
+    """
     if not hasattr(os, "pidfd_open"):
         return None
     child_stdin, parent_writes = os.pipe()

@@ -72,7 +72,7 @@ def reset_peak(process: psutil.Process) -> None:
 
 
 def cpu_seconds(process: psutil.Process) -> float:
-    """Return the user and system time of a process, or 0 if it has exited."""
+    """Return the user plus system CPU time of a process, or 0 if it has exited."""
     try:
         used = process.cpu_times()
     except psutil.NoSuchProcess:

@@ -1,4 +1,4 @@
-"""The signals that stop a command. This module is cheap to import, because a process needs it before anything else."""
+"""The signals that stop a `loggos` command. This module is cheap to import, because a process needs it before anything else."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ def stop_signals() -> list[signal.Signals]:
 
 
 def exit_on_stop_signals(*, is_graceful: bool) -> None:
-    """Make the stop signals exit the process at once, until the command installs its own handlers.
+    """Install provisional signal handlers that exit the process at once, until the CLI command installs its own.
 
-    With `is_graceful`, a signal is the command's normal way to end, so the exit code is 0. A container's first process always
-    needs a handler, because the kernel drops a SIGTERM that it does not handle.
+    With `is_graceful`, SIGTERM, SIGINT and SIGHUP are the command's normal way to end, so the exit code is 0. Otherwise only a
+    container's first process gets a handler, because the kernel drops a SIGTERM that this process does not handle.
     """
     if is_graceful:
         for number in stop_signals():

@@ -31,7 +31,7 @@ class SyncPool(Generic[File, Outcome]):
             del taken  # free the data before this thread waits
 
     def all(self, files: Sequence[File]) -> list[Outcome]:
-        """Sync all files, and return their outcomes in the same order."""
+        """Sync all files in parallel, and return what the pool's `sync` function returned for each, in the same order."""
         for numbered in enumerate(files):
             self._files.put(numbered)
         done = dict([self._done.get() for _ in files])

@@ -21,7 +21,10 @@ _ATTRIBUTES: Final = struct.Struct("=IIQiIQQQII")  # size, policy, flags, nice, 
 
 
 def request_short_time_slices() -> None:
-    """Request the short slice. This works from Linux 6.12 on; older kernels ignore it, and other platforms are skipped."""
+    """Ask the Linux scheduler for a short CPU time slice, so that this thread is scheduled sooner after it wakes.
+
+    This works from Linux 6.12 on; older kernels ignore it, and other platforms are skipped.
+    """
     call = _SCHED_SETATTR.get(platform.machine())
     if sys.platform.startswith("linux") and call is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
         nice = os.getpriority(os.PRIO_PROCESS, 0)

@@ -1,1 +1,4 @@
-"""One member of the cluster: the replica and the components that it drives. This package knows no service by name."""
+"""One member of the cluster: its copy of the replicated log, its peer connections, snapshots and configuration.
+
+This package knows no service by name.
+"""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 
 class Alarm:
-    """Calls `callback` once, at the earliest time that was requested since the previous call."""
+    """A timer that calls `callback` once, at the earliest of the times that were requested since it last fired."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
         self._loop = loop
@@ -21,7 +21,7 @@ class Alarm:
         self._due_s = math.inf
 
     def within(self, ms: int) -> None:
-        """Call the callback in `ms` milliseconds, unless it is due sooner already."""
+        """Make the timer fire in `ms` milliseconds, unless it is already set to fire sooner."""
         due_s = self._loop.time() + ms / 1000
         if due_s >= self._due_s:
             return
@@ -30,7 +30,7 @@ class Alarm:
         self._timer = self._loop.call_later(ms / 1000, self._fire)
 
     def cancel(self) -> None:
-        """Drop the pending call, if there is one."""
+        """Cancel the timer, if it is set."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None

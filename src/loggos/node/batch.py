@@ -1,4 +1,7 @@
-"""The payload of a DATA entry: the leader's stamps, followed by runs. A run is one command with its header.
+"""The encoding of a batch, the commands in one slot of the replicated log.
+
+A batch starts with the leader's *stamps*: the feature level, the wall time, and the cluster time, a monotonic clock that all
+nodes share through the log. Each command then follows with a header; the code calls that pair a *run*.
 
     batch   level u8 (feature_levels.py), wall_ms i64, cluster_ms i64, then runs to the end
     run     machine u8, origin node u8, epoch u16, length u32, command (length bytes)
@@ -6,9 +9,9 @@
 Machine 0 marks a command with a deadline: `machine u8, cluster_ms i64, command`. It is applied to that state machine unless the
 batch's cluster time is past the deadline. This requires feature level 4.
 
-`origin` and `epoch` let the proposing node recognise its run when it is applied. `epoch` counts that node's interruptions (safety
-rule 12), which distinguishes an abandoned run from one that the node still waits for. A FORWARD frame carries runs in the same
-format, so the leader only has to concatenate them.
+`origin` and `epoch` let the proposing node recognise its command when it is applied. `epoch` counts how often that node has given
+up on its pending proposals (safety rule 12), which distinguishes an abandoned command from one that it still waits for. Followers
+forward commands in the same format, so the leader only has to concatenate them.
 """
 
 from __future__ import annotations
@@ -34,17 +37,20 @@ Run = tuple[int, NodeId, int, int, int]
 
 
 def encode_run(machine: int, origin: NodeId, epoch: int, command: bytes) -> bytes:
-    """Return a command with its run header."""
+    """Prefix a command with its header in a log batch: the target state machine's id, its proposer and its length.
+
+    `origin` is the proposing node, and `epoch` changes whenever that node gives up on its pending proposals.
+    """
     return RUN_HEADER.pack(machine, origin, epoch, len(command)) + command
 
 
 def encode_expiring(machine: int, until_ms: int, command: bytes) -> bytes:
-    """Wrap a command with its deadline, for a run whose state machine id is EXPIRING."""
+    """Prefix a command with its state machine's id and a deadline on the cluster's clock, after which it has no effect."""
     return EXPIRING_HEADER.pack(machine, until_ms) + command
 
 
 def decode_expiring(data: bytes) -> tuple[int, int, bytes]:
-    """Return the state machine id, the deadline and the command.
+    """Split a command that carries a deadline into its state machine's id, the deadline in milliseconds, and the command.
 
     Raises InternalError if the data is truncated, which the leader has already ruled out.
     """
@@ -55,18 +61,24 @@ def decode_expiring(data: bytes) -> tuple[int, int, bytes]:
 
 
 def encode_batch(stamps: Stamps, runs: Iterable[Buffer]) -> bytes:
-    """Encode a batch. Each element of `runs` holds one or more encoded runs."""
+    """Encode the payload of one log slot: the leader's timestamps and feature level (`stamps`), then the commands.
+
+    Each element of `runs` holds one or more commands with their headers.
+    """
     return b"".join([HEADER.pack(stamps.level, stamps.wall_ms, stamps.cluster_ms), *runs])
 
 
 def decode_stamps(payload: bytes) -> Stamps:
-    """Return the stamps from a batch's header."""
+    """Return the leader's timestamps and the feature level from the header of a log slot's payload."""
     level, wall_ms, cluster_ms = HEADER.unpack_from(payload)
     return Stamps(wall_ms, cluster_ms, level)
 
 
 def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
-    """Return the runs in `data` from `offset` on. Raises InternalError if one is truncated, which the leader has ruled out."""
+    """Return (state machine id, proposing node, proposal epoch, start, end) for each command in `data` from `offset` on.
+
+    Raises InternalError if a command is truncated, which the leader has ruled out.
+    """
     end = len(data)
     unpack = RUN_HEADER.unpack_from
     header_size = RUN_HEADER.size
@@ -84,9 +96,9 @@ def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
 
 
 def count_valid_runs(data: Buffer, known_machines: Iterable[int]) -> int:
-    """Return the number of runs in forwarded data, or -1 if one is truncated or names an unknown state machine.
+    """Return the number of commands in forwarded `data`, or -1 if one is truncated or names an unknown state machine.
 
-    The leader checks this before it proposes them (safety rule 15).
+    The leader checks this before it proposes another node's commands (safety rule 15).
     """
     known = set(known_machines)
     offset = 0

@@ -38,7 +38,7 @@ class BulkFrameReader:
         self._end = 0  # how much of it has arrived
 
     def get_buffer(self) -> memoryview:
-        """Return the buffer that the next bytes must be read into."""
+        """Return the buffer into which the socket's next bytes must be read."""
         return self._read_buffer if self._partial is None else self._partial[self._end :]
 
     def buffer_updated(self, size: int) -> None:

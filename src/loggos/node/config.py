@@ -15,7 +15,7 @@ translation, or by a name that resolves to loopback on this machine (127.0.1.1 i
 machine, or to all of them ("0.0.0.0", "::"). A `host` at which the others could never reach the node is rejected: loopback on
 only one side, or "0.0.0.0" for an IPv6 address.
 
-Each data service has a section of its own. [place] may give the node's rack, zone and region, so that the data services spread
+Streams and files each have a section of their own. [place] may give the node's rack, zone and region, so that they spread
 replicas over failure domains.
 
 Public addresses require insecure = true, because there is no TLS or authentication. An unknown key is an error that suggests the
@@ -186,7 +186,7 @@ def load(
 
 
 def read(path: str | Path) -> dict[str, Any]:
-    """Return the file's contents without validation. Raises ConfigError if it cannot be read or is not TOML."""
+    """Return a TOML configuration file as a dict, without validation. Raises ConfigError if it is unreadable or not TOML."""
     try:
         return tomllib.loads(decode_text(Path(path).read_bytes(), str(path)))
     except OSError as error:
@@ -196,7 +196,7 @@ def read(path: str | Path) -> dict[str, Any]:
 
 
 def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sections = NO_SECTIONS) -> NodeConfig:
-    """Build and validate a configuration from parsed TOML. Raises ConfigError, with `where` as the location."""
+    """Build and validate a configuration from parsed TOML. Raises ConfigError, whose message names `where` as the source."""
     known = [name for name in NodeConfig.__struct_fields__ if name != "services" and (sections or name != "place")]
     data = with_current_keys(data, NodeConfig, where)
     check_known_keys(data, [*known, *sections], where)
@@ -222,14 +222,14 @@ def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sect
 
 
 def _check_peer_port(data: dict[str, Any], config: NodeConfig, where: str) -> None:
-    """Raise ConfigError if ports.peer is set and differs from the port of this node's own address."""
+    """Raise ConfigError if ports.peer is set and differs from the port in this node's entry under [voters] or [learners]."""
     port = config.own_address[1]
     if "peer" in data.get("ports", {}) and config.ports.peer != port:
         raise ConfigError(f"{where}: ports.peer is {config.ports.peer}, but this node's address has {port}: remove the key")
 
 
 def check(config: NodeConfig, where: str = "configuration") -> None:
-    """Validate everything that the field types cannot express. Raises ConfigError."""
+    """Validate everything in a configuration that its field types cannot express. Raises ConfigError, located at `where`."""
     _check_nodes(config, where)
     if not config.cluster or len(config.cluster) > 100:
         raise ConfigError(f"{where}: cluster needs a name of 1 to 100 characters")
@@ -311,7 +311,7 @@ def _check_host(config: NodeConfig, where: str) -> None:
 
 
 def may_be_reached(host: str, at: str) -> bool:
-    """Return whether a node that binds to `host` can possibly be reached at `at`.
+    """Return whether a node that binds to `host` can possibly be reached by connecting to the host `at`.
 
     Only a certain mismatch returns False, because names are not resolved here and address translation is unknown.
     """

@@ -1,4 +1,4 @@
-"""Checks the keys of one table of the configuration, and words its errors.
+"""Validates the keys of one TOML table of a node's configuration, and builds the error messages.
 
 A key is named like the field of its struct. A field that was renamed keeps its former name as its encoded name, because the
 configuration is also sent to the data process, which after an upgrade can be of another release. A file may use either name.
@@ -20,7 +20,10 @@ _LOCATION: Final = re.compile(r" - at (?:`key` in )?`\$\.?([\w.]*).*`$")  # how 
 
 
 def with_current_keys(table: Mapping[str, Any], kind: type[msgspec.Struct], where: str, prefix: str = "") -> dict[str, Any]:
-    """Return the table with former key names replaced. Raises ConfigError if it has both names of one key."""
+    """Return a configuration table in which keys from earlier releases have their current names.
+
+    Raises ConfigError if the table has both names of one key.
+    """
     current = dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
     for former, name in current.items():
         if former != name and former in table and name in table:
@@ -29,7 +32,7 @@ def with_current_keys(table: Mapping[str, Any], kind: type[msgspec.Struct], wher
 
 
 def with_encoded_keys(table: Mapping[str, Any], kind: type[msgspec.Struct]) -> dict[str, Any]:
-    """Return the table with the key names that `msgspec.convert` expects."""
+    """Return a configuration table with its keys renamed to the serialised field names of the struct `kind`."""
     encoded = dict(zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True))
     return {encoded.get(key, key): value for key, value in table.items()}
 
@@ -44,7 +47,7 @@ def check_known_keys(table: Mapping[str, Any], known: Sequence[str], where: str,
 
 
 def convert_table(table: Mapping[str, Any], kind: type[S], where: str, prefix: str = "") -> S:
-    """Convert a table to its struct. Raises ConfigError that names the file, the section and the key of an invalid value."""
+    """Convert a TOML table to the struct `kind`. Raises ConfigError with the file, section and key of an invalid value."""
     try:
         return msgspec.convert(with_encoded_keys(table, kind), kind)
     except msgspec.ValidationError as error:

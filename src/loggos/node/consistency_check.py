@@ -31,28 +31,29 @@ PREEMPTED: Final = object()
 
 
 def is_due(before_ms: int, now_ms: int, items: int, interval_ms_min: int = SCRUB_EVERY_MS) -> bool:
-    """Return whether a scrub is due after a batch that moved the cluster time from `before_ms` to `now_ms`.
+    """Return whether to checksum the whole state after a log entry moved the cluster's clock from `before_ms` to `now_ms`.
 
-    The intervals are powers of two, so nodes whose item counts differ still meet at every slot of the longer interval.
+    That is due at each multiple of an interval that grows with the number of `items` in the state. The intervals are powers of
+    two, so nodes whose item counts differ still meet at every multiple of the longer one.
     """
     every_ms = max(interval_ms_min, 1 << (items * SCRUB_ITEM_MS).bit_length())
     return before_ms // every_ms != now_ms // every_ms
 
 
 class CheckerOwner(ReplicaContext, Protocol):
-    """What the checker needs from its replica."""
+    """The interface through which the check for diverged replicas stops its node or its writes."""
 
     stopped: bool
 
     def fatal(self, error: BaseException) -> None:
-        """Stop this node."""
+        """Stop this node because of `error`, such as a state that differs from the majority's."""
 
     def stop_writes(self, reason: str) -> None:
-        """Reject all further writes."""
+        """Reject all further writes, because no majority of the nodes agrees on the state."""
 
 
 class DigestStream:
-    """One kind of digest: its wire format, the votes received for it, and this node's latest value."""
+    """One kind of checksum that nodes compare (of the applied log, or of the whole state), with the values seen so far."""
 
     def __init__(self, name: str, kind: FrameType, body: struct.Struct, digests: DigestVotes) -> None:
         self.name = name
@@ -63,12 +64,12 @@ class DigestStream:
 
     @property
     def agreed_slot(self) -> Slot:
-        """The latest slot at which a majority agreed with this node."""
+        """The latest log slot at which a majority of the voters had the same checksum as this node."""
         return self.digests.agreed_slot
 
 
 class ConsistencyChecker:
-    """Computes this node's digests and compares them with its peers'. The replica passes it applied slots, ticks and frames."""
+    """Detects diverged replicas by computing checksums of this node's log and state, and comparing them with its peers'."""
 
     every_ms: int = SCRUB_EVERY_MS  # a power of two; the simulator uses a shorter interval
 
@@ -83,7 +84,10 @@ class ConsistencyChecker:
         self._idle_since: tuple[Slot, float] = (Slot(-1), 0.0)  # the last slot seen, and since when
 
     def applied(self, slot: Slot, before_ms: int) -> None:
-        """Publish or start any digest that is due after `slot`. `before_ms` is the cluster time before that slot."""
+        """After log slot `slot` is applied, send or start computing any checksum that is due.
+
+        `before_ms` is the cluster's clock before that slot.
+        """
         registry = self._replica.registry
         if slot % DIGEST_EVERY == 0:
             self._publish(self.rolling, slot, registry.rolling_digest)
@@ -95,7 +99,7 @@ class ConsistencyChecker:
             self.scrub()
 
     def tick(self, now_s: float) -> None:
-        """Resend the latest digests when due, and scrub a log that has been idle for SCRUB_IDLE_MS."""
+        """Periodically resend the latest checksums to the peers, and checksum the whole state if the log has been idle."""
         if now_s < self._next_check_s:
             return
         self._next_check_s = now_s + DIGEST_RESEND_MS / 1000
@@ -111,7 +115,7 @@ class ConsistencyChecker:
     # --- scrubs --------------------------------------------------------------------------------------------------------------
 
     def scrub(self) -> None:
-        """Start a full digest of the current state, unless it exists already or a scrub or a snapshot is in progress."""
+        """Start a background checksum of the whole state, unless this slot has one, or a checksum or snapshot is in progress."""
         registry = self._replica.registry
         newest = self.full.newest
         if self._walk is not None or (newest is not None and newest[0] == registry.slot):
@@ -145,11 +149,11 @@ class ConsistencyChecker:
         self._replica.mesh.flush()
 
     def record_preempted(self) -> None:
-        """Count an abandoned scrub. It is harmless: this node takes part again at the next slot that is due."""
+        """Count, as a metric, a checksum of the whole state that had to be abandoned. The next one runs as scheduled."""
         self._replica.metrics.count("scrubs_given_up")
 
     async def _run_walk(self, walk: DigestSteps) -> int | None:
-        """Run a scrub to its end. Return None if it was preempted or the state was replaced."""
+        """Compute a checksum of the whole state in short steps, and return it, or None if it had to be abandoned."""
         registry = self._replica.registry
         restores = registry.restores
         while True:
@@ -175,11 +179,11 @@ class ConsistencyChecker:
             mesh.post(node, frame(stream.kind, stream.body.pack(slot, digest)))
 
     def on_rolling(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        """Handle a peer's rolling digest."""
+        """Compare a peer's running checksum of the applied log with those of the other nodes."""
         self._on_digest(self.rolling, node, body)
 
     def on_full(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        """Handle a peer's full digest."""
+        """Compare a peer's checksum of its whole state with those of the other nodes."""
         self._on_digest(self.full, node, body)
 
     def _on_digest(self, stream: DigestStream, node: NodeId, body: bytes) -> None:
@@ -187,7 +191,10 @@ class ConsistencyChecker:
         self.compare(stream, Slot(slot), node, digest)
 
     def compare(self, stream: DigestStream, slot: Slot, node: NodeId, digest: int) -> Verdict:
-        """Record a node's digest. Stop this node if it differs from the majority, and stop writes if there is no majority."""
+        """Record a node's checksum for a log slot, and return the verdict so far.
+
+        This node stops if its own checksum differs from the majority's, and rejects writes if there is no majority.
+        """
         verdict = stream.digests.record(slot, node, digest)
         if verdict is Verdict.DIVERGED:
             reason = f"this node's state at slot {slot} differs from the majority's by its {stream.name} digest"

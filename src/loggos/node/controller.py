@@ -1,9 +1,9 @@
 """Runs a service's reconciliation loop on the leader, and on no other node.
 
-After a batch has changed one of the service's tables, `plan(changed, cluster_ms)` returns the commands to propose and the cluster
-time at which to run again even without changes. It is not called while commands are in flight, so each call sees the effects of
-the previous one. If it returns more commands than may be in flight, the first ones are proposed and the same keys count as
-changed again.
+After a batch has changed one of the service's tables, `plan(changed, cluster_ms)` returns the commands to propose and the time,
+on the cluster's shared clock, at which to run again even without changes. It is not called while commands are in flight, so each
+call sees the effects of the previous one. If it returns more commands than may be in flight, the first ones are proposed and the
+same keys count as changed again.
 
 Each command must name its target by an epoch or a term, so that a late or duplicate command has no effect. Commands have the
 highest priority, because an overloaded cluster needs them to recover.
@@ -28,9 +28,9 @@ PlanFunction = Callable[[Changed, int], tuple[Sequence[Command], int | None]]
 
 
 class Controller(BaseLogListener):
-    """A `LogListener` that runs `plan` for one state machine.
+    """On the leader, calls a service's `plan` function with the changed table rows, and proposes the commands it returns.
 
-    All rows count as changed when this node becomes the leader, and at the time that `plan` requested.
+    All rows count as changed when this node becomes the leader, and at any time for which `plan` has asked to be called.
     """
 
     def __init__(self, env: Environment, log: Log, machine: int, tables: Sequence[Table[Any, Any]], plan: PlanFunction) -> None:
@@ -47,15 +47,17 @@ class Controller(BaseLogListener):
         log.subscribe(machine, self)
 
     def stop(self) -> None:
-        """Cancel the effect of any pending timer."""
+        """Stop the timed calls of the service's planning function."""
         self._stopped = True
 
     # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
+        """Record that a command has been applied, so that it does not count as in flight any more."""
         self._in_flight.pop(command, None)
 
     def batch_done(self, index: Index) -> None:
+        """On the leader, plan again if the applied batch changed any table rows and no commands are in flight."""
         if not self._is_leader:
             for watch in self._watches:
                 watch.clear()
@@ -63,11 +65,13 @@ class Controller(BaseLogListener):
             self._reconcile([list(watch) for watch in self._watches])
 
     def interrupted(self) -> None:
+        """Forget the commands in flight, whose outcome has become unknown, and plan again shortly."""
         if self._in_flight:
             self._in_flight.clear()
             self._reconcile_in(CONTROLLER_RETRY_MS)
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
+        """Plan for all table rows if this node has become the leader."""
         became_leader = is_self and not self._is_leader
         self._is_leader = is_self
         if became_leader:
@@ -76,7 +80,7 @@ class Controller(BaseLogListener):
     # --- reconciling ------------------------------------------------------------------------------------------------------------
 
     def _reconcile_in(self, ms: int) -> None:
-        """Reconcile all rows in `ms` milliseconds, unless that is already scheduled sooner."""
+        """Run the service's planning function on all table rows in `ms` milliseconds, unless that is scheduled sooner."""
         at_s = self._env.loop.time() + ms / 1000
         if self._timer is not None:
             if self._timer.when() <= at_s:

@@ -16,9 +16,9 @@ SLOTS_KEPT: Final = 64  # undecided slots whose votes are kept for slower nodes
 
 
 class Verdict(IntEnum):
-    """The result of comparing the digests for one slot.
+    """The result of comparing the nodes' state checksums for one log slot.
 
-    DIVERGED: a majority has another digest, so this node must stop. SPLIT: every voter has reported and no digest has a
+    DIVERGED: a majority has another checksum, so this node must stop. SPLIT: every voter has reported and no checksum has a
     majority, so writes must stop.
     """
 
@@ -29,7 +29,7 @@ class Verdict(IntEnum):
 
 
 class DigestVotes:
-    """The digests received for recent slots. Only `voters` form a majority; a learner merely compares itself with them."""
+    """The state checksums that nodes have reported for recent log slots. Only those of `voters` count towards a majority."""
 
     def __init__(self, node: NodeId, voters: Iterable[NodeId]) -> None:
         self._node = node
@@ -38,7 +38,7 @@ class DigestVotes:
         self.agreed_slot = Slot(0)
 
     def record(self, slot: Slot, node: NodeId, digest: int) -> Verdict:
-        """Record a node's digest for `slot`, and return the verdict so far."""
+        """Record a node's state checksum for a log slot, and return whether this node agrees with a majority, as far as known."""
         if slot <= self.agreed_slot or (node != self._node and node not in self._voters):
             return Verdict.UNDECIDED
         votes = self._votes.setdefault(slot, {})

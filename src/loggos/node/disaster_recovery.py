@@ -5,9 +5,9 @@ be identified. Nothing may be mistaken for those writes. So the state becomes th
 with an index above every index that the old cluster can have issued (safety rule 9), and without any promises or accepted
 entries.
 
-The other voters join empty. The hello of the node with the state (BootstrapState.RECOVERED) makes them take
-RECOVERED_INCARNATION. Only the snapshot lists that incarnation as a voter, so they cannot vote until they have received it, and
-no quorum can form without the state.
+The other voters join empty. The handshake of the node with the state makes them take RECOVERED_INCARNATION as the id of their
+data directories. Only the snapshot lists voters with that id, so they cannot vote until they have received it, and no quorum can
+form without the state.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ BEFORE_RECOVERY = "before-recovery"  # the directories before-recovery-N hold th
 
 
 async def read_state(disk: Disk, registry: StateMachineRegistry) -> list[DamageError]:
-    """Load as much of the directory as possible into an empty registry, and return the errors for the unreadable parts.
+    """Load the snapshot and journal, as far as they are readable, into the empty state machines of `registry`.
 
-    Neither the journal nor a committed snapshot is modified.
+    Return an error for each unreadable part. Neither the journal nor a committed snapshot is modified.
     """
     damages: list[DamageError] = []
     origin = NO_BALLOT
@@ -61,9 +61,10 @@ async def read_state(disk: Disk, registry: StateMachineRegistry) -> list[DamageE
 
 
 def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot) -> Iterator[bytes]:
-    """Yield the payloads that this node accepted after a slot, up to the first gap. Any of them may have been acknowledged.
+    """Yield the payloads that this node accepted after slot `after`, up to the first gap. Any may have been acknowledged.
 
-    A no-op yields b"", and so does a batch outside an unbroken run of its leader (safety rule 1).
+    A no-op yields b"", and so does an entry whose leader lost an earlier proposal (safety rule 1). `origin` is the ballot of the
+    leader whose entries were in effect at slot `after`.
     """
     while (entry := entries.get(after := Slot(after + 1))) is not None:
         if entry.kind is EntryKind.NOOP:
@@ -74,7 +75,7 @@ def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot
 
 
 def new_identity(old: Identity, entropy: Entropy) -> Identity:
-    """Return this node's identity in the recovered cluster, with a fresh cluster id."""
+    """Return the contents of this node's identity file for the recovered cluster, with a fresh random cluster id."""
     cluster_id = FIRST_CLUSTER_ID + entropy.below(1 << CLUSTER_ID_BITS)
     return msgspec.structs.replace(
         old, incarnation=RECOVERED_INCARNATION, cluster_id=cluster_id, has_journal=False, is_lost=False
@@ -82,7 +83,10 @@ def new_identity(old: Identity, entropy: Entropy) -> Identity:
 
 
 async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, identity: Identity, floor: RecoveryFloor) -> None:
-    """Write the registry's state, with a raised index, as the snapshot in an empty directory. The identity is written last."""
+    """Write the recovered state as the first snapshot in an empty directory, and then the node's identity file.
+
+    `floor` raises the log index (the zxid) above any value that the old cluster can have issued.
+    """
     registry.index = Index(floor.next_id(registry.index))
     vouches_from = Slot(registry.slot + 1)
     membership = Membership({NodeId(voter): Voter(RECOVERED_INCARNATION, vouches_from) for voter in identity.voters}, {})
@@ -94,10 +98,10 @@ async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, iden
 
 
 async def retire_log(disk: Disk) -> str:
-    """Move the log and the identity to a fresh directory, and return its name.
+    """Move the journal, the snapshots and the identity file to a fresh subdirectory, and return its name.
 
     The node then joins like an empty one, but keeps its blocks and partitions. This is safe to repeat after a crash, because the
-    identity moves last.
+    identity file moves last.
     """
     aside = await identities.unused_name(disk, BEFORE_RECOVERY)
     await disk.make_directory(aside)
@@ -111,14 +115,15 @@ async def retire_log(disk: Disk) -> str:
 
 
 async def has_retired_log(disk: Disk) -> bool:
-    """Return whether `loggos recover` has set a log aside in this data directory."""
+    """Return whether `loggos recover` has moved an old journal and its snapshots to a subdirectory of this data directory."""
     return any(name.startswith(f"{BEFORE_RECOVERY}-") for name in await disk.list(""))
 
 
 async def install_recovered_state(disk: Disk) -> str:
-    """Replace this directory's log with the contents of `recovered/`, and return the directory that holds the old log.
+    """Replace the node's journal, snapshots and identity file with the contents of the subdirectory `recovered/`.
 
-    This is safe to repeat after a crash. The recovered identity moves last, and until then no node starts here.
+    Return the subdirectory to which the old ones were moved. This is safe to repeat after a crash: the recovered identity file
+    moves last, and until then no node starts here.
     """
     aside = await identities.unused_name(disk, BEFORE_RECOVERY)
     await disk.make_directory(aside)

@@ -1,6 +1,6 @@
-"""Tracks free disk space in the cluster. This node checks its own every second, and peers report theirs in their hellos.
+"""Tracks free disk space in the cluster. This node checks its own every second, and peers report whether they have enough.
 
-A leader with less than the reserve free yields to a voter that has space, and keeps writing until one takes over. If no voter has
+Each node keeps a reserve of free space. A leader that falls below it hands over to a voter that has space. If no voter has
 space, client writes are rejected with the reason. The cluster's own small writes, such as opening and closing sessions, still
 fit, and the rest of the reserve is for snapshots, which let the journal shrink. A follower continues for as long as it can. The
 journal and the persister handle a disk that is completely full.
@@ -18,7 +18,7 @@ from loggos.base.limits import DISK_LOW_RESIGN_MS, DISK_SPACE_CHECK_MS
 
 
 class SpaceOwner(Protocol):
-    """What the monitor needs from its owner."""
+    """The callbacks through which the disk space monitor queries and controls its node."""
 
     def space_changed(self, is_low: bool, free_bytes: int) -> None:
         """Called when this node's free space becomes low or recovers."""
@@ -35,7 +35,10 @@ class SpaceOwner(Protocol):
 
 
 class DiskSpaceMonitor:
-    """Monitors disk space for one replica. Spawn `run` once. `votes` is True if this node is a voter and so may lead."""
+    """Checks this node's free disk space, and tracks which voters have enough. Run `run` as a background task.
+
+    Space is low below `reserve_bytes`. `votes` is True if this node is a voter and so may lead.
+    """
 
     def __init__(self, disk: Disk, owner: SpaceOwner, clock: Clock, reserve_bytes: int, node: NodeId, *, votes: bool) -> None:
         self._disk = disk
@@ -74,12 +77,12 @@ class DiskSpaceMonitor:
                 self._owner.yield_leadership()
 
     def is_below_reserve(self, free_bytes: int) -> bool:
-        """Return whether this much free space is less than the reserve."""
+        """Return whether `free_bytes` is less than the disk space that the node keeps in reserve."""
         return free_bytes < self.reserve_bytes
 
     @property
     def shortage(self) -> str:
-        """A description of the shortage, for messages."""
+        """A description of how this node's disk is short of space, for log and error messages."""
         if self.is_low and not self.is_below_reserve(self.free_bytes):
             return f"writes fail although {self.free_bytes >> 20} MiB are free: check the quota, and the inodes with df -i"
         return f"less than {self.reserve_bytes >> 20} MiB free"
@@ -87,13 +90,13 @@ class DiskSpaceMonitor:
     # --- the cluster ------------------------------------------------------------------------------------------------------------
 
     def update_peer(self, voter: NodeId, has_space: bool) -> None:
-        """Record whether a voter has space."""
+        """Record whether another voter reports enough free disk space."""
         self._has_space[voter] = has_space
 
     def lost(self, node: NodeId) -> None:
-        """Forget a disconnected voter."""
+        """Forget what a voter reported about its disk space, because it has disconnected."""
         self._has_space.pop(node, None)
 
     def is_cluster_full(self) -> bool:
-        """Return whether none of the connected voters has space."""
+        """Return whether every connected voter, including this node, is low on disk space."""
         return bool(self._has_space) and not any(self._has_space.values())

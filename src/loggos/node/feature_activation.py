@@ -1,8 +1,8 @@
-"""Activates a feature level that an inactive state machine needs, in a cluster without writes (safety rule 15).
+"""Raises the feature level of a cluster without writes, when a service needs a higher one (safety rule 15).
 
-A cluster normally moves to the newest common level with its next write, but an inactive state machine cannot write. So if a
-service is waiting for such a state machine, the leader proposes an empty batch. A follower triggers that by forwarding an empty
-proposal. Without a waiting service, nothing is proposed.
+A cluster normally moves to the newest level that all nodes support with its next write. But a state machine that needs that level
+is inactive until then, and cannot write. So if a service is waiting for such a state machine, the leader proposes an empty batch.
+A follower triggers that by forwarding an empty proposal. Without a waiting service, nothing is proposed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from loggos.node.wire import EPOCH, FrameType, frame
 
 
 class ActivatorOwner(ReplicaContext, Protocol):
-    """What the activator needs from its replica."""
+    """The parts of a node's log replica that are needed to raise the cluster's feature level."""
 
     levels: ClusterLevels
     outbox: Outbox
@@ -29,25 +29,25 @@ class ActivatorOwner(ReplicaContext, Protocol):
 
     @property
     def leader(self) -> NodeId:
-        """The leader that accepts proposals, or 0."""
+        """The id of the leader that accepts proposals, or 0 if there is none."""
 
     @property
     def level(self) -> int:
-        """The active feature level."""
+        """The feature level that is in effect in the cluster."""
 
     def next_stamps(self) -> Stamps:
-        """Return the stamps for the next batch."""
+        """Return the timestamps and the feature level that the leader writes into its next log entry."""
 
 
 class FeatureActivator:
-    """Triggers the move to a higher feature level for one replica."""
+    """Raises an idle cluster's feature level by having an empty log entry proposed, if a service is waiting for that level."""
 
     def __init__(self, replica: ActivatorOwner) -> None:
         self._replica = replica
         self._requested_s = float("-inf")
 
     def tick(self) -> None:
-        """Propose or request an empty batch if that would activate a needed level. Call it while a state machine is inactive."""
+        """Propose an empty log entry, or ask the leader for one, if that would activate a feature level that a service awaits."""
         replica = self._replica
         leader = self._replica.leader
         needed = self._needed_levels()
@@ -60,7 +60,7 @@ class FeatureActivator:
             replica.mesh.post(leader, frame(FrameType.FORWARD, EPOCH.pack(replica.outbox.epoch)))
 
     def _needed_levels(self) -> list[int]:
-        """Return the levels of the inactive state machines that have waiters."""
+        """Return the feature levels that are not active yet and that a service on this node is waiting for."""
         registry = self._replica.registry
         listeners = ((level, registry.listeners.get(machine)) for machine, level in registry.inactive.items())
         return [level for level, listener in listeners if listener is not None and listener.has_waiters()]

@@ -1,6 +1,6 @@
-"""Feature levels: the versions of the rules by which a batch is applied (safety rule 15).
+"""Feature levels: as in Kafka, the versions of the rules by which log entries are applied (safety rule 15).
 
-The leader stamps a level on every batch, and state machines receive it with the other stamps. A release supports a range of
+The leader writes a level into every entry, and state machines receive it with each command. A release supports a range of
 levels. A release that adds a command or changes the effect of one takes the next level, and keeps the old rules for as long as it
 supports the old levels.
 
@@ -26,12 +26,12 @@ NO_LEVELS: Final = range(0)
 
 
 def format_levels(levels: range) -> str:
-    """Format a range of levels for a message."""
+    """Format a range of feature levels for a message, such as "3 to 5"."""
     return f"{levels[0]} to {levels[-1]}" if len(levels) > 1 else f"{levels[0]}"
 
 
 def check_level_known(level: int, known: range, what: str) -> None:
-    """Raise ConfigError if this release does not support the level at which `what` was written."""
+    """Raise ConfigError if the feature level at which `what` was written is not among the `known` levels of this release."""
     if level in known:
         return
     if level > known[-1]:
@@ -48,7 +48,7 @@ def level_not_active_error(what: str, needed: int, active_level: int) -> NotRead
 
 
 class ClusterLevels:
-    """The feature levels that the nodes of the cluster support, as reported in their hellos."""
+    """The range of feature levels that each node of the cluster supports, as reported in its connection handshake."""
 
     def __init__(self, known: range, others: Iterable[NodeId]) -> None:
         self._known = known
@@ -56,16 +56,16 @@ class ClusterLevels:
         self._recompute(NO_LEVEL)
 
     def update(self, node: NodeId, known: range) -> None:
-        """Record the levels that a node supports."""
+        """Record the range of feature levels that a node supports."""
         self._others[node] = known
         self._recompute(self._cached_for)
 
     def lost(self, node: NodeId) -> None:
-        """Forget a disconnected node's levels, because it may return with another release."""
+        """Forget which feature levels a disconnected node supports, because it may return with another release."""
         self.update(node, NO_LEVELS)
 
     def next(self, active_level: int) -> int:
-        """Return the level to stamp on the next batch: the newest that all nodes support.
+        """Return the feature level for the next log entry: the newest that all nodes support.
 
         It stays at `active_level` while any node is disconnected or does not support that level.
         """

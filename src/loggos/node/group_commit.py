@@ -22,17 +22,17 @@ from loggos.node.outbox import Outbox
 
 
 class Proposer(Protocol):
-    """The part of the engine that group commit uses."""
+    """The methods of the consensus engine that the group commit policy uses."""
 
     def can_propose(self) -> bool:
-        """Return whether the engine would accept a batch."""
+        """Return whether the consensus engine would accept another batch of commands at this moment."""
 
     def in_flight(self) -> int:
         """Return the number of slots that are proposed and not yet chosen."""
 
 
 class GroupCommit:
-    """The group commit policy of one replica. It calls `wake` when a wait has ended and a proposal may be due."""
+    """Decides when the leader proposes its queued commands as one log entry. It calls `wake` when a wait has ended."""
 
     def __init__(
         self, engine: Proposer, outbox: Outbox, clock: Clock, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]
@@ -57,7 +57,7 @@ class GroupCommit:
         self._proposed_commands = self._outbox.queue_commands
 
     def check_chosen(self) -> None:
-        """If the last slot has been chosen, start waiting for the writers that were in it or queued behind it."""
+        """If the last proposal has been committed, start a brief wait for its clients, which usually write again at once."""
         if not self._proposed_commands or self._engine.in_flight():
             return
         if self._skips_left:
@@ -70,7 +70,7 @@ class GroupCommit:
         self._has_waited = False
 
     def should_propose(self) -> bool:
-        """Return whether the queued runs should be proposed at this moment."""
+        """Return whether the leader should propose its queued commands at once, rather than wait for more to batch with them."""
         if not self._engine.can_propose():
             return False
         if self._outbox.queue_bytes >= EARLY_SLOT_BYTES:
@@ -90,7 +90,7 @@ class GroupCommit:
         return True
 
     def _adjust_backoff(self) -> None:
-        """Wait less often if fewer than half of the writers returned: the others are too far away, or gone."""
+        """Skip the wait for further commands more often if fewer than half of the expected ones arrived during the last wait."""
         self._has_waited = False
         if 2 * self._outbox.queue_commands >= self._awaited_commands:
             self._skip_backoff = 0

@@ -1,6 +1,7 @@
-"""The interfaces inside a node: the consensus engine as the replica sees it, and the replica as its components see it.
+"""The interfaces between a node's log replica, the consensus engine that it drives, and its helper components.
 
-The replica owns its components. They depend on `ReplicaContext`, or on a small extension of it, and never import the replica.
+The components, such as the snapshot sender, depend on `ReplicaContext` or on a small extension of it, and never import the
+replica.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class Engine(Protocol):
 
 
 class ReplicaContext(Protocol):
-    """What every component of a replica may use."""
+    """The parts of a node's log replica that all its helper components, such as the snapshot sender, may use."""
 
     node: NodeId
     env: Environment
@@ -65,4 +66,4 @@ class ReplicaContext(Protocol):
     log: Logger
 
     def schedule(self) -> None:
-        """Schedule a turn of the replica."""
+        """Make the replica process its pending proposals, messages and commits in the next event loop iteration."""

@@ -1,8 +1,8 @@
-"""Tracks the leader as this node's services see it, and keeps the cluster time while this node leads.
+"""Tracks the leader as this node's services see it, and runs the cluster's shared monotonic clock while this node leads.
 
-This node acts as a settled leader only after it has applied everything that was chosen before its term. When another node becomes
-leader or the connection to the leader breaks, the outcome of pending proposals is unknown, and the services are interrupted
-(safety rule 12, outbox.py). A leader's cluster time continues from the last applied batch (safety rule 14).
+This node acts as the leader only after it has applied everything that was chosen before its term. When another node becomes
+leader or the connection to the leader breaks, the services are notified that the outcome of their pending proposals is unknown
+(safety rule 12, outbox.py). A new leader continues the clock from the last applied log entry (safety rule 14).
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from loggos.node.outbox import Outbox
 
 
 class TrackerOwner(ReplicaContext, Protocol):
-    """What the tracker needs from its replica."""
+    """The parts of a node's log replica that `LeaderTracker` uses, including its queue of pending proposals."""
 
     outbox: Outbox
 
 
 class LeaderTracker:
-    """One replica's view of the leader."""
+    """Tracks which node leads, and notifies this node's services when that changes."""
 
     def __init__(self, replica: TrackerOwner) -> None:
         self._replica = replica
@@ -35,7 +35,7 @@ class LeaderTracker:
 
     @property
     def leader(self) -> NodeId:
-        """The leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
+        """The id of the leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
         status = self.status
         if not status.is_reachable or (status.leader == self._replica.node and not status.settled):
             return NO_NODE
@@ -43,23 +43,26 @@ class LeaderTracker:
 
     @property
     def cluster_ms(self) -> int:
-        """The cluster time: running on a settled leader, and that of the last applied batch on other nodes."""
+        """The cluster's shared monotonic clock: its running value on the leader, and elsewhere that of the last applied entry."""
         if self.status.settled:
             return self._term_cluster_ms + int(self.term_elapsed_s * 1000)
         return self._replica.registry.stamps.cluster_ms
 
     @property
     def term_elapsed_s(self) -> float:
-        """The seconds since this node's term began. It is meaningful only on the leader."""
+        """The seconds since this node became the leader. It is meaningful only on the leader."""
         return self._replica.env.clock.monotonic() - self._term_began_s
 
     def update(self, status: Status | None) -> None:
-        """Take the status of a Ready, which is None if it has not changed."""
+        """Act on the role and leader that the consensus engine reports. `status` is None if they have not changed."""
         self._pending_status = status or self._pending_status
         self.apply_pending()
 
     def apply_pending(self) -> None:
-        """Act on the pending status, unless this node leads and has not yet applied what was chosen before its term."""
+        """Act on the role and leader that the consensus engine last reported, and notify the services of any change.
+
+        A new leader postpones this until it has applied everything that was chosen before its term.
+        """
         status = self._pending_status
         if status is not None and not (status.settled and self._replica.registry.slot < status.chosen):
             self._pending_status = None
@@ -87,7 +90,7 @@ class LeaderTracker:
                 listener.leader_changed(self._announced_leader, self._announced_leader == replica.node)
 
     def begin_term(self) -> None:
-        """Continue the cluster time from the last applied batch."""
+        """As the new leader, continue the cluster's shared monotonic clock from the timestamp of the last applied entry."""
         self._term_cluster_ms = self._replica.registry.stamps.cluster_ms
         self._term_began_s = self._replica.env.clock.monotonic()
 

@@ -1,7 +1,7 @@
-"""Helpers for `LogListener`: a base class with empty callbacks, and a composite for several listeners of one state machine.
+"""Helpers for `LogListener`, the callbacks through which the replicated log notifies a service.
 
-A composite calls its listeners in the order in which they subscribed. `Outbox.proposer` identifies the proposer of the command
-that is being applied.
+There is a base class with empty callbacks, and a composite that calls several listeners of one state machine in the order in
+which they subscribed.
 """
 
 from __future__ import annotations
@@ -14,18 +14,22 @@ from loggos.base.interfaces import LogListener
 
 
 class BaseLogListener:
-    """A `LogListener` that wants no replies and is notified of every command. Override the callbacks that you need."""
+    """A base class for subscribers of the replicated log, with callbacks that do nothing. Override the ones that you need."""
 
     def wants_reply(self, command: bytes) -> bool:
+        """Return False: no client of this listener waits for the command's replies."""
         return False
 
     def has_waiters(self) -> bool:
+        """Return False: this listener does not need to learn of commits without delay."""
         return False
 
     def needs_every_command(self) -> bool:
+        """Return True: `applied` must be called for every command, so the state machine may not bypass it."""
         return True
 
     def applied_fast(self, index: Index, result: Any) -> None:
+        """Raise InternalError, because no command may bypass `applied` while a listener needs every command."""
         raise InternalError("a command took the fast path although a listener needs every command")
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None: ...
@@ -42,7 +46,7 @@ class BaseLogListener:
 
 
 class CompositeListener:
-    """A `LogListener` that passes every call on to several listeners."""
+    """A subscriber of the replicated log that passes every callback on to several other subscribers, in order."""
 
     def __init__(self, listeners: tuple[LogListener, ...]) -> None:
         self.listeners = listeners
@@ -89,14 +93,14 @@ class CompositeListener:
 
 
 def combine_listeners(present: LogListener | None, listener: LogListener) -> LogListener:
-    """Return one listener that notifies `present`, if there is one, and then `listener`."""
+    """Return one log listener that notifies the existing listener `present`, if there is one, and then `listener`."""
     if present is None:
         return listener
     return CompositeListener((*flatten_listeners(present), listener))
 
 
 def flatten_listeners(listener: LogListener | None) -> tuple[LogListener, ...]:
-    """Return the individual listeners behind a listener that may be a composite or None."""
+    """Return the members of a composite log listener, a plain listener as a tuple of one, and None as an empty tuple."""
     if isinstance(listener, CompositeListener):
         return listener.listeners
     return () if listener is None else (listener,)

@@ -16,7 +16,7 @@ ENTRY_OVERHEAD_BYTES = 200  # the size of an entry's Python objects, so that tin
 
 
 class LogTail:
-    """The sizes of the applied entries in memory, and the pins on them."""
+    """Tracks the sizes of the applied log entries in memory, and which must be kept for followers that are catching up."""
 
     def __init__(self, bytes_max: int, pinned_bytes_max: int = LOG_TAIL_PINNED_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -28,22 +28,22 @@ class LogTail:
         self.pinned: Slot | None = None  # the lowest pin: everything above it is kept
 
     def applied(self, slot: Slot, size_bytes: int) -> None:
-        """Record an applied entry with `size_bytes` of payload."""
+        """Record that the entry in `slot`, with `size_bytes` of payload, was applied and is held in memory."""
         self._total_bytes += size_bytes + ENTRY_OVERHEAD_BYTES
         self._ends.append((slot, self._total_bytes))
 
     def pin(self, node: NodeId, slot: Slot) -> None:
-        """Keep everything above `slot` for `node`. This replaces the node's previous pin."""
+        """Keep all log entries after `slot` in memory for the lagging peer `node`, replacing any earlier such slot for it."""
         self._pins[node] = slot
         self.pinned = min(self._pins.values())
 
     def unpin(self, node: NodeId) -> None:
-        """Remove the node's pin."""
+        """Stop keeping extra log entries in memory for the peer `node`."""
         self._pins.pop(node, None)
         self.pinned = min(self._pins.values()) if self._pins else None
 
     def is_retained(self, slot: Slot) -> bool:
-        """Return whether everything above `slot` will stay in memory for a while even without a pin."""
+        """Return whether the log entries after `slot` are recent enough to stay in memory for a while without being pinned."""
         if not self._ends or slot >= self._ends[-1][0]:
             return True
         position = slot - self._ends[0][0]  # slots are consecutive
@@ -56,7 +56,7 @@ class LogTail:
         self._forgotten_bytes = self._total_bytes
 
     def drop_oldest(self) -> Slot:
-        """Drop the oldest entries beyond the limit, and return the highest slot dropped by this call, or 0."""
+        """Forget the oldest unpinned entries beyond the memory limit. Return the slot up to which to compact the log, or 0."""
         forgotten = Slot(0)
         while self._total_bytes - self._forgotten_bytes > self._bytes_max and self._ends:
             slot, end = self._ends[0]

@@ -10,8 +10,9 @@
 
 A directory of another cluster, other voters or a newer format raises ConfigError and is not modified.
 
-A lost voter takes a fresh incarnation, vouches for nothing, and follows the log until its Rejoin is chosen
-(docs/internals/log.md). An initial voter does not campaign until it has seen that every voter has an identity.
+The *identity* is the file that holds the node id, the cluster id, the voters and the *incarnation*, the id of this directory.
+A *lost voter* has lost its data. It takes a fresh incarnation, and follows the log without voting until a membership change
+readmits it (docs/internals/log.md). An initial voter does not campaign until it has seen that every voter has an identity.
 
 The initial voter with the lowest id picks a random cluster id, and the others adopt it. The id distinguishes clusters that have
 the same name. A node stops if a majority of the voters has another cluster id. A cluster may also start from the remains of an
@@ -66,9 +67,9 @@ NOTHING_TO_REJOIN = (
 
 @dataclass(frozen=True, slots=True)
 class MemberComponents:
-    """The classes that a member is built from. Tests pass subclasses that each break one rule.
+    """The classes that a cluster member is built from. Tests pass subclasses that each break one safety rule.
 
-    `replaying` is the engine that only delivers the journal's entries at startup.
+    `replaying` is the consensus engine that is used only to replay the journal at startup.
     """
 
     engine: Callable[..., Engine] = Paxos
@@ -106,7 +107,7 @@ async def check_data_directory(config: NodeConfig, disk: Disk) -> None:
 
 
 class ClusterMember:
-    """One member of the cluster. It opens the data directory, connects to its peers and runs the replica."""
+    """One member of the cluster. It opens the data directory, connects to its peers and runs its replica of the log."""
 
     def __init__(
         self,
@@ -163,7 +164,7 @@ class ClusterMember:
         await self._run(opened, attach)
 
     async def _load(self) -> Identity | None:
-        """Return the identity, or None if it is missing or lost and the other voters must supply the cluster id."""
+        """Return the contents of the node's identity file, or None if the other voters must supply the cluster id."""
         try:
             identity = await _load_identity(self.config, self.env.disk)
         except DamageError as damage:
@@ -183,7 +184,7 @@ class ClusterMember:
         return identity
 
     def _mark_lost(self) -> None:
-        """Report in the hello that this node has lost the promises of its earlier incarnations."""
+        """Make this node's handshake report that it has lost its data, and with it the Paxos promises that it had made."""
         self.mesh.hello = msgspec.structs.replace(self.mesh.hello, bootstrap_state=BootstrapState.LOST)
 
     def _peer_port(self) -> int:
@@ -203,7 +204,7 @@ class ClusterMember:
         return self._hello(bootstrap_state, opened.identity.incarnation, opened.identity.cluster_id)
 
     def _is_fresh(self, opened: _DataDirectory) -> bool:
-        """Return whether this is an initial voter that has not promised or accepted anything."""
+        """Return whether this is an initial voter of a new or recovered cluster that has promised and accepted nothing."""
         recovered = opened.recovered
         incarnation = opened.identity.incarnation
         is_empty = not recovered.hard_state.promised and not recovered.entries
@@ -239,7 +240,7 @@ class ClusterMember:
                 raise DamageError("journal", 0, f"slot {slot} was chosen, but is in neither the journal nor a snapshot")
 
     async def _open_new(self, identity: Identity) -> _DataDirectory:
-        """Create an empty journal, and only then set `has_journal`. An identity with that flag and no journal has lost it."""
+        """Create an empty journal, and only then record in the identity file that it exists, so that its loss can be detected."""
         await identities.write(self.env.disk, identity)
         opened = await self._open(identity)
         opened.identity = msgspec.structs.replace(identity, has_journal=True)
@@ -266,7 +267,7 @@ class ClusterMember:
         return opened.recovered.is_fresh or opened.identity.is_lost
 
     async def _quarantine(self, identity: Identity, error: DamageError) -> None:
-        """Move damaged data aside. The identity is marked as lost first, so after a crash it cannot pass for an intact voter."""
+        """Move damaged data to a subdirectory. The identity file records the loss first, so that a crash cannot hide it."""
         self.metrics.count("directories_set_aside")
         directory = await identities.quarantine_damaged(self.env.disk, identity)
         self.log("damaged data set aside", why=str(error), to=directory)
@@ -283,7 +284,7 @@ class ClusterMember:
     # --- bootstrap --------------------------------------------------------------------------------------------------------------
 
     async def _first_identity(self) -> Identity:
-        """For an empty directory, wait until the other voters' hellos determine this node's identity."""
+        """Wait until the other voters' handshakes show which cluster this empty node joins, and return its identity record."""
         while (identity := self._identity_from_peers()) is None:
             self._hello_received.clear()
             try:
@@ -293,7 +294,7 @@ class ClusterMember:
         return identity
 
     def _bootstrap_status(self) -> dict[str, Any]:
-        """Return log fields that name the voters this node is waiting for, or what the voters disagree on."""
+        """Return log fields that explain why an empty node cannot start: which voters are missing, or what they disagree on."""
         missing = [int(n) for n in self._voters if n != self.config.node and n not in self._hellos]
         lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.bootstrap_state == BootstrapState.LOST]
         fields: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
@@ -309,9 +310,10 @@ class ClusterMember:
         return fields
 
     def _identity_from_peers(self) -> Identity | None:
-        """Return this node's first identity, or None if it cannot be determined yet.
+        """Return the identity record of this empty node, or None if the peers' handshakes do not determine the cluster id yet.
 
-        The node is an initial voter only if all other voters are connected and none has started (safety rule 6).
+        The node bootstraps a cluster only if all other voters are connected and none has started. Otherwise it joins as a voter
+        that has lost its data (safety rule 6).
         """
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
         connected = [hello for hello in others if hello is not None]
@@ -390,10 +392,10 @@ class ClusterMember:
                 self.log("no leader", **reason)
 
     def _no_leader_fields(self, replica: Replica, answering: dict[NodeId, None]) -> dict[str, Any]:
-        """Return log fields that name the voters which are missing, connected but silent, or waiting to rejoin after data loss.
+        """Return log fields that explain why there is no leader: the voters that are missing, silent, or have lost their data.
 
-        A node that has lost its own data does not know the others' incarnations and gets no messages, so it reports only itself
-        and the missing voters.
+        `answering` holds the peers that have recently sent a message. A node that has lost its own data cannot judge the others,
+        so it reports only itself and the missing voters.
         """
         voters = replica.engine.membership.voters
         mine = self.config.node
@@ -411,11 +413,11 @@ class ClusterMember:
         return {"why": "all voters are connected but have not elected a leader: check for slow disks"}
 
     def _on_established(self) -> None:
-        """Announce that this node may make promises from here on, so that an empty peer does not bootstrap a cluster with it."""
+        """Announce that this node may make Paxos promises, so that an empty peer does not bootstrap a cluster with it."""
         self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, bootstrap_state=BootstrapState.ESTABLISHED))
 
     def _on_recovered(self) -> None:
-        """Announce the supported feature levels, once everything chosen before the restart is applied (safety rule 15)."""
+        """Announce this node's supported feature levels to its peers, once it has replayed its log (safety rule 15)."""
         levels = self._components.registry.levels
         self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, levels=(levels[0], levels[-1])))
 
@@ -424,7 +426,7 @@ class ClusterMember:
         return kind(self.config.node, restored, now_ms=now_ms, random=self.env.entropy.below)
 
     def _restored(self, opened: _DataDirectory) -> RestoredState:
-        """Return the state that the engine starts from, given the snapshot and the journal."""
+        """Return the state that the consensus engine starts from, built from the snapshot and the journal."""
         membership = Membership(
             voters={node: Voter(INITIAL_INCARNATION, Slot(1)) for node in self._voters},
             learners={NodeId(int(name)): Incarnation(0) for name in sorted(self.config.learners, key=int)},
@@ -451,7 +453,7 @@ class ClusterMember:
         self.mesh.close()
 
     def client_addresses(self) -> dict[NodeId, str]:
-        """Return each node's client address as reported in its hello, or "" if no hello has arrived."""
+        """Return the address of each node for ZooKeeper clients, or "" for a node that has not connected yet."""
         addresses = {node: hello.client for node, hello in self._hellos.items()}
         addresses[self.config.node] = self.config.client_address
         return {node: addresses.get(node, "") for node in self.config.peer_addresses()}
@@ -463,6 +465,7 @@ class ClusterMember:
     # --- MeshOwner --------------------------------------------------------------------------------------------------------------
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
+        """Record a peer's handshake, and allow elections once every voter has joined the cluster."""
         self._hellos[node] = hello
         self._foreign.discard(node)
         self._hello_received.set()
@@ -472,7 +475,10 @@ class ClusterMember:
             self.replica.peer_hello(node, hello)
 
     def peer_foreign(self, node: NodeId) -> None:
-        """Record a peer of another cluster. Stop if such peers are a majority and no peer of this cluster is connected."""
+        """Record that a peer belongs to another cluster with the same name.
+
+        This node stops if most voters belong to another cluster and it is not connected to any node of its own.
+        """
         self._foreign.add(node)
         if 2 * len(self._foreign.intersection(self._voters)) > len(self._voters) and not self.mesh.receiving:
             self._fatal(
@@ -483,12 +489,14 @@ class ClusterMember:
             )
 
     def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
+        """Pass a peer's message on to the log replica, if that has started."""
         if self._answering is not None:
             self._answering[node] = None
         if self.replica is not None:
             self.replica.peer_frame(node, incarnation, kind, body)
 
     def peer_lost(self, node: NodeId) -> None:
+        """Handle a broken connection to a peer, and forget its handshake if the cluster is still bootstrapping."""
         hello = self._hellos.get(node)
         if hello is not None and (hello.bootstrap_state not in HAVE_IDENTITIES or not self.mesh.hello.cluster_id):
             del self._hellos[node]  # it may return with another identity; during bootstrap only connected peers count

@@ -15,11 +15,11 @@ Source = TypeVar("Source")
 
 @dataclass(frozen=True, slots=True)
 class MetricSpec(Generic[Source]):
-    """One metric family.
+    """The declaration of one Prometheus metric family.
 
-    `name` is the exported name, with `_total` for a counter. `read` returns a number or a Histogram. With `labels` it returns a
-    mapping to those, keyed by the label's value, or by `label_key` if there are several labels. `old_name` is a name from an
-    earlier release, which is exported too.
+    `name` is the exported name, with `_total` for a counter. `read(source)` returns a number or a Histogram. With `labels` it
+    returns a mapping to those, keyed by the label values joined with commas. `old_name` is a name from an earlier release, which
+    is exported too.
     """
 
     kind: Literal["counter", "gauge", "histogram"]
@@ -31,7 +31,7 @@ class MetricSpec(Generic[Source]):
 
 
 class EventCounter(NamedTuple):
-    """The exported name and the help text of an event that is counted by key."""
+    """The Prometheus name and help text of a counter of rare events, such as leader changes."""
 
     name: str
     help: str

@@ -1,8 +1,8 @@
 """The metrics of a node: cheap to update on the hot path, and rendered for Prometheus only when they are scraped.
 
-A service declares its metrics as `MetricSpec`s (metric_specs.py) and adds them to a `MetricSet`. The data process reads its sets
-periodically and sends the values to the control process, whose `Metrics` renders them with its own. This module knows nothing of
-HTTP.
+A service declares its metrics as `MetricSpec`s (metric_specs.py) and adds them to a `MetricSet`. The child process for streams
+and files reads its sets periodically and sends the values to the node's main process, whose `Metrics` renders them with its own.
+This module knows nothing of HTTP.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _SEPARATOR: Final = ","
 
 
 class Histogram:
-    """Durations in seconds. The bucket bounds double from one microsecond, so an observation costs one `bit_length`."""
+    """A histogram of durations in seconds. The bucket bounds double from one microsecond, which makes an observation cheap."""
 
     __slots__ = ("counts", "maximum", "total")
 
@@ -57,15 +57,15 @@ class Histogram:
 
 
 def label_key(*values: str) -> str:
-    """Return the key of a series with these label values. Only the last value may contain a comma."""
+    """Join label values with commas into the key of one metric series. Only the last value may itself contain a comma."""
     return _SEPARATOR.join(values)
 
 
 class Metric(msgspec.Struct, frozen=True, array_like=True):
     """The values of one metric family at one moment.
 
-    `label` is the `label_key` of the label names, and `values` is keyed by that of the label values; both are "" without labels.
-    For a histogram, `values` holds the sums, and `counts` holds BUCKETS counts for each of them, in the same order.
+    `label` is the label names joined with commas, and `values` is keyed by the label values joined likewise; both are "" without
+    labels. For a histogram, `values` holds each series' sum, and `counts` the bucket counts of one series after another.
     """
 
     kind: str  # counter, gauge or histogram
@@ -84,7 +84,7 @@ class MetricSet:
         self._tables: list[tuple[Sequence[MetricSpec[Any]], Callable[[], Any]]] = []
 
     def add(self, specs: Sequence[MetricSpec[Source]], source: Callable[[], Source]) -> None:
-        """Export these metrics. `source` is called once per reading, and returns the object that they are read from."""
+        """Export the metrics declared in `specs`. At each scrape, `source()` returns the object that they are read from."""
         self._tables.append((specs, source))
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None:
@@ -119,7 +119,7 @@ def _metric(spec: MetricSpec[Any], reading: Any) -> Metric:
 
 
 class Metrics(MetricSet):
-    """All metrics of one node. `child_metrics` returns the latest values that its data process has reported."""
+    """All metrics of one node. `child_metrics` returns the latest values from its child process for streams and files."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -130,7 +130,7 @@ class Metrics(MetricSet):
         self.add((*LATENCY_METRICS, *EVENT_METRICS), lambda: self)
 
     def count(self, name: str, by: int = 1) -> None:
-        """Count an event. `name` is a key of EVENT_COUNTERS."""
+        """Increase an event counter by `by`. `name` is a key of the table EVENT_COUNTERS, such as "leader_changes"."""
         assert name in EVENT_COUNTERS, name
         self.counters[name] = self.counters.get(name, 0) + by
 
@@ -178,7 +178,7 @@ LATENCY_METRICS: Final[tuple[MetricSpec[Metrics], ...]] = (
 
 
 def _lines(metric: Metric, as_text: bool) -> Iterator[str]:
-    """Yield the exposition of one family. OpenMetrics names a counter's family without `_total`, and escapes quotes in help."""
+    """Yield the lines of one metric family in OpenMetrics format, or with `as_text` in Prometheus's text format."""
     name = metric.name
     family = name if as_text else name.removesuffix("_total")
     help_text = _escape(metric.help)

@@ -17,7 +17,11 @@ _PRIVATE: Final = (".localhost", ".local", ".internal")
 
 
 class OriginCheck:
-    """`rejection_reason(host, origin, site)` takes those three headers, and returns why the request is rejected, or ""."""
+    """Protects a node's HTTP ports from cross-site browser requests and from DNS rebinding.
+
+    `rejection_reason(host, origin, site)` takes the Host, Origin and Sec-Fetch-Site headers, and returns why the request is
+    rejected, or "" if it is allowed.
+    """
 
     def __init__(self, config: NodeConfig) -> None:
         names = (*config.http_names, config.host, *[host for host, _ in config.peer_addresses().values()])

@@ -1,11 +1,13 @@
-"""The commands that this node has proposed and not yet seen applied: admission control, priorities and epochs (safety rule 12).
+"""The commands that this node has proposed and not yet seen applied, with their size limits and priorities (safety rule 12).
 
-A run is either *queued* (not yet handed to a leader) or *sent*. When another node becomes leader or the connection to the leader
-breaks, the outcome of the sent runs is unknown. The epoch then advances, all sent and queued runs are dropped, and the services
-are notified. While there is no leader at all, sent runs may still be applied, so they are kept. No run is ever sent twice.
+A command is either *queued* (not yet handed to a leader) or *sent*. When another node becomes leader or the connection to the
+leader breaks, the outcome of the sent commands is unknown. All sent and queued commands are then dropped, and the services are
+notified. Each command is tagged with a counter, the *epoch*, which advances at that point, so a dropped command is recognised if
+it is applied after all. While there is no leader at all, sent commands may still be applied, so they are kept. No command is ever
+sent twice.
 
-Each run remembers its proposer, because several may propose to one state machine. High-priority commands go first, and are still
-accepted when others are rejected. The outbox itself does no I/O.
+Each command remembers its proposer, because several may propose to one state machine. High-priority commands go first, and are
+still accepted when others are rejected. The outbox itself does no I/O.
 """
 
 from __future__ import annotations
@@ -26,9 +28,10 @@ _OFFSETS = Priority.OFFSETS
 
 
 class Outbox:
-    """The pending proposals of one process.
+    """The commands that one process has proposed to the replicated log and not yet seen applied.
 
-    `first_epoch` must differ between runs of a node, so that a late run from before a restart is not mistaken for a current one.
+    Commands are tagged with a counter that starts at `first_epoch`. It must differ after each restart, so that a late command
+    from before the restart is not mistaken for a current one.
     """
 
     def __init__(self, node: NodeId, first_epoch: int, bytes_max: int = PROPOSALS_BYTES_MAX) -> None:
@@ -47,7 +50,7 @@ class Outbox:
         self.limit(bytes_max)
 
     def limit(self, bytes_max: int) -> None:
-        """Limit this node's pending bytes. High-priority commands may use a quarter more, and low-priority ones only half."""
+        """Limit the total size of this node's pending commands. High priority may use a quarter more, low priority half."""
         self._bytes_max = bytes_max
         self._bounds = (bytes_max + bytes_max // 4, bytes_max, bytes_max // 2)
 
@@ -73,7 +76,7 @@ class Outbox:
         self._own_bytes += size
 
     def put_forwarded(self, runs: bytes, count: int) -> bool:
-        """On the leader, queue `count` runs of another node. Return False, without queuing them, if the queue is full."""
+        """On the leader, queue `count` encoded commands (`runs`) from another node. Return False if the queue is too full."""
         if self.queue_bytes + len(runs) > 4 * self._bytes_max:
             return False
         self._insert(runs, None, Priority.METADATA)
@@ -94,16 +97,16 @@ class Outbox:
         self.queue_bytes += len(runs)
 
     def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
-        """Call `callback` once half of this priority's limit is free, so that the caller is not rejected again at once."""
+        """Call `callback` once the pending commands use at most half of this priority's size limit, so that a retry succeeds."""
         self._writable_waiters.append((self._bounds[priority] // 2, callback))
 
     @property
     def has_waiters(self) -> bool:
-        """Whether any caller of `when_writable` is still waiting."""
+        """Whether any proposer is still waiting to be notified that the outbox has free space again."""
         return bool(self._writable_waiters)
 
     def notify_writable(self) -> None:
-        """Call the waiting callbacks whose threshold is met. Call this regularly, but not while a batch is being applied."""
+        """Notify the proposers that wait for free space, if there is enough. Call it regularly, but not while applying."""
         if self._writable_waiters:
             waiting = self._writable_waiters
             self._writable_waiters = []
@@ -114,7 +117,7 @@ class Outbox:
                     self._writable_waiters.append((bound, callback))
 
     def take(self, bytes_max: int) -> list[bytes]:
-        """Remove runs from the front of the queue, up to `bytes_max` bytes but at least one. They then count as sent."""
+        """Remove and return queued commands for sending to the log: up to `bytes_max` bytes, but at least one."""
         if self.queue_bytes <= bytes_max:
             taken = self.queue
             owners = self._owners
@@ -142,7 +145,10 @@ class Outbox:
         return taken
 
     def is_mine(self, origin: NodeId, epoch: int) -> bool:
-        """Return whether this node is waiting for an applied run, and if so set `proposer`. Call once per run, in log order."""
+        """Return whether the command being applied, proposed by node `origin` in `epoch`, is one that this node still waits for.
+
+        If so, it stops being pending, and `self.proposer` is set to its proposer. Call this once per command, in log order.
+        """
         if origin != self._node or epoch != self.epoch or not self._sent_own:
             return False
         size, self.proposer = self._sent_own.popleft()
@@ -150,18 +156,18 @@ class Outbox:
         return True
 
     def proposers(self) -> list[object]:
-        """Return the proposers of all of this node's sent and queued runs, in order."""
+        """Return the proposer object that was given with each of this node's pending commands, the sent ones first."""
         return [owner[1] for owner in (*self._sent_own, *self._owners) if owner is not None]
 
     @property
     def has_sent(self) -> bool:
-        """Whether any run of this node is sent and not yet applied."""
+        """Whether any command of this node has been sent to the leader and is not applied yet."""
         return bool(self._sent_own)
 
     def interrupt(self, queued_too: bool = False) -> bool:
-        """Handle a leader change. If any run was sent, drop all runs, advance the epoch and return True.
+        """Handle a leader change. If any command was already sent, drop all pending commands and return True.
 
-        With `queued_too`, queued runs alone have the same effect. Decisions that this node made as leader, such as a session
+        With `queued_too`, unsent commands alone have the same effect. Decisions that this node made as leader, such as a session
         expiry by its own clock, must not reach another leader (safety rule 13).
         """
         if not self._sent_own and not (queued_too and any(self._owners)):
@@ -179,7 +185,7 @@ class Outbox:
         return True
 
     def _keep_only_own(self) -> None:
-        """Keep this node's queued runs for the next leader, and drop forwarded runs, which their own nodes give up on."""
+        """Keep this node's unsent commands for the next leader, and drop those that other nodes had forwarded."""
         own = [(runs, owner) for runs, owner in zip(self.queue, self._owners, strict=True) if owner is not None]
         self.queue = [runs for runs, _ in own]
         self._owners = [owner for _, owner in own]

@@ -12,7 +12,7 @@ from loggos.base.limits import PAUSE_COUNTED_MS_MAX
 
 
 class PauseAwareClock:
-    """A `Clock` whose monotonic time moves only when `advance` is called, which the replica does at every tick."""
+    """A clock that does not count long pauses of this process. Its monotonic time moves only when `advance` is called."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -20,13 +20,13 @@ class PauseAwareClock:
         self._now_s = self._last_read_s
 
     def advance(self) -> None:
-        """Add the time since the last call, up to PAUSE_COUNTED_MS_MAX."""
+        """Move the clock forward by the real time since the last call, capped so that a pause of the process barely counts."""
         read_s = self._clock.monotonic()
         self._now_s += min(read_s - self._last_read_s, PAUSE_COUNTED_MS_MAX / 1000)
         self._last_read_s = read_s
 
     def monotonic(self) -> float:
-        """Return the running time in seconds, as of the last `advance`."""
+        """Return the monotonic time in seconds, without long pauses of this process, as of the last call of `advance`."""
         return self._now_s
 
     def wall_ms(self) -> int:

@@ -3,8 +3,8 @@
 Sending never blocks. Frames are collected with `post` and written with `flush`. Frames that a slow or disconnected peer cannot
 take are dropped, because consensus retransmits what matters.
 
-Handshake. A connection begins with the dialler's hello, in which the receiver checks the cluster and the version. A hello states
-whether its sender still needs the other side's hello, and is repeated until that arrives. Without this, a disconnect that only
+Handshake. A connection begins with the dialler's *hello* message, in which the receiver checks the cluster and the version.
+A hello states whether its sender needs the other side's, and is repeated until that arrives. Without this, a disconnect that only
 one side noticed would never be repaired. Connections without a hello are limited in number and time; at the limit the oldest is
 closed, since a real peer sends its hello at once.
 
@@ -45,13 +45,13 @@ from loggos.node.wire import PROTOCOL, BootstrapState, FrameReader, FrameType, H
 
 
 class MeshOwner(Protocol):
-    """The callbacks through which the mesh reports to its owner."""
+    """The callbacks through which a node's peer connections report handshakes, messages and disconnects."""
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
-        """Called with each valid hello of a peer."""
+        """Called with each valid handshake message (`hello`) of a peer. A peer sends it again whenever its content changes."""
 
     def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
-        """Called with each other frame of a peer. Raising PeerError closes the connection."""
+        """Called with each message of a peer other than its handshake. Raising PeerError closes the connection."""
 
     def peer_lost(self, node: NodeId) -> None:
         """Called when a connection to or from the peer has broken."""
@@ -111,7 +111,7 @@ class PeerLink:
         return self.transport is not None and self.transport.get_write_buffer_size() <= PEER_QUEUE_BYTES_MAX
 
     def post(self, buffers: list[Buffer]) -> None:
-        """Queue buffers for the next `flush`, or drop them if the link is not writable."""
+        """Queue buffers for the next `flush`, or drop them if the connection is closed or its send buffer is full."""
         if self.is_writable():
             self._outgoing.extend(buffers)
         else:
@@ -137,7 +137,7 @@ class PeerLink:
         return self._protocol is protocol
 
     def opened(self, transport: asyncio.WriteTransport, protocol: _Outbound) -> None:
-        """Take a connection into use, and send the hello."""
+        """Start using a newly opened connection to the peer, and send this node's handshake message."""
         self.transport = transport
         self._protocol = protocol
         self._outgoing = []
@@ -146,14 +146,14 @@ class PeerLink:
         self.send_hello()
 
     def send_hello(self) -> None:
-        """Send this node's hello, and request the peer's if it is not known."""
+        """Send this node's handshake message, and request the peer's if it has not been received."""
         if self.transport is not None:
             hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, requests_hello=True)
             self.post(frame(FrameType.HELLO, encode_hello(hello)))
             self.flush()
 
     def redial(self) -> bool:
-        """Abort the connection so that it is dialled again, and report the peer as lost. Return whether that was done.
+        """Abort the connection so that it is opened again, and report the peer as lost. Return whether that was done.
 
         A recently opened connection is kept.
         """
@@ -167,13 +167,14 @@ class PeerLink:
         return True
 
     def may_be_stale(self) -> bool:
-        """Return whether the connection is old enough to redial. The minimum age keeps two nodes from redialling each other
-        forever.
+        """Return whether the connection is old enough to be replaced.
+
+        The minimum age keeps two nodes from replacing their connections to each other forever.
         """
         return (self._mesh.env.clock.monotonic() - self._opened_s) * 1000 >= PEER_SUSPECT_MS
 
     def closed(self, protocol: _Outbound) -> None:
-        """Report the peer as lost if `protocol` is the current connection."""
+        """Handle the end of the connection `protocol`: report the peer as lost, unless another connection has replaced it."""
         if self._protocol is protocol:
             self.transport = None
             self._protocol = None
@@ -182,7 +183,7 @@ class PeerLink:
             self._mesh.lost(self.node)
 
     async def keep_dialling(self) -> None:
-        """Keep the connection open until the mesh closes."""
+        """Connect to the peer, and reconnect whenever the connection breaks, until this node stops."""
         while not self._mesh.closing:
             self.closed_event.clear()
             self._peer_dialled_in = False
@@ -193,7 +194,7 @@ class PeerLink:
                 await asyncio.sleep(PEER_RECONNECT_MS / 1000)
 
     async def _until_closed(self) -> None:
-        """Wait until the connection closes, and meanwhile keep requesting the peer's hello while it is not known."""
+        """Wait until the connection closes. Meanwhile, keep requesting the peer's handshake message until it has arrived."""
         while not self.closed_event.is_set():
             try:
                 await asyncio.wait_for(self.closed_event.wait(), PEER_HELLO_RETRY_MS / 1000)
@@ -202,7 +203,7 @@ class PeerLink:
                     self.send_hello()
 
     async def _dial(self) -> bool:
-        """Try each address of the peer, and return whether a connection is open. `closed_event` signals its end."""
+        """Try to connect to each IP address of the peer in turn, and return whether a connection was opened."""
         network = self._mesh.env.network
         host, port = self.address
         try:
@@ -294,7 +295,7 @@ class _Inbound(asyncio.Protocol):
         self._mesh.owner.peer_hello(node, hello)
 
     def _end_handshake(self) -> None:
-        """End the handshake, because the hello has arrived or the connection has closed."""
+        """Cancel the handshake deadline, because the peer has identified itself or the connection has closed."""
         self._mesh.handshakes.pop(self, None)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -317,7 +318,7 @@ class _Inbound(asyncio.Protocol):
 
 
 class PeerMesh:
-    """All connections between this node and its peers. `count(name)` increments a metric."""
+    """All connections between this node and its peers: one outbound and one inbound for each."""
 
     def __init__(
         self,
@@ -351,19 +352,19 @@ class PeerMesh:
             self.env.spawner.spawn(link.keep_dialling(), f"dial-{link.node}")
 
     def add_inbound(self, inbound: _Inbound) -> None:
-        """Track an accepted connection. At the handshake limit, the oldest connection without a hello is closed."""
+        """Track an accepted connection. If too many have not completed their handshake, the oldest of those is closed."""
         self.inbound[inbound] = self.handshakes[inbound] = None
         if len(self.handshakes) > self._handshakes_max:
             self.abort_handshake(next(iter(self.handshakes)))
 
     def abort_handshake(self, inbound: _Inbound) -> None:
-        """Close a connection that has not sent its hello in time, or that must make way for a newer one."""
+        """Close a connection that has not completed its handshake in time, or that must make way for a newer one."""
         self.handshakes.pop(inbound, None)
         self._count("peer_connections_refused")
         inbound.abort()
 
     def update_hello(self, hello: Hello) -> None:
-        """Send a changed hello to all peers, and disconnect any peer that turns out to belong to another cluster."""
+        """Send a changed handshake message to all peers, and disconnect any peer that turns out to belong to another cluster."""
         self.hello = hello
         for inbound in list(self.inbound):
             if inbound.hello is not None and self.is_foreign(inbound.hello):
@@ -373,20 +374,20 @@ class PeerMesh:
             link.send_hello()
 
     def post(self, node: NodeId, buffers: list[Buffer]) -> None:
-        """Queue buffers for a peer until the next `flush`. They are dropped if the peer's link is not writable."""
+        """Queue buffers for a peer until the next `flush`. They are dropped if its connection is closed or congested."""
         link = self.links.get(node)
         if link is not None:
             link.post(buffers)
             self._posted[node] = None
 
     def flush(self) -> None:
-        """Write everything that was posted."""
+        """Write the buffers queued for all peers to their sockets."""
         for node in self._posted:
             self.links[node].flush()
         self._posted.clear()
 
     def is_writable(self, node: NodeId) -> bool:
-        """Return whether buffers posted to this peer would be sent rather than dropped."""
+        """Return whether the connection to a peer is open and not congested, so that messages would be sent and not dropped."""
         link = self.links.get(node)
         return link is not None and link.is_writable()
 
@@ -399,11 +400,11 @@ class PeerMesh:
         return node in self.links and self.links[node].is_refused
 
     def is_foreign(self, hello: Hello) -> bool:
-        """Return whether the hello has another cluster id. If either id is unknown, it does not."""
+        """Return whether a peer's handshake message has another cluster id than this node. False if either id is unknown."""
         return bool(hello.cluster_id and self.hello.cluster_id) and hello.cluster_id != self.hello.cluster_id
 
     def check_hello(self, hello: Hello) -> None:
-        """Raise PeerError if the peer is not a compatible member of this cluster."""
+        """Raise PeerError if a peer's handshake message shows that it is not a compatible member of this cluster."""
         mine = self.hello
         if hello.protocol != PROTOCOL:
             raise PeerError(
@@ -442,7 +443,7 @@ class PeerMesh:
             self._log("peer refused", peer=hello.node if hello else 0, why=reason)
 
     def lost(self, node: NodeId) -> None:
-        """Forget a peer's hello, and notify the owner that the peer is lost."""
+        """Report a broken connection to or from a peer, and expect a fresh handshake from that peer."""
         self.links[node].knows_peer = False
         if not self.closing:
             self.owner.peer_lost(node)

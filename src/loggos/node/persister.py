@@ -1,12 +1,12 @@
-"""Writes Readys to the journal in order, one batch at a time (safety rule 7), and releases each once it is durable (safety rule
-2).
+"""Writes the consensus engine's output to the journal, one write at a time, and reports what is durable (safety rules 2 and 7).
 
-Readys that arrive during a write are merged into the next batch, up to a size limit. A full disk is not a failure: the batch is
-retried until there is space.
+The engine emits its work as a sequence of `Ready` objects, as in etcd's Raft. Each holds entries and a promised ballot to store,
+and messages that may be sent only afterwards. Readys that arrive during a write are merged into the next write, up to a size
+limit. A full disk is not a failure: the write is retried until there is space.
 
-The backlog is bounded. Only the parts of a Ready that persistence needs are kept, and the owner is notified at the limit so that
-it stops accepting entries. While the disk is stuck, consecutive Readys with nothing to write are replaced by the latest one; the
-protocol repeats their messages if they are still needed.
+The backlog is bounded. Only the parts of a Ready that persistence needs are kept, and the replica is notified at the limit so
+that it stops accepting entries. While the disk is stuck, consecutive Readys with nothing to write are replaced by the latest one;
+the protocol repeats their messages if they are still needed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ENTRY_OVERHEAD_BYTES = 200  # the size of an entry's Python objects
 
 
 class PendingReady(NamedTuple):
-    """The parts of a Ready that matter for its durability."""
+    """One write request of the consensus engine: what to store in the journal, and the messages to send once it is durable."""
 
     number: int
     hard_state: HardState | None
@@ -36,31 +36,31 @@ class PendingReady(NamedTuple):
 
     @property
     def writes(self) -> bool:
-        """Whether the Ready has anything to write."""
+        """Whether this request has anything to store in the journal, rather than only messages that wait for earlier writes."""
         return bool(self.entries) or self.hard_state is not None
 
 
 class PersisterOwner(Protocol):
-    """The callbacks through which the persister reports to its owner."""
+    """The callbacks through which the journal writer reports completed writes, a full disk, backpressure and failures."""
 
     def ready_durable(self, ready: PendingReady) -> None:
-        """Called, in order, for each Ready that has become durable."""
+        """Called, in order, for each write request of the consensus engine that has become durable."""
 
     def durable_done(self) -> None:
-        """Called after a group of `ready_durable` calls."""
+        """Called after all requests of one journal write have been reported as durable, so that their messages can be flushed."""
 
     def disk_full(self, error: OutOfSpaceError) -> None:
         """Called each time a write finds the disk full. The write is retried."""
 
     def on_backpressure(self, on: bool) -> None:
-        """Called when the backlog exceeds its limit, and again when it has fallen to half of it."""
+        """Called with True when the bytes waiting for the disk exceed their limit, and with False at half of that limit."""
 
     def fatal(self, error: BaseException) -> None:
         """Called when the journal has failed."""
 
 
 class Persister:
-    """Persists the Readys of one replica. Spawn `run` once."""
+    """Writes the consensus engine's entries and promises to the journal, in order. Run `run` as a background task."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class Persister:
         self._is_disk_full = False  # there was no space for the journal's next segment
 
     def add(self, ready: Ready) -> None:
-        """Queue a Ready. `start_next_batch` starts the write."""
+        """Queue a write request of the consensus engine. `start_next_batch` starts the write."""
         entries = ready.entries
         size_bytes = sum([len(entry.payload) for entry in entries]) + ENTRY_OVERHEAD_BYTES * len(entries) if entries else 0
         waiting = PendingReady(ready.number, ready.hard_state, entries, ready.must_sync, ready.messages_after, size_bytes)
@@ -102,16 +102,16 @@ class Persister:
             self._owner.on_backpressure(True)
 
     def _is_stuck(self) -> bool:
-        """Return whether the batch in flight is so late that messages queued behind it would be outdated."""
+        """Return whether the journal write in progress is so late that messages queued behind it would be outdated."""
         return self.has_backpressure or self.waits_for_space or self.busy_seconds() * 1000 > DISK_FULL_RETRY_MS
 
     @property
     def waits_for_space(self) -> bool:
-        """Whether the batch in flight has found the disk full."""
+        """Whether the journal write in progress has found the disk full, and is being retried."""
         return self._is_disk_full or self._journal.waits_for_space
 
     def busy_seconds(self) -> float:
-        """Return how long the batch in flight has been waiting for the disk, or 0 if there is none."""
+        """Return how long the journal write in progress has been waiting for the disk, or 0 if there is none."""
         return self._clock.monotonic() - self._since if self._in_flight else 0.0
 
     @property
@@ -120,9 +120,10 @@ class Persister:
         return not self._in_flight and not self._pending
 
     def start_next_batch(self) -> bool:
-        """Start writing the next batch, unless one is in flight. Raises StorageError if the journal has failed.
+        """Start writing the queued entries and promises to the journal, unless a write is in progress.
 
-        Return True if Readys with nothing to write were released; `durable_done` is not called for them.
+        Return True if queued requests had nothing to write and were completed at once, so that their messages need flushing.
+        Raises StorageError if the journal has failed.
         """
         has_released = False
         while self._pending and not self._in_flight:
@@ -140,7 +141,7 @@ class Persister:
         return has_released
 
     def _take(self) -> list[PendingReady]:
-        """Remove Readys for one batch from the front of the queue: up to the size limit, but at least one."""
+        """Remove and return the queued requests for one journal write: up to the size limit, but at least one."""
         taken = self._pending
         size_bytes = 0
         for count, ready in enumerate(taken):
@@ -152,7 +153,7 @@ class Persister:
         return taken
 
     async def run(self) -> None:
-        """Await each batch and release its Readys. This runs until the journal fails."""
+        """Wait for each journal write, report its requests as durable, and start the next. This runs until the journal fails."""
         while True:
             await self._started.wait()
             self._started.clear()
@@ -192,7 +193,10 @@ class Persister:
 
 
 def merge(readys: list[PendingReady]) -> tuple[HardState | None, list[Entry], bool]:
-    """Merge Readys into one journal batch: the latest hard state, all entries in order, and whether any needs a sync."""
+    """Merge write requests into one journal write.
+
+    Return the latest promised ballot and chosen prefix (or None), all entries in order, and whether a sync is needed.
+    """
     hard_state: HardState | None = None
     entries: list[Entry] = []
     sync = False

@@ -1,4 +1,6 @@
-"""Bookkeeping for a node's read barriers. Callers in one event loop iteration share a round, and each is answered once.
+"""Bookkeeping for read barriers, which wait until this node has applied every acknowledged write, like ZooKeeper's `sync`.
+
+Callers in one event loop iteration share one request to the leader, and each is answered once.
 
     waiting (no leader yet) → requested from the engine → granted at a slot → that slot is applied → done(index)
 
@@ -23,10 +25,13 @@ class _Round:
 
 
 class BarrierQueue:
-    """The pending read barriers of one process."""
+    """The callers in one process that wait until a local read is linearizable, like ZooKeeper's `sync`."""
 
     def __init__(self, timeout_s: float, first_context: int = 0) -> None:
-        """`first_context` must differ between runs of a node, because a late reply to an earlier run proves nothing."""
+        """Create a queue whose callers fail after `timeout_s`. Its requests to the leader are numbered from `first_context`.
+
+        That number must differ after each restart, so that a late reply from before it is not mistaken for a current one.
+        """
         self._timeout_s = timeout_s
         self._next = first_context
         self._waiting: list[BarrierCallback] = []
@@ -35,30 +40,33 @@ class BarrierQueue:
         self._granted: list[_Round] = []
 
     def add(self, done: BarrierCallback, now: float) -> None:
-        """Queue a caller for the next round."""
+        """Queue a callback that gets the log index once a local read is linearizable, or None on a timeout."""
         if not self._waiting:
             self._waiting_since = now
         self._waiting.append(done)
 
     @property
     def has_waiting(self) -> bool:
-        """Whether any caller is waiting for a round to start."""
+        """Whether any caller is waiting for its linearizable read request to be sent to the leader."""
         return bool(self._waiting)
 
     @property
     def has_pending(self) -> bool:
-        """Whether any caller has not been answered yet."""
+        """Whether any caller that waits for a linearizable read has not been answered yet."""
         return bool(self._waiting or self._requested or self._granted)
 
     def start(self) -> int:
-        """Put all waiting callers in one round, with the oldest caller's deadline. Return its context for the engine."""
+        """Combine all waiting callers into one request to the leader, with the oldest one's deadline. Return the request's id."""
         self._next += 1
         self._requested[self._next] = _Round(self._waiting_since + self._timeout_s, self._waiting)
         self._waiting = []
         return self._next
 
     def granted(self, context: int, slot: Slot) -> None:
-        """Record the engine's answer. A negative slot is a rejection, and those callers retry until their deadline."""
+        """Record the log slot that must be applied before the read request with id `context` completes.
+
+        A negative slot is a rejection, and that request's callers retry until their deadline.
+        """
         found = self._requested.pop(context, None)
         if found is None:
             return
@@ -71,14 +79,14 @@ class BarrierQueue:
         self._granted.append(found)
 
     def complete_applied(self, applied: Slot, index: Index) -> None:
-        """Complete every round whose slot has been applied."""
+        """Pass the log `index` to every caller whose linearizable read waits for a slot up to `applied`."""
         if self._granted:
             ready = [r for r in self._granted if r.slot <= applied]
             self._granted = [r for r in self._granted if r.slot > applied]
             _answer(ready, index)
 
     def expire(self, now: float) -> None:
-        """Fail the callers whose deadline has passed."""
+        """Pass None to the callers whose linearizable read has reached its deadline."""
         late = [r for r in (*self._requested.values(), *self._granted) if r.deadline <= now]
         if late:
             self._requested = {context: r for context, r in self._requested.items() if r.deadline > now}
@@ -90,7 +98,7 @@ class BarrierQueue:
             _answer([_Round(now, callers)], None)
 
     def fail_all(self) -> None:
-        """Fail all callers."""
+        """Pass None to all callers that wait for a linearizable read, because the process is stopping."""
         rounds = [*self._requested.values(), *self._granted, _Round(0.0, self._waiting)]
         self._requested = {}
         self._granted = []

@@ -1,11 +1,11 @@
 """Applies the log to a node's state machines: each command goes to its state machine, and each outcome to that one's listeners.
 
-The registry assigns indices (safety rule 9), tracks the applied stamps and feature level (safety rule 15), delivers events
-between state machines at the same index (safety rule 17), and keeps the rolling digest over entries and results (safety rule 18).
-It knows neither how entries are chosen nor what commands mean.
+The registry numbers the operations with their log index, the zxid (safety rule 9), and tracks the leader's timestamps and the
+feature level (safety rule 15). It delivers events between state machines (safety rule 17), and keeps a running checksum of
+entries and results (safety rule 18). It knows neither how entries are chosen nor what commands mean.
 
 A state machine may require a feature level (`LEVEL`). Until that level is active it gets no commands and no events, so it stays
-empty. An empty state machine is in no digest and no snapshot, so nodes agree whether or not their release has it.
+empty. An empty state machine is in no checksum and no snapshot, so nodes agree whether or not their release has it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ NO_MACHINE: Final = -1
 
 
 class AnyOutcome(Protocol):
-    """What the registry needs from a command's outcome."""
+    """What a state machine returns for a command. For each operation in it, there is a result code and a *mark*.
+
+    A mark is an integer derived from the operation's effect. Nodes compare a checksum of the marks to detect divergence.
+    """
 
     codes: list[int]  # one per operation; 0 means success
     marks: list[int]  # one per operation, derived from its effect; nodes compare these
@@ -50,19 +53,19 @@ class StateMachine(Protocol):
 
     @property
     def ID(self) -> int:
-        """The state machine's permanent id on the log."""
+        """The number by which commands in the log address this state machine. It never changes."""
 
     def apply(self, first_index: Index, stamps: Any, command: bytes, answer: bool) -> Any:
-        """Apply a command whose operations take the indices from `first_index` on, and return an `AnyOutcome`.
+        """Apply a command and return its outcome. Its operations get consecutive log indices (zxids) from `first_index` on.
 
-        With `answer`, the outcome also holds the replies for the client.
+        `stamps` holds the leader's timestamps and the feature level. With `answer`, the outcome includes the client's replies.
         """
 
     def snapshot(self) -> Iterator[bytes]:
-        """Yield the state, as of the first chunk, in chunks of bounded size."""
+        """Yield the serialised state in chunks of bounded size. Changes made after the first chunk is taken are not included."""
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
-        """Build the state from a snapshot's chunks, in steps, and return a function that makes it the current state.
+        """Build a state from a snapshot's chunks, yielding between short steps. Return a function that makes it current.
 
         Chunks arrive as they are read, so consume at most one per step. No chunks at all mean an empty state.
         """
@@ -73,20 +76,20 @@ class StateMachine(Protocol):
         ...
 
     def digest_steps(self) -> DigestSteps:
-        """Compute `digest` in bounded steps, between which batches may be applied. The first step only fixes the state.
+        """Compute the digest of the whole state as of the first step, yielding between short steps so that the log can continue.
 
         Return None if a snapshot is in progress or starts meanwhile; the snapshot is not disturbed.
         """
         ...
 
     def item_count(self) -> int:
-        """Return the number of items that `digest_steps` visits. It is 0 exactly when the state is as it was at creation."""
+        """Return the number of items, such as znodes or table rows, in the state. It is 0 exactly when the state is initial."""
         ...
 
 
 @runtime_checkable
 class Discardable(Protocol):
-    """A state machine whose state is too large to be in memory twice during a restore."""
+    """A state machine that can free its state before a snapshot is restored, because two copies may not fit in memory."""
 
     def discard_steps(self) -> Iterator[None]:
         """Discard the state and free its memory, in bounded steps. Afterwards the state is as it was at creation."""
@@ -95,10 +98,10 @@ class Discardable(Protocol):
 
 @runtime_checkable
 class DiscardListener(Protocol):
-    """A listener that can do without its state machine's state for a while."""
+    """A log listener that tolerates its state machine being emptied while a peer's snapshot is installed."""
 
     def on_discarded(self) -> None:
-        """Called before the state is discarded. Nothing is applied until `restored` is called."""
+        """Called before the state is freed to make way for a snapshot. Nothing is applied until `restored` is called."""
         ...
 
 
@@ -107,10 +110,10 @@ class HasFastPath(Protocol):
     """A state machine with a fast path for its most common command."""
 
     def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Any) -> tuple[Any, ...] | None:
-        """Apply batch[at:end] on the fast path, if it is a single operation of the supported kind and succeeds.
+        """Apply the command in batch[at:end] by a shortcut, if it is one operation of the most common kind and succeeds.
 
-        It takes `index`, has code 0 as it would in `apply`, and emits no events. Return a tuple of its mark and the values for
-        `LogListener.applied_fast`. For any other command, change nothing and return None.
+        The operation gets log index `index`, and emits no events. Return a tuple: the integer that `apply` would contribute to
+        the replicas' checksum, then the values for the client's reply. For any other command, change nothing and return None.
         """
         ...
 
@@ -119,11 +122,11 @@ FastPath = Callable[[bytes, int, int, Index, Stamps], tuple[Any, ...] | None]
 
 
 class EventSource(Protocol):
-    """A state machine that emits events."""
+    """A state machine that emits events, such as "this lock is gone", for other state machines to consume."""
 
     @property
     def EMITS(self) -> Collection[EventType]:
-        """The event types that it emits."""
+        """The types of the events that this state machine emits for other state machines."""
 
     def events(self, outcome: Any, kinds: Collection[EventType]) -> Iterable[Event]:
         """Return, in order, the events of these types that a command with this outcome emits.
@@ -134,21 +137,22 @@ class EventSource(Protocol):
 
 
 class EventConsumer(Protocol):
-    """A state machine that consumes the events of others, at the index of the command that emitted them."""
+    """A state machine that consumes the events of other state machines, as part of applying the command that emitted them."""
 
     @property
     def CONSUMES(self) -> Collection[EventType]:
-        """The event types that it consumes."""
+        """The types of the events that this state machine consumes from other state machines."""
 
     def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
-        """Apply an event, and return whether it changed the state. An event cannot be rejected."""
+        """Apply an event from another state machine, and return whether it changed the state. An event cannot be rejected."""
         ...
 
 
 class StateMachineRegistry:
-    """The state machines of one node. `mine(origin, epoch)` returns whether this node is waiting for a run's outcome.
+    """Holds all state machines of one node, and applies committed log entries to them.
 
-    `levels` are the feature levels that it supports.
+    `mine(origin, epoch)` returns whether this node is waiting for the outcome of the command with that proposer and tag. `levels`
+    are the feature levels that this release supports.
     """
 
     levels = KNOWN_LEVELS
@@ -190,7 +194,7 @@ class StateMachineRegistry:
             raise level_not_active_error("a command with a deadline", EXPIRING_LEVEL, self.stamps.level)
 
     def _activate_machines(self, level: int) -> None:
-        """Work out which state machines are active at this level, and which events they consume."""
+        """Work out which state machines accept commands at this feature level, and which of each other's events they consume."""
         levels = {machine_id: getattr(machine, "LEVEL", OLDEST_LEVEL) for machine_id, machine in self.machines.items()}
         self.inactive = {machine_id: needed for machine_id, needed in levels.items() if needed > max(level, OLDEST_LEVEL)}
         self.active = frozenset(levels.keys() - self.inactive.keys())
@@ -223,7 +227,10 @@ class StateMachineRegistry:
         self.rolling_digest = digest
 
     def _stamps_of(self, slot: Slot, payload: bytes) -> Stamps:
-        """Return the clocks and the feature level that apply from this batch on. Cluster time and level never decrease."""
+        """Return the timestamps and the feature level from a log entry's header, and activate the level if it has risen.
+
+        The cluster's monotonic clock and the feature level never decrease, whatever the entry says.
+        """
         before = self.stamps
         wall_ms, cluster_ms, level = decode_stamps(payload)
         if level > before.level or before.level == NO_LEVEL:
@@ -233,7 +240,7 @@ class StateMachineRegistry:
         return Stamps(wall_ms, max(cluster_ms, before.cluster_ms), max(level, before.level))
 
     def _apply_commands(self, payload: bytes) -> list[int]:
-        """Apply each run of a batch, and return the marks of all operations. It is one loop because it is the hottest path."""
+        """Apply each command of a log entry, and return one integer per operation for the checksum that replicas compare."""
         is_mine = self.is_mine
         stamps = self.stamps
         batch_marks: list[int] = []
@@ -260,20 +267,23 @@ class StateMachineRegistry:
         return batch_marks
 
     def fast_path(self, machine_id: int) -> FastPath | None:
-        """Return the state machine's fast path, or None if it has none or a listener needs every command (for watches, say)."""
+        """Return a state machine's shortcut for applying its most common command, or None if it has none or must not use it.
+
+        The shortcut skips the listeners, so it is not used while one needs every command, for example for watches.
+        """
         listener = self.listeners.get(machine_id)
         if listener is not None and listener.needs_every_command():
             return None
         return self._fast_paths.get(machine_id)
 
     def notify_fast_outcome(self, machine_id: int, index: Index, result: object) -> None:
-        """Notify the listener of a command of this node that took the fast path."""
+        """Notify the listener of the result of this node's own command, which `apply_fast` has applied by a shortcut."""
         listener = self.listeners.get(machine_id)
         if listener is not None:
             listener.applied_fast(index, result)
 
     def _apply_command(self, machine_id: int, command: bytes, mine: bool) -> list[int]:
-        """Apply one command, notify its listeners, and return the marks of its operations."""
+        """Apply one command and notify the listeners. Return one integer per operation for the checksum that replicas compare."""
         machine = self.machines.get(machine_id)
         listener = self.listeners.get(machine_id)
         if machine is None:
@@ -289,7 +299,7 @@ class StateMachineRegistry:
         return marks
 
     def _apply_expiring(self, command: bytes, mine: bool) -> list[int]:
-        """Apply a command with a deadline, or notify its proposer if the deadline has passed."""
+        """Apply a command that has a deadline. If the deadline has passed, skip it and notify its proposer."""
         machine_id, until_ms, command = decode_expiring(command)
         if self.stamps.cluster_ms <= until_ms:
             return self._apply_command(machine_id, command, mine)
@@ -299,7 +309,7 @@ class StateMachineRegistry:
         return []
 
     def notify_outcome(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
-        """Deliver a command's events, then notify its listeners. Its operations took the indices from `first` to `self.index`."""
+        """Deliver an applied command's events to other state machines, and then its outcome to the listeners."""
         if machine_id in self._consumed_types:
             self._dispatch_events(machine_id, outcome)
         listener = self.listeners.get(machine_id)
@@ -318,9 +328,10 @@ class StateMachineRegistry:
     # --- snapshots -----------------------------------------------------------------------------------------------------------
 
     def slices(self, machine_ids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
-        """Return (state machine id, slice) pairs of the current state of these state machines. Empty ones have no slices.
+        """Return an iterator of (state machine id, chunk) that serialises the current state of these state machines.
 
-        Stop iterating once `walks` has changed for any of them.
+        Starting another snapshot of one of them invalidates the iterator. The counters in `self.walks` show when that has
+        happened.
         """
         parts = []
         for machine_id in machine_ids:
@@ -334,7 +345,10 @@ class StateMachineRegistry:
         return ((machine_id, piece) for machine_id, first, part in parts for piece in chain((first,), part))
 
     def snapshot(self) -> Iterator[bytes]:
-        """Yield the state as of the first chunk: a header, then each state machine's slices, prefixed with its id."""
+        """Yield a snapshot of all state machines: a header, then their chunks, each prefixed with its state machine's id.
+
+        Changes made after the header is taken are not included.
+        """
         head = self.snapshot_head()
         slices = self.slices(self.machines)
         yield head
@@ -342,7 +356,7 @@ class StateMachineRegistry:
             yield CHUNK_HEAD.pack(machine_id) + piece
 
     def snapshot_head(self) -> bytes:
-        """Return the first chunk of a snapshot, which holds the log position, the stamps and the rolling digest."""
+        """Return the first chunk of a snapshot: the log position, its timestamps, the feature level and the running checksum."""
         wall_ms, cluster_ms, level = self.stamps
         return SNAPSHOT_HEAD.pack(level, self.slot, self.index, wall_ms, cluster_ms, self.rolling_digest)
 
@@ -351,13 +365,13 @@ class StateMachineRegistry:
         run_steps(self.restore_steps(chunks))()
 
     def restore_steps(self, chunks: Iterable[bytes], *, discard_first: bool = False) -> Steps:
-        """Restore in steps of about a millisecond, and return a function that makes the result the current state.
+        """Build a state from a snapshot's chunks, yielding about every millisecond. Return a function that makes it current.
 
-        Batches may be applied between steps. DamageError, InternalError, or ConfigError (for an unsupported feature level) leave
-        the current state unchanged.
+        Log entries may be applied between steps. DamageError, InternalError, or ConfigError (for an unsupported feature level)
+        leave the current state unchanged.
 
-        Pass `discard_first` only for a complete and durable snapshot. A `Discardable` state is then freed before its replacement
-        is built, and nothing may be applied from the second step on.
+        Pass `discard_first` only for a complete and durable snapshot. Large states are then freed before their replacements are
+        built, and nothing may be applied from the second step on.
         """
         iterator = iter(chunks)
         head = next(iterator, b"")
@@ -408,7 +422,7 @@ class StateMachineRegistry:
         return [machine for machine in self.machines.values() if machine.item_count()]
 
     def digest_steps(self) -> DigestSteps:
-        """Compute `full_digest` in bounded steps, like `StateMachine.digest_steps`."""
+        """Compute the digest of all state machines, yielding between short steps. Return None if a snapshot preempts it."""
         if not self.has_state:
             return None
         position = self._position()
@@ -428,7 +442,7 @@ class StateMachineRegistry:
         return _full_digest(position, digests)
 
     def item_count(self) -> int:
-        """Return the number of items in all state machines."""
+        """Return the number of items, such as znodes and table rows, in all state machines."""
         return sum(machine.item_count() for machine in self.machines.values())
 
     def _position(self) -> bytes:

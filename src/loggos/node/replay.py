@@ -22,7 +22,7 @@ from loggos.storage.snapshots import SnapshotReader
 
 
 class ReplayEngine(Protocol):
-    """The part of the engine that replay uses: it decides which entries take effect, and tracks the membership."""
+    """The methods of the consensus engine that replaying the journal needs: it decides which stored entries take effect."""
 
     def ready(self) -> Ready | None: ...
     def applied(self, slot: Slot) -> None: ...
@@ -30,7 +30,7 @@ class ReplayEngine(Protocol):
 
 
 async def restore(registry: StateMachineRegistry, reader: SnapshotReader) -> None:
-    """Load a snapshot into the registry. Raises DamageError, InternalError or ConfigError if it is not usable."""
+    """Load a snapshot into the node's state machines. Raises DamageError, InternalError or ConfigError if it is unusable."""
     replace_state = await run_steps_on_chunks(registry.restore_steps, reader.chunks(), lambda: asyncio.sleep(0))
     replace_state()
 
@@ -41,9 +41,9 @@ async def replay(
     recovered: RecoveredJournal,
     make_engine: Callable[[RestoredState], ReplayEngine],
 ) -> RestoredState:
-    """Apply the entries that recovery left on disk.
+    """Apply the older chosen entries of the journal to the state machines at startup, reading them piece by piece.
 
-    Return the engine's start state, as if a snapshot had been taken at the last of these entries.
+    Return the state for the consensus engine to start from, as if a snapshot had been taken at the last of these entries.
     """
     if recovered.deferred_upto == start.snapshot_slot:
         return start
@@ -74,7 +74,7 @@ async def _replay_piece(
 
 
 async def _apply(registry: StateMachineRegistry, committed: tuple[Entry, ...]) -> None:
-    """Apply entries, yielding to the event loop every TURN_MS_MAX so that peers and signals are handled."""
+    """Apply entries to the state machines, yielding to the event loop regularly so that peers and signals are handled."""
     now = asyncio.get_running_loop().time
     began = now()
     for entry in committed:

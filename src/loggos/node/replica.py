@@ -1,11 +1,11 @@
-"""The replica: it drives the consensus engine and implements the `Log` interface for the services of the control process.
+"""A node's replica of the log: it does the I/O for the consensus engine, and lets the node's services propose and subscribe.
 
-Each *turn* first hands the queued proposals to the engine (on the leader) or forwards them (on a follower). It then handles every
-Ready: persist, send, apply, and complete read barriers. Incoming events only schedule a turn, so the work is done per turn and
-not per message.
+The work is done in *turns*, at most one per event loop iteration. A turn first hands the queued proposals to the engine (on the
+leader) or forwards them (on a follower). It then does what the engine asks for: persist, send, apply, and complete linearizable
+reads. Incoming events only schedule a turn, so the work is batched and not done per message.
 
-The safety rules are kept by its components: 2 and 7 by persister.py, 8 by read_barriers.py, 10 by `check_disk`, 12 by outbox.py,
-14 by leader_tracker.py, 15 by feature_levels.py and 18 by consistency_check.py.
+The safety rules (docs/internals/safety-rules.md) are kept by its components: 2 and 7 by persister.py, 8 by read_barriers.py, 10
+by `check_disk`, 12 by outbox.py, 14 by leader_tracker.py, 15 by feature_levels.py and 18 by consistency_check.py.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ from loggos.storage.snapshots import SnapshotStore
 
 
 class Replica:
-    """Runs one member's copy of the log. `fatal(error)` is called once if this node can no longer be trusted.
+    """Runs one node's copy of the replicated log. `fatal(error)` is called once if the node must stop because of an error.
 
     The `make_*` methods create its components, so that tests can substitute faulty ones.
     """
@@ -124,24 +124,29 @@ class Replica:
         }
 
     def make_levels(self) -> ClusterLevels:
+        """Create the record of which feature levels each node supports."""
         return ClusterLevels(self.registry.levels, self.mesh.links)
 
     def make_barriers(self) -> BarrierQueue:
+        """Create the queue of callers that wait for a linearizable read."""
         return BarrierQueue(BARRIER_TIMEOUT_MS / 1000, self.env.entropy.below(1 << 48))
 
     def make_consistency_checker(self) -> ConsistencyChecker:
+        """Create the component that compares state checksums with the peers."""
         return ConsistencyChecker(self)
 
     def make_persister(self, journal: Journal) -> Persister:
+        """Create the component that writes the consensus engine's entries to the journal."""
         return Persister(journal, self, self.running_clock)
 
     def make_snapshot_manager(self, journal: Journal, snapshots: SnapshotStore, journal_bytes: int) -> SnapshotManager:
+        """Create the component that takes, sends and receives snapshots."""
         return SnapshotManager(self, journal, snapshots, journal_bytes)
 
     # --- starting and stopping --------------------------------------------------------------------------------------------------
 
     def start(self, *, campaign: bool) -> None:
-        """Start the replica. Without `campaign`, the engine's timers wait for a peer's message or for `allow_campaign`."""
+        """Start the replica. If `campaign` is False, it runs for leader only after a peer's message or `allow_campaign`."""
         if campaign:
             self.allow_campaign()
         self.log_level_change()
@@ -151,13 +156,13 @@ class Replica:
         self._alarm.within(TICK_MS)
 
     def allow_campaign(self) -> None:
-        """Start the engine's timers, so that this node may campaign."""
+        """Start the consensus engine's timers, so that this node may run for leader."""
         if not self._ticking:
             self._ticking = True
             self._on_established()
 
     def stop(self) -> None:
-        """Stop at once, without further turns. Everything that was acknowledged is already durable."""
+        """Stop processing at once, and fail the pending reads. Everything that was acknowledged is already durable."""
         self.stopped = True
         self.barriers.fail_all()
         self.snapshots.stop()
@@ -200,7 +205,7 @@ class Replica:
         self._alarm.within(max(idle_ms, TICK_MS))
 
     def _idle_ms(self) -> int:
-        """Return how long this node needs no tick. An idle node ticks once per heartbeat, a busy one every TICK_MS."""
+        """Return how long this node may sleep before its next timer tick: up to one heartbeat interval, or 0 while it is busy."""
         is_busy = not self.persister.idle or self.barriers.has_waiting or not self._has_recovered
         return 0 if is_busy else self.engine.idle_ms()
 
@@ -210,7 +215,7 @@ class Replica:
             self.engine.tick(int(self.running_clock.monotonic() * 1000))
 
     def log_level_change(self) -> bool:
-        """Log the feature level if it has changed, and return whether it has."""
+        """Write a log line if the cluster's feature level has changed, and return whether it has."""
         level = self.registry.stamps.level
         if level == self._level:
             return False
@@ -235,18 +240,24 @@ class Replica:
     def propose(
         self, machine: int, command: bytes, proposer: object = None, *, priority: Priority = Priority.METADATA, until_ms: int = 0
     ) -> None:
-        """Propose a command, as `Log.propose` does. `outbox.proposer` is set to `proposer` while the command is applied."""
+        """Queue a command for the replicated log. Raises OverloadedError or NotReadyError if it was not queued.
+
+        `proposer` is any object, which listeners find in `outbox.proposer` while the command is being applied.
+        """
         self.registry.check_active(machine, until_ms)
         self.outbox.put(machine, command, proposer, priority, until_ms)
         self.schedule()
 
     def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
+        """Call `callback` once, when commands of this priority can be proposed again after an OverloadedError."""
         self.outbox.when_writable(callback, priority)
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
+        """Add a listener that is notified of the commands applied to a state machine."""
         self.registry.subscribe(machine, listener)
 
     def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
+        """Send a message to the same service on `node`, which may be this node. It bypasses the log and may be lost."""
         if node == self.node:
             self.registry.listeners[machine].on_peer_message(self.node, message)
         else:
@@ -254,24 +265,28 @@ class Replica:
             self.schedule()
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
+        """Call `done(index)` once this node has applied all writes acknowledged so far, or `done(None)` on a timeout."""
         self.barriers.add(done, self.env.clock.monotonic())
         self.schedule()
 
     @property
     def index(self) -> Index:
+        """The index (zxid) of the last log operation that this node has applied."""
         return self.registry.index
 
     @property
     def level(self) -> int:
+        """The feature level that is in effect in the cluster."""
         return self.registry.stamps.level
 
     @property
     def leader(self) -> NodeId:
-        """The leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
+        """The id of the leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
         return self.leader_tracker.leader
 
     @property
     def cluster_ms(self) -> int:
+        """The cluster's shared monotonic clock: its running value on the leader, and elsewhere that of the last applied entry."""
         return self.leader_tracker.cluster_ms
 
     @property
@@ -285,13 +300,13 @@ class Replica:
 
     @property
     def status(self) -> Status:
-        """The engine's current status. The services learn of a change only at the next turn."""
+        """The consensus engine's current role, leader and log positions. The services may learn of a change slightly later."""
         return self.engine.status()
 
     # --- from peers ----------------------------------------------------------------------------------------------------------
 
     def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
-        """Dispatch a peer's frame. Raises PeerError if it is malformed; any other error stops the node."""
+        """Pass a peer's message to its handler. Raises PeerError if it is malformed; any other error stops the node."""
         if self.stopped:
             return
         handler = self._handlers.get(kind)
@@ -311,7 +326,7 @@ class Replica:
             self.fatal(error)
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
-        """Record a peer's incarnation, feature levels and disk space."""
+        """Record what a peer's handshake reports: the id of its data directory, its feature levels and its disk space."""
         if self.stopped:
             return
         if hello.bootstrap_state in HAVE_IDENTITIES:
@@ -322,7 +337,7 @@ class Replica:
         self.schedule()
 
     def peer_lost(self, node: NodeId) -> None:
-        """Handle a broken peer connection. If the peer was the leader, pending proposals are interrupted."""
+        """Handle a broken peer connection. If the peer was the leader, the outcome of pending proposals becomes unknown."""
         if self.stopped:
             return
         if self._is_idle:
@@ -362,7 +377,7 @@ class Replica:
     # --- the turn ------------------------------------------------------------------------------------------------------------
 
     def schedule(self) -> None:
-        """Schedule a turn, unless one is already scheduled."""
+        """Process pending proposals, messages and commits in the next event loop iteration, unless that is already scheduled."""
         if not self._turn_scheduled and not self.stopped:
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
@@ -391,7 +406,7 @@ class Replica:
         self.metrics.loop_turn.observe(self.env.clock.monotonic() - started)
 
     def _submit(self) -> None:
-        """Pass the queued runs and barriers to the engine, or forward the runs to the leader."""
+        """Pass queued linearizable reads to the consensus engine, and propose queued commands or forward them to the leader."""
         leader = self.leader
         if leader == NO_NODE:
             return
@@ -412,7 +427,7 @@ class Replica:
                 self.mesh.post(leader, frame(FrameType.FORWARD, EPOCH.pack(self.outbox.epoch), *runs))
 
     def next_stamps(self) -> Stamps:
-        """Return the stamps for the next batch: the cluster time and a level that all nodes support (safety rules 14, 15)."""
+        """Return the header values of the next log entry: wall time, the cluster's monotonic clock, and the feature level."""
         return Stamps(self.env.clock.wall_ms(), self.cluster_ms, self.levels.next(self.registry.stamps.level))
 
     def _handle_ready(self, ready: Ready) -> None:
@@ -431,12 +446,12 @@ class Replica:
             self.snapshots.sender.send(node)
 
     def ready_durable(self, ready: PendingReady) -> None:
-        """Report a durable Ready to the engine, and send the messages that waited for it."""
+        """Report a completed journal write to the consensus engine, and send the messages that waited for it."""
         self.engine.persisted(ready.number)
         self._send(ready.messages_after)
 
     def _send(self, messages: tuple[Outgoing, ...]) -> None:
-        """Post each message. A message that goes to several peers in a row is encoded only once."""
+        """Queue each consensus message for its peer. A message that goes to several peers in a row is encoded only once."""
         encoded: object = None
         buffers: list[Buffer] = []
         for to, message in messages:
@@ -451,7 +466,7 @@ class Replica:
         self.log("disk full", why=str(error))
 
     def on_backpressure(self, on: bool) -> None:
-        """Stop accepting entries while the disk's backlog is at its limit, and resume afterwards."""
+        """Stop accepting log entries while too many writes are waiting for the disk (`on` is True), and resume afterwards."""
         self.engine.set_backpressure(on)
         self.metrics.count("disk_pressed" if on else "disk_relieved")
         self.log("disk backlog full" if on else "disk backlog drained")
@@ -459,7 +474,7 @@ class Replica:
             self.schedule()  # queued commands can be proposed again, although the engine has no Ready
 
     def space_changed(self, is_low: bool, free_bytes: int) -> None:
-        """Announce this node's disk space. While it is low, the node leads only if no voter with space can."""
+        """Announce to the peers whether this node's disk space is low. While it is, the node leads only if no other voter can."""
         self.engine.prefer_others(is_low)
         self.metrics.count("disk_low" if is_low else "disk_room_again")
         reason = {"why": self.space.shortage} if is_low else {}
@@ -481,7 +496,7 @@ class Replica:
             self.resign("the disk is nearly full")
 
     def durable_done(self) -> None:
-        """Flush the messages of the Readys that were just released, and schedule a turn if the engine has more work."""
+        """After a journal write has completed, flush the messages that waited for it, and schedule any further consensus work."""
         self.mesh.flush()
         if self.engine.has_ready():
             self.schedule()

@@ -1,4 +1,4 @@
-"""The sizes of a node's journal and reserves, scaled down on a small volume such as a container's tmpfs or a memory card."""
+"""A node's size thresholds for journal, snapshots and free space, scaled down on a small volume such as a tmpfs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from loggos.base.limits import (
 
 @dataclass(frozen=True, slots=True)
 class StorageSizes:
-    """The thresholds for starting a segment, taking a snapshot and compacting the log in memory, and the disk reserve.
+    """Sizes in bytes: of a journal segment, the journal between snapshots, the log in memory, and the disk space kept free.
 
     The simulator uses small values.
     """
@@ -32,7 +32,10 @@ class StorageSizes:
 
 
 def fit_to_volume(sizes: StorageSizes, volume_bytes: int, data: str) -> StorageSizes:
-    """Return the sizes scaled to a volume of `volume_bytes`. Raises ConfigError if the volume is too small for a node."""
+    """Return the storage thresholds scaled down to a volume of `volume_bytes`.
+
+    Raises ConfigError, naming the data directory `data`, if the volume is too small for a node.
+    """
     if volume_bytes < VOLUME_BYTES_MIN:
         detail = f"{volume_bytes >> 20} MiB, but a node needs {VOLUME_BYTES_MIN >> 20} MiB"
         raise ConfigError(f"the data directory {data} is on a volume of {detail}: enlarge it or use another one")

@@ -2,12 +2,12 @@
 
     frame   length u32 (of what follows), crc32c u32 (over type and body), type u8, body
 
-    HELLO            JSON; sent first on each connection by the dialler, and again when it changes
+    HELLO            the handshake, as JSON; sent first by the node that connects, and again when it changes
     MESSAGE          a consensus message (consensus/codec.py)
-    FORWARD          epoch u16, then runs (batch.py) for the leader to propose
-    REFUSED          epoch u16: the runs forwarded in this epoch were rejected
+    FORWARD          the sender's proposal epoch u16 (outbox.py), then commands (batch.py) for the leader to propose
+    REFUSED          epoch u16: the commands forwarded in this epoch were rejected
     PEER_MESSAGE     machine u8, then bytes from a service to the same service on the receiver
-    DIGEST           slot i64, rolling digest u32
+    DIGEST           slot i64, running checksum u32 of the applied log
     FULL_DIGEST      slot i64, digest u64 of the whole state
     SNAPSHOT_BEGIN   slot i64, then the snapshot's metadata
     SNAPSHOT_CHUNK   slot i64, number u32, then a chunk
@@ -42,7 +42,7 @@ EPOCH: Final = struct.Struct(">H")
 
 
 class FrameType(IntEnum):
-    """The frame types that the module docstring describes."""
+    """The types of the frames that the nodes of a cluster exchange. The module docstring gives their formats."""
 
     HELLO = 1
     MESSAGE = 2
@@ -58,7 +58,7 @@ class FrameType(IntEnum):
 
 
 class BootstrapState(IntEnum):
-    """The state of a node's data directory during bootstrap (docs/internals/log.md)."""
+    """What a node's handshake reports about its data directory, so that peers know whether they may bootstrap a cluster."""
 
     EMPTY = 0  # no identity: never started, or wiped
     FRESH = 1  # has an identity, but has not promised or accepted anything
@@ -71,7 +71,10 @@ HAVE_IDENTITIES: Final = (BootstrapState.FRESH, BootstrapState.RECOVERED, Bootst
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """The dialler's identity, sent first and again whenever it changes. Its JSON keys must not change."""
+    """The handshake message with which a node identifies itself to a peer. It is sent again whenever its content changes.
+
+    Its JSON keys must not change.
+    """
 
     protocol: int
     cluster: str = msgspec.field(name="cell")
@@ -97,7 +100,7 @@ _hello_decoder = msgspec.json.Decoder(Hello)
 
 
 def frame(kind: IntEnum, *body: Buffer) -> list[Buffer]:
-    """Return one frame as buffers to be written in order."""
+    """Prefix the buffers in `body` with a frame header (length, checksum and type `kind`), and return all buffers in order."""
     crc = crc32c(bytes((kind,)))
     size = 1 + 4
     for part in body:
@@ -107,12 +110,12 @@ def frame(kind: IntEnum, *body: Buffer) -> list[Buffer]:
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """Encode a hello as JSON."""
+    """Encode a node's handshake message as JSON."""
     return msgspec.json.encode(hello)
 
 
 def decode_hello(body: Buffer) -> Hello:
-    """Decode a hello. Raises PeerError if it is malformed."""
+    """Decode a peer's handshake message. Raises PeerError if it is malformed."""
     try:
         return _hello_decoder.decode(body)
     except msgspec.MsgspecError as error:
@@ -133,7 +136,7 @@ class FrameReader:
         self._wanted = HEAD.size  # the bytes needed to complete the next header or frame
 
     def feed(self, data: bytes) -> None:
-        """Process received bytes, in linear time: pieces are joined only when a frame is complete. Raises PeerError."""
+        """Process received bytes, and deliver each frame that they complete. Raises PeerError for an invalid frame."""
         self._pieces.append(data)
         self._held += len(data)
         if self._held < self._wanted:

@@ -1,1 +1,1 @@
-"""The services of a node, each connected to the log and to its listeners. `registry.py` lists them."""
+"""Adapters that connect each service (coordination, streams, files) to a node's replicated log and to its ports."""

@@ -1,8 +1,9 @@
-"""The interface between a node and its services. A node only knows them through `Components.services`.
+"""The interface between a node and its services: coordination, streams and files.
 
-Each service has a state machine on every node whose release includes it. A *data service* also runs in the node's data process
-(app/data_process.py), if the node's configuration has its section. Its controller, which makes the decisions, runs in the control
-process (node/controller.py). Nothing is proposed to a state machine before the cluster has reached its feature level.
+Each service has a state machine on every node whose release includes it. A *data service* (streams or files) also runs in a child
+process, the *data process* (app/data_process.py), if the node's configuration has its section. Its controller, which makes the
+decisions, runs in the node's main or *control process* (node/controller.py). Nothing is proposed to a state machine before the
+cluster has reached its feature level.
 """
 
 from __future__ import annotations
@@ -36,12 +37,12 @@ if TYPE_CHECKING:  # not imported at run time, so that a node without a data pro
 
 @dataclass(frozen=True, slots=True)
 class ServiceContext:
-    """What a service can use in the control process.
+    """What a service can use in the node's main process.
 
-    - `members`: the registrations of the data processes.
+    - `members`: the table of the cluster's registered broker and block store processes.
     - `client_addresses`: returns each node's ZooKeeper address, as far as it is known.
-    - `is_process_down`: returns whether a node's control process has exited, as far as this node can detect.
-    - `crash_loop`: returns why the node's data process keeps exiting, or "" if it does not.
+    - `is_process_down`: returns whether a node's main process has exited, as far as this node can detect.
+    - `crash_loop`: returns why the node's child process for streams and files keeps exiting, or "" if it does not.
     """
 
     config: NodeConfig
@@ -56,19 +57,22 @@ class ServiceContext:
 
 
 class NodeService:
-    """One service in a node's control process. `machine` is its state machine, if it has one. `attach` is called first."""
+    """The base class for a service in a node's main process. `machine` is its state machine, if it has one.
+
+    The node calls `attach`, then `open`, and finally `stop`.
+    """
 
     machine: StateMachine | None = None
 
     def attach(self, replica: Replica) -> None:
-        """Subscribe to the log and register metrics. No command has been applied yet."""
+        """Subscribe to the replicated log and register metrics. This is called at startup, before the replica runs."""
 
     async def open(self) -> None:
-        """Open the service's listeners in the control process. Raises OSError if a port is taken."""
+        """Open the ports that the service has in the node's main process. Raises OSError if one is taken."""
 
     @property
     def is_serving(self) -> bool:
-        """Whether everything that the service starts after `open` is ready."""
+        """Whether the service is ready for clients, including any child process that it starts."""
         return True
 
     @property
@@ -81,7 +85,7 @@ class NodeService:
         return {}
 
     def explain(self, what: list[str]) -> list[str]:
-        """Explain the state of an object, such as ["group", name], in lines of text. Return none if it is not this service's."""
+        """Return diagnostic lines about an object, such as ["group", name], or an empty list if another service owns it."""
         return []
 
     async def stop(self) -> None:
@@ -90,7 +94,7 @@ class NodeService:
 
 @dataclass(frozen=True, slots=True)
 class DataServiceContext:
-    """What a service can use in the data process.
+    """What the stream or file service can use in the node's child process, where it handles bulk data.
 
     - `section`: its section of the configuration.
     - `machine`: the process's copy of its state machine, which `log` keeps up to date.
@@ -128,7 +132,7 @@ class DataServiceContext:
 
 
 class DataService(NodeService, ABC):
-    """A service that also runs in the data process.
+    """A service for bulk data (streams or files), which runs partly in a child process of the node.
 
     A subclass must be at module level, because that process imports it by name.
     """
@@ -144,32 +148,32 @@ class DataService(NodeService, ABC):
 
     @classmethod
     def local_section(cls, first_port: int) -> msgspec.Struct | None:
-        """Return the section for a node that `loggos up` or loggos.testing starts, or None if such nodes do not run the service.
+        """Return the service's configuration for a node of `loggos up` or loggos.testing, or None if such nodes do not run it.
 
-        The node's PORTS_PER_NODE ports start at `first_port` (app/ports.py).
+        The node's range of ports starts at `first_port` (app/ports.py).
         """
         return None
 
     @classmethod
     def import_modules(cls) -> None:
-        """Import the modules that only `serve` needs."""
+        """Import the modules that only the service's child process needs, so that a forked child inherits them."""
 
     @classmethod
     def files_max(cls, env: Environment) -> int:
-        """Return how many files the service keeps open in the data process. They are deducted from the connection limits."""
+        """Return how many files the service keeps open. That many descriptors are not available for its connections."""
         return 0
 
     @classmethod
     def with_advertised_host(cls, section: Any, host: str) -> Any:
-        """Return a copy of the section for clients that reach the node at `host`."""
+        """Return the service's configuration `section`, changed so that it advertises `host` to its clients."""
         return section
 
     @classmethod
     def client_ports(cls, section: Any) -> dict[str, int]:
-        """Return the section's client ports by protocol."""
+        """Return the ports for clients, by protocol name, from the service's configuration `section`."""
         return {}
 
     @classmethod
     @abstractmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
-        """Start the service in the data process, and return the addresses of its listeners."""
+        """Start the service in the node's child process, and return the addresses at which it listens."""

@@ -50,7 +50,7 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
 
 
 class CoordinationNodeService(NodeService):
-    """The coordination service of a node. Once the listener is open, `port` is its actual port."""
+    """Runs the ZooKeeper-compatible service on a node. After `open`, `port` is the port that it actually listens on."""
 
     machine: CoordinationStateMachine
 
@@ -70,6 +70,7 @@ class CoordinationNodeService(NodeService):
         self.port = context.config.ports.zookeeper
 
     def attach(self, replica: Replica) -> None:
+        """Start the coordination service on the node's replicated log, and register its metrics."""
         context = self._context
         env = self._context.env
         extra_stats = partial(extra_monitor_values, context.config, env, replica)
@@ -86,6 +87,7 @@ class CoordinationNodeService(NodeService):
         metrics.register(self.service, context.metrics)
 
     async def open(self) -> None:
+        """Listen for ZooKeeper clients. Raises OSError if the port is taken."""
         assert self.service is not None
         context = self._context
         config = self._context.config
@@ -96,6 +98,7 @@ class CoordinationNodeService(NodeService):
         context.log("serves", zookeeper=f"{config.host}:{self.port}")
 
     def status(self) -> dict[str, Any]:
+        """Return the numbers of sessions and znodes and the ZooKeeper address, for the node's status."""
         return {
             "sessions": len(self.machine.sessions),
             "znodes": len(self.machine.tree.nodes),
@@ -103,6 +106,7 @@ class CoordinationNodeService(NodeService):
         }
 
     async def stop(self) -> None:
+        """Disconnect the ZooKeeper clients and stop the service."""
         if self.listener is not None:
             self.listener.close()
         if self.service is not None:

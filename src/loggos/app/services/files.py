@@ -1,5 +1,6 @@
-"""Connects the file system to a node. The control process cleans up deleted trees; the data process stores blocks and serves
-WebHDFS.
+"""Connects the file system to a node.
+
+The node's main process cleans up deleted directory trees, and its child process stores blocks and serves WebHDFS.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:  # the control process does not need these modules
 
 
 class FilesNodeService(DataService):
-    """The file system as a data service."""
+    """Runs the HDFS-like file system on a node: the namespace state machine, the block store and the WebHDFS server."""
 
     NAME = "files"
     SECTION = FilesConfig
@@ -34,6 +35,7 @@ class FilesNodeService(DataService):
     CONNECTIONS_MAX = HTTP_CONNECTIONS_MAX
 
     def attach(self, replica: Replica) -> None:
+        """Subscribe to the replicated log, and start the leader's task that cleans up deleted directory trees."""
         machine = cast(FilesStateMachine, self.machine)
         replica.subscribe(FILES, SnapshotTrigger(self.context.env.loop, machine, replica.snapshots.creator.request))
         deleted = machine.tree.deleted
@@ -41,24 +43,31 @@ class FilesNodeService(DataService):
         self._controller = Controller(self.context.env, replica, FILES, (deleted,), sweep)
 
     async def stop(self) -> None:
+        """Stop cleaning up deleted directory trees."""
         self._controller.stop()
 
     @classmethod
     def local_section(cls, first_port: int) -> FilesConfig:
-        """Return the section for a local cluster. The first node on the standard ports takes Hadoop's port if it is free."""
+        """Return the [files] configuration for a node of a local cluster, whose ports start at `first_port`.
+
+        The first node on the standard ports takes Hadoop's WebHDFS port if that is free.
+        """
         is_first = first_port == Ports().zookeeper - ports.ZOOKEEPER and ports.is_free("127.0.0.1", FilesConfig().port)
         return FilesConfig(FilesConfig().port if is_first else first_port + ports.WEBHDFS, gone_after_s=10)
 
     @classmethod
     def files_max(cls, env: Environment) -> int:
+        """Return how many block files the service keeps open at most."""
         return HANDLES_MAX
 
     @classmethod
     def client_ports(cls, section: FilesConfig) -> dict[str, int]:
+        """Return the WebHDFS port from the [files] configuration, keyed by its protocol name."""
         return {WEBHDFS: section.port}
 
     @classmethod
     def import_modules(cls) -> None:
+        """Import the WebHDFS server and the block maintenance, so that a forked child process inherits them."""
         import loggos.files.maintenance.reconciler
         import loggos.files.maintenance.scrubber
         import loggos.files.metrics
@@ -66,7 +75,7 @@ class FilesNodeService(DataService):
 
     @classmethod
     def create_service(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
-        """Create the file service and its block reconciler. Tests override this to plant bugs."""
+        """Create the file service, and the reconciler that repairs its block replicas. Tests override this to inject bugs."""
         from loggos.files.maintenance.reconciler import BlockReconciler
         from loggos.files.service import FileService
 
@@ -75,6 +84,7 @@ class FilesNodeService(DataService):
 
     @classmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
+        """Open the block store, start its maintenance, and return the addresses for WebHDFS and for block transfers."""
         from loggos.files.maintenance import compaction, scrubber, trash
         from loggos.files.metrics import METRICS, FilesMetrics
         from loggos.files.webhdfs.server import WebHdfsServer

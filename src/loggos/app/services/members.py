@@ -1,6 +1,6 @@
-"""Connects the registrations of data processes to a node: the members state machine and its failure detector.
+"""Runs the table of the cluster's registered brokers and block stores on a node, together with their failure detector.
 
-A node without a data process runs them too, because it may become the leader of a cluster in which other nodes have one.
+A node that serves neither streams nor files runs them too, because it may become the leader of nodes that do.
 """
 
 from __future__ import annotations
@@ -14,22 +14,25 @@ from loggos.node.replica import Replica
 
 
 class MembersNodeService(NodeService):
-    """The members state machine and the failure detector of a node."""
+    """Runs the state machine in which brokers and block stores register, and the failure detector that fences them."""
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self.machine = context.members
 
     def attach(self, replica: Replica) -> None:
+        """Start the failure detector on the node's replicated log."""
         self.failure_detector = FailureDetector(
             self._context.env, replica, self._context.members, self._context.config.node, self._context.is_process_down
         )
 
     def status(self) -> dict[str, Any]:
+        """Return the registered broker and block store processes, for the node's status."""
         registrations = [describe_registration(registration) for registration in self._context.members.registrations]
         return {"parts": registrations} if registrations else {}
 
     async def stop(self) -> None:
+        """Wait briefly for the log to record that this node's child process has exited, and stop the failure detector."""
         if self._context.members.registrations:
             # Once the log records that the data process has exited, other nodes take over its work at once.
             await self.failure_detector.wait_until_recorded()
@@ -37,7 +40,7 @@ class MembersNodeService(NodeService):
 
 
 def describe_registration(registration: Registration) -> dict[str, Any]:
-    """Return a registration as JSON-compatible values, for the node's status."""
+    """Return the registration of a broker or block store process as JSON-compatible values, for the node's status."""
     addresses = {address.protocol: address.at for address in registration.addresses}
     return {
         "node": registration.node,

@@ -1,4 +1,4 @@
-"""The registry of this release's data services, with their configuration sections, ports and imports."""
+"""The list of optional services (streams and files), with their configuration sections, ports and imports."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def sections() -> Sections:
 def local_sections(
     first_port: int, services: Iterable[type[DataService]] = SERVICES, advertised: str = ""
 ) -> dict[str, dict[str, Any]]:
-    """Return the service sections for a node of a local cluster.
+    """Return the [streams] and [files] configuration for a node of a local cluster, whose ports start at `first_port`.
 
     `advertised` is the host at which clients reach the node. By default it is the address to which they connected.
     """
@@ -36,7 +36,7 @@ def local_sections(
 
 
 def client_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]] = SERVICES) -> dict[str, int]:
-    """Return the client ports by protocol, for the service sections of a configuration."""
+    """Return the Kafka and WebHDFS ports by protocol name, from the configuration sections in `services`."""
     found: dict[str, int] = {}
     for kind in kinds:
         if kind.NAME in services:
@@ -45,7 +45,7 @@ def client_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]]
 
 
 def service_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]] = SERVICES) -> dict[tuple[str, str], int]:
-    """Return every fixed port that the data process listens on, by section and key: ("streams", "port") is Kafka's."""
+    """Return every fixed port in the configuration sections `services`, by section and key: ("streams", "port") is Kafka's."""
     found: dict[tuple[str, str], int] = {}
     for kind in kinds:
         if kind.NAME in services:
@@ -55,7 +55,7 @@ def service_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]
 
 
 def load_services(names: Iterable[str], kinds: Iterable[type[DataService]] = SERVICES) -> None:
-    """Import the modules that the named services need in the data process, so that forked processes inherit them."""
+    """Import the modules that the named services need in the node's child process, so that a forked child inherits them."""
     for kind in kinds:
         if kind.NAME in names:
             kind.import_modules()

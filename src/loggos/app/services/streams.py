@@ -1,4 +1,4 @@
-"""Connects streams to a node. The control process runs the controllers; the data process runs the broker and its Kafka server."""
+"""Connects the Kafka-compatible service to a node. Its main process runs the controllers, and a child process runs the broker."""
 
 from __future__ import annotations
 
@@ -75,13 +75,14 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class StreamsNodeService(DataService):
-    """Streams as a data service."""
+    """Runs the Kafka-compatible service on a node: the metadata state machine, the controllers and the broker."""
 
     NAME = "streams"
     SECTION = Section
     MACHINE = StreamsMachine
 
     def attach(self, replica: Replica) -> None:
+        """Start the controllers that elect partition leaders, end overdue transactions and balance leadership."""
         machine = cast(StreamsMachine, self.machine)
         env = self.context.env
         topics = machine.topics
@@ -95,7 +96,7 @@ class StreamsNodeService(DataService):
         )
 
     def explain(self, what: list[str]) -> list[str]:
-        """Explain the state of ["group", name] or of ["topic", name, partition]."""
+        """Return diagnostic lines about ["group", name] or ["topic", name, partition], or an empty list for anything else."""
         machine = cast(StreamsMachine, self.machine)
         if len(what) == 2 and what[0] == "group":
             return diagnostics.explain_group(machine, what[1])
@@ -104,12 +105,15 @@ class StreamsNodeService(DataService):
         return []
 
     async def stop(self) -> None:
+        """Stop the controllers for partition leaders and transactions."""
         for controller in self._controllers:
             controller.stop()
 
     @classmethod
     def local_section(cls, first_port: int) -> Section:
-        """Return the section for a local cluster. The first node on the standard ports takes Kafka's port if it is free.
+        """Return the [streams] configuration for a node of a local cluster, whose ports start at `first_port`.
+
+        The first node on the standard ports takes Kafka's port 9092 if that is free.
 
         The first rebalance is briefly delayed, because kafka-python may never take its assignment if it becomes the group leader
         before it has the topic's metadata.
@@ -120,30 +124,35 @@ class StreamsNodeService(DataService):
 
     @classmethod
     def files_max(cls, env: Environment) -> int:
+        """Return how many segment files the broker keeps open at most."""
         return files_max(env)
 
     @classmethod
     def with_advertised_host(cls, section: Section, host: str) -> Section:
+        """Return a copy of the [streams] configuration that advertises `host` to Kafka clients."""
         return replace(section, advertised=host)
 
     @classmethod
     def client_ports(cls, section: Section) -> dict[str, int]:
+        """Return the Kafka port from the [streams] configuration, keyed by its protocol name."""
         return {"kafka": section.port}
 
     @classmethod
     def import_modules(cls) -> None:
+        """Import the Kafka server and its metrics, so that a forked child process inherits them."""
         import loggos.streams.kafka.server
         import loggos.streams.metrics  # noqa: F401
 
     @classmethod
     def broker(cls, context: DataServiceContext) -> Broker:
-        """Create the broker. Tests override this to plant bugs."""
+        """Create the Kafka broker. Tests override this to inject bugs."""
         from loggos.streams.broker import Broker
 
         return Broker(context)
 
     @classmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
+        """Open the broker's partitions, and return its addresses for Kafka clients and for replication."""
         from loggos.streams.broker import REPLICAS  # imported late: the control process does not need it
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
         from loggos.streams.kafka.server import KafkaServer

@@ -1,1 +1,1 @@
-"""The registrations of the cluster's data processes, with their epochs, leases and failure detection."""
+"""The registration of broker and block store processes with the cluster, with their epochs, leases and failure detection."""

@@ -1,4 +1,4 @@
-"""The failure detector for registered processes. It runs in the control process of every node.
+"""The failure detector for registered broker and block store processes. It runs in the main (control) process of every node.
 
 - On the leader, it receives all heartbeats, acknowledges them, and fences a registration whose lease has expired
   (base/leases.py). A node that was paused may wrongly believe that it still leads. So it acknowledges a heartbeat only after a
@@ -34,7 +34,10 @@ from loggos.node.registrations.state_machine import (
 
 
 class FailureDetector(BaseLogListener):
-    """A `LogListener` that fences dead and silent processes. Create it while the services are being attached."""
+    """Fences the broker and block store processes that have exited or stopped sending heartbeats.
+
+    Create it before the node's log replica starts.
+    """
 
     def __init__(
         self,
@@ -63,24 +66,27 @@ class FailureDetector(BaseLogListener):
         log.subscribe(MEMBERS, self)
 
     def stop(self) -> None:
-        """Stop scheduling ticks."""
+        """Stop the periodic checks for dead processes."""
         self._stopped = True
 
     def process_exited(self, kind: str, incarnation: int) -> None:
-        """Fence a process of this node that has exited, whether or not its registration has been applied yet."""
+        """Fence a child process of this node that has exited, even if its registration reaches the log only later.
+
+        `incarnation` is the random number that identifies that start of the process.
+        """
         self._exited[kind] = incarnation
         self._fence_exited()
         self._schedule_tick()
 
     async def wait_until_recorded(self) -> None:
-        """Wait until the log has recorded all local exits, but at most DEREGISTER_WAIT_MS, because there may be no leader."""
+        """Wait until this node's exited child processes are fenced on the log, but only briefly: there may be no leader."""
         self._exits_recorded.clear()
         if self._exited_registrations():
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._exits_recorded.wait(), DEREGISTER_WAIT_MS / 1000)
 
     def is_fenced(self, kind: str, incarnation: int) -> bool:
-        """Return whether this incarnation of a local process is fenced, and the cluster has a leader."""
+        """Return whether a child process is fenced although the cluster has a leader. `incarnation` identifies its start."""
         registration = self._machine.registrations.get((self._node, kind))
         return (
             registration is not None
@@ -92,6 +98,7 @@ class FailureDetector(BaseLogListener):
     # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def batch_done(self, index: Index) -> None:
+        """Renew or drop the leases of the registrations that the applied log entry has changed."""
         if self._changed:
             changed = list(self._changed)
             now_ms = self._clock.now_ms()
@@ -107,15 +114,18 @@ class FailureDetector(BaseLogListener):
                 self._exits_recorded.set()
 
     def interrupted(self) -> None:
+        """Allow pending fence commands to be proposed again at once, because their outcome has become unknown."""
         self._proposed_fences.clear()
 
     def restored(self) -> None:
+        """Restart failure detection after a snapshot has replaced the registrations."""
         self._proposed_fences.clear()
         self._schedule_tick()
         if self._is_leader:
             self._begin_leases()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
+        """Start a full lease for every registered process if this node has become the leader."""
         became_leader = is_self and not self._is_leader
         self._is_leader = is_self
         if became_leader:
@@ -125,6 +135,7 @@ class FailureDetector(BaseLogListener):
             self._schedule_tick()
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        """On the leader, renew the lease of the registered process that has sent a heartbeat."""
         heartbeat = decode(message)
         if not self._is_leader or not isinstance(heartbeat, LeaseHeartbeat):
             return
@@ -136,7 +147,7 @@ class FailureDetector(BaseLogListener):
     # --- detecting failures -----------------------------------------------------------------------------------------------------
 
     def _begin_leases(self) -> None:
-        """Grant every registration a full lease, because this node does not know the previous leader's deadlines."""
+        """As a new leader, grant each registered process a full lease, because the previous leader's deadlines are unknown."""
         self._leases.grant_all(
             {registration.key: registration for registration in self._machine.registrations if not registration.is_fenced},
             self._clock.now_ms(),

@@ -1,4 +1,4 @@
-"""The peer messages between registered processes and control processes. They bypass the log and may be lost."""
+"""The heartbeats and metric reports between broker or block store processes and nodes. They bypass the log and may be lost."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ class _RegistrationMessage(msgspec.Struct, frozen=True, array_like=True, tag=Tru
 
 
 class LeaseHeartbeat(_RegistrationMessage, frozen=True, tag="Touch"):
-    """Renews the lease of a registration."""
+    """A heartbeat from a broker or block store process to the leader, which renews the lease of its registration."""
 
 
 class LeaseAck(_RegistrationMessage, frozen=True, tag="Confirmation"):
-    """The leader has received this heartbeat, and will not fence the process for silence until a full lease has passed."""
+    """The leader's reply to a process's heartbeat: it will not fence that process for silence until a full lease has passed."""
 
 
 class MetricsReport(_RegistrationMessage, frozen=True, tag="Measured"):
-    """A process's metrics, sent to its own node's control process for the console."""
+    """The metrics of a broker or block store process, sent to its node's main process, which exports them."""
 
     metrics: tuple[Metric, ...]
 
@@ -40,12 +40,12 @@ _DECODER: Final[Any] = msgspec.msgpack.Decoder(MemberMessage)
 
 
 def encode(message: MemberMessage) -> bytes:
-    """Encode a message as MessagePack."""
+    """Encode a heartbeat, an acknowledgement or a metrics report as MessagePack."""
     return msgspec.msgpack.encode(message)
 
 
 def decode(message: bytes) -> MemberMessage | None:
-    """Decode a message. Return None if it is not one of these, because a later release may send other types."""
+    """Decode a heartbeat, an acknowledgement or a metrics report. Return None for anything else, as a later release may send."""
     try:
         decoded: MemberMessage = _DECODER.decode(message)
     except msgspec.MsgspecError:

@@ -1,11 +1,11 @@
-"""The side of a registration that runs in the serving process: it registers, sends heartbeats, and tracks its lease.
+"""Keeps a broker or block store process registered with the cluster: it registers, sends heartbeats, and tracks its lease.
 
-It compares its registration on the log with the desired state, and proposes commands until they match. A process that was fenced
-registers again and gets another epoch.
+The process compares its registration on the log with the desired state, and proposes commands until they match. Each registration
+has an epoch, like Kafka's broker epoch. A process that was fenced registers again and gets another one.
 
-Work that carries its epoch on the log is safe by that alone. Any other work must stop when `is_confirmed` turns False. That
-happens two thirds of a lease after the last acknowledged heartbeat *was sent*, and so before the failure detector can fence the
-process for silence.
+A command that carries the epoch is safe by that alone, because it is rejected after a fence. Any other work must stop when
+`is_confirmed` turns False. That happens two thirds of a lease after the last acknowledged heartbeat *was sent*, and so before the
+failure detector can fence the process for silence.
 """
 
 from __future__ import annotations
@@ -34,9 +34,10 @@ from loggos.node.registrations.state_machine import (
 
 
 class RegistrationManager(BaseLogListener):
-    """Keeps this process registered. `on_epoch_change` is called whenever `epoch` changes.
+    """Keeps this broker or block store process registered with the cluster, and sends its heartbeats.
 
-    `incarnation` is the number that the node gave this process, and `directory` the id of its data directory.
+    `epoch` is like Kafka's broker epoch, and `on_epoch_change` is called when it changes. `incarnation` is a random number that
+    identifies this start of the process, and `directory` is the id of its data directory.
     """
 
     def __init__(
@@ -74,17 +75,17 @@ class RegistrationManager(BaseLogListener):
         self._tick()
 
     def is_confirmed(self) -> bool:
-        """Return whether the lease is certainly valid, so that the process may do work that no epoch guards."""
+        """Return whether the leader acknowledged a heartbeat so recently that it cannot have fenced this process for silence."""
         return bool(self.epoch) and self._now_ms() - self._confirmed_ms < 2 * self._lease_ms // 3
 
     def serve(self, addresses: tuple[Address, ...]) -> None:
-        """Mark the registration as LIVE and publish its addresses. Call this once all listeners are open."""
+        """Mark this process's registration as live, and publish its addresses. Call this once all its ports are open."""
         self._addresses = addresses
         self._wanted = RegistrationState.LIVE
         self._reconcile()
 
     def drain(self) -> None:
-        """Mark the registration as DRAINING, because the process is about to leave."""
+        """Mark this process's registration as draining, so that other nodes take over its work before it exits."""
         self._wanted = RegistrationState.DRAINING
         self._reconcile()
 
@@ -95,21 +96,27 @@ class RegistrationManager(BaseLogListener):
     # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def has_waiters(self) -> bool:
+        """Return True, so that this process always learns of committed log entries without delay."""
         return True
 
     def batch_done(self, index: Index) -> None:
+        """Check this process's registration again after a log entry has been applied."""
         self._reconcile()
 
     def interrupted(self) -> None:
+        """Allow the pending registration command to be proposed again, because its outcome has become unknown."""
         self._proposed_ms = -REGISTRATION_RETRY_MS
 
     def restored(self) -> None:
+        """Check this process's registration again after a snapshot has replaced the state."""
         self._reconcile()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
+        """Schedule a check of the registration, so that the next heartbeat soon reaches the current leader."""
         self._alarm.within(HEARTBEAT_MS)
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        """Extend the local view of the lease when the leader acknowledges a heartbeat."""
         ack = decode(message)
         if isinstance(ack, LeaseAck) and ack.key == (self._node, self._kind) and ack.epoch == self.epoch:
             self._confirmed_ms = max(self._confirmed_ms, ack.sent_ms)
@@ -134,7 +141,7 @@ class RegistrationManager(BaseLogListener):
             self._log.send_to_peer(leader, MEMBERS, encode(LeaseHeartbeat(self._node, self._kind, self.epoch, now_ms)))
 
     def _reconcile(self) -> None:
-        """Update `epoch` from the log, and propose the next command if the registration differs from the desired state."""
+        """Read this process's registration epoch from the log, and propose a command if the registration is not as desired."""
         registration = self._machine.registrations.get((self._node, self._kind))
         is_known = registration is not None and registration.incarnation == self._incarnation and not registration.is_fenced
         epoch = registration.epoch if registration is not None and is_known else 0

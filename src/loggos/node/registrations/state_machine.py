@@ -1,4 +1,4 @@
-"""The state machine that records which processes serve on which nodes. All services share it.
+"""The state machine that records which broker and block store processes serve on which nodes. All services share it.
 
 A process registers itself and receives an epoch, which is the index of that entry. Each of its later commands carries the epoch.
 When the registration is fenced, other state machines are notified by an event (base/events.py), so they reject its late commands.
@@ -26,7 +26,7 @@ RegistrationKey = tuple[int, str]  # node, kind
 
 
 class RegistrationState(IntEnum):
-    """The life cycle of a registration."""
+    """The state of a registered broker or block store process: starting, live, draining before it exits, or fenced."""
 
     STARTING = 0  # it has an epoch, but does not serve yet
     LIVE = 1
@@ -35,7 +35,7 @@ class RegistrationState(IntEnum):
 
 
 class FenceReason(IntEnum):
-    """Why a registration was fenced."""
+    """Why a registered process was fenced: it exited, or its heartbeats stopped."""
 
     NOT = 0
     ENDED = 1  # its process exited
@@ -50,7 +50,7 @@ class Address(Record, frozen=True):
 
 
 class Location(Record, frozen=True):
-    """The failure domains of a node, which also indicate how close two nodes are."""
+    """A node's rack, zone and region. They are failure domains, and also indicate how close two nodes are."""
 
     rack: str = ""
     """This node's rack. The replicas of partitions and blocks are spread over racks."""
@@ -61,10 +61,10 @@ class Location(Record, frozen=True):
 
 
 class Registration(Record, frozen=True):
-    """One registered process.
+    """The cluster's record of one broker or block store process.
 
-    `incarnation` is a random number from its node. `directory` is a random id that its data directory got at creation.
-    The encoded field names are stored in snapshots, so they must not change.
+    `incarnation` is a random number that identifies one start of the process, and `directory` is the random id of its data
+    directory. The encoded field names are stored in snapshots, so they must not change.
     """
 
     node: int
@@ -91,7 +91,7 @@ class Registration(Record, frozen=True):
 
 
 class Register(Command, frozen=True, tag=1):
-    """Registers a process, and returns its epoch as the mark.
+    """The command that registers a broker or block store process. Its result is the registration's epoch.
 
     `former` is the epoch that it replaces, or 0. The command is rejected if that is not the current epoch, so a late one has no
     effect.
@@ -108,7 +108,7 @@ class Register(Command, frozen=True, tag=1):
 
 
 class ChangeState(Command, frozen=True, tag=2):
-    """Moves a registration to LIVE or DRAINING, and sets its addresses."""
+    """The command that marks a registered process as live or as draining, and sets its addresses."""
 
     node: int
     kind: str
@@ -118,7 +118,7 @@ class ChangeState(Command, frozen=True, tag=2):
 
 
 class Fence(Command, frozen=True, tag=3):
-    """Fences the registration that has this epoch."""
+    """The command that fences a registered process, so that its later commands under this epoch are rejected."""
 
     node: int
     kind: str
@@ -127,7 +127,7 @@ class Fence(Command, frozen=True, tag=3):
 
 
 class MembersStateMachine(TableStateMachine):
-    """The registrations, by node and kind. A fenced one is kept, to record that its node had such a process."""
+    """The table of registered broker and block store processes, by node and kind of process. Fenced ones stay in it."""
 
     ID = MEMBERS
     LEVEL = LEVEL

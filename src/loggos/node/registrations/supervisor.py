@@ -1,6 +1,7 @@
-"""Runs one child process of this node and restarts it whenever it exits, with a backoff that a steady run resets.
+"""Runs one child process of this node, and restarts it whenever it exits, with an exponential backoff.
 
-A process that stays fenced without registering again is considered hung, and is killed.
+The backoff is reset once the process has stayed up for a while. A process that the cluster has fenced, and that does not register
+again, is considered hung and is killed.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ from loggos.node.registrations.failure_detector import FailureDetector
 
 
 class ProcessSupervisor:
-    """Supervises `program`, which gets `arguments(incarnation)` and the data directory `kind`.
+    """Runs `program` in a child process and restarts it whenever it exits. Each exit is reported to the failure detector.
 
-    Every exit is reported to the failure detector.
+    `kind` names the process and its data subdirectory. `arguments(incarnation)` returns the program's arguments, given a random
+    number that identifies the start.
     """
 
     def __init__(
@@ -96,12 +98,12 @@ class ProcessSupervisor:
 
     @property
     def is_crash_looping(self) -> bool:
-        """Whether the process has exited several times in a row, and has not run steadily since."""
+        """Whether the child process has exited several times in a row, and has not stayed up for long since."""
         has_recovered = self._child is not None and self._is_steady()
         return self._exits >= PROCESS_CRASH_LOOP_EXITS and not has_recovered
 
     def status(self) -> dict[str, Any]:
-        """Return the process's status. Its `why` describes the last exit, until the process has run steadily."""
+        """Return whether the child process runs, how often it was started, and why it last exited, unless that was long ago."""
         runs = self._child is not None
         return {"runs": runs, "starts": self.starts, "why": "" if runs and self._is_steady() else self._reason}
 

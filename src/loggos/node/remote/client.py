@@ -1,10 +1,12 @@
-"""`RemoteLog`: the `Log` interface for a child process, over a local socket to its node's control process (server.py).
+"""`RemoteLog`: the replicated log as a child process sees it, over a local socket to its node's main (control) process.
+
+The child keeps its own copies of the state machines that it subscribes to; these are its *mirrors*.
 
 One connection carries all state machines that the process subscribes to, so its mirrors are always at the same index. It behaves
 like the log in the control process, with these differences:
 
 - Replies are requested once for all commands (`FollowedMachine.replies`), not through `LogListener.wants_reply`.
-- While the control process is unreachable, there is no leader, commands and barriers wait, and peer messages are lost. Commands
+- While the control process is unreachable, there is no leader, commands and reads wait, and peer messages are lost. Commands
   that were in flight when the connection broke have an unknown outcome, which `interrupted()` reports.
 - After reconnecting, the state is transferred again, built next to the old one and swapped in, which `restored()` reports. It is
   never older than the state before.
@@ -68,9 +70,9 @@ _AFTER_STATE = (RemoteFrameType.BATCH, RemoteFrameType.LEADER, RemoteFrameType.P
 
 
 class RemoteLog:
-    """Implements `Log` for `machines`, keyed by their ids. Create it inside a running event loop, then `await start()`.
+    """Gives a child process the replicated log over a local socket, and keeps its copies of `machines` up to date.
 
-    `fatal(error)` is called once if this process's mirrors can no longer be trusted.
+    Create it inside a running event loop, then `await start()`. `fatal(error)` is called once if the copies become unusable.
     """
 
     levels = KNOWN_LEVELS  # the feature levels that this process supports
@@ -134,9 +136,9 @@ class RemoteLog:
     # --- starting and stopping --------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Connect, and wait without a time limit until the state has arrived and the required feature level is active.
+        """Connect to the node's main process, and wait until the state has arrived and the required feature level is active.
 
-        Raises ConfigError if the control process rejects this process permanently.
+        There is no time limit. Raises ConfigError if the main process rejects this process permanently.
         """
         self.env.spawner.spawn(self._keep_connected(), "follow-log")
         while not self._stopped and not (self.synced and self._is_level_active(self._required_level)):
@@ -147,7 +149,7 @@ class RemoteLog:
                 raise ConfigError(f"the control process at {self._path} rejected this process: {self._refused}")
 
     def stop(self) -> None:
-        """Disconnect, fail all barriers, and stop calling the listeners."""
+        """Disconnect from the node's main process, fail all pending linearizable reads, and stop calling the listeners."""
         self._stopped = True
         self._sync_generation += 1
         self._mirrors.listeners = {}
@@ -190,10 +192,10 @@ class RemoteLog:
         priority: Priority = Priority.METADATA,
         until_ms: int = 0,
     ) -> None:
-        """Propose a command, as `Log.propose` does.
+        """Propose a command to the replicated log. Raises OverloadedError or NotReadyError if it was not queued.
 
-        `answer` is called once, after the listeners: with the outcome (whose code is EXPIRED if the deadline had passed), or with
-        None if the outcome is unknown.
+        `answer` is called once, after the listeners: with the outcome (whose code is EXPIRED if the deadline `until_ms` had
+        passed), or with None if the outcome is unknown.
         """
         assert len(command) <= COMMAND_BYTES_MAX, len(command)
         level = self._mirrors.machines[machine].level
@@ -205,38 +207,45 @@ class RemoteLog:
         self._schedule()
 
     def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
+        """Call `callback` once, when commands of this priority can be proposed again after an OverloadedError."""
         self._outboxes[priority].when_writable(callback)
         self._alarm.within(HEARTBEAT_MS)
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
+        """Add a listener that is notified of the commands applied to a state machine."""
         self._mirrors.subscribe(machine, listener)
 
     def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
+        """Send a message to the same service on `node`, bypassing the log. It may be lost."""
         assert machine in self._mirrors.machines, machine
         if self.synced and self._stream is not None:
             self._stream.send(frame(RemoteFrameType.SEND_TO_PEER, bytes((node, machine)), message))
 
     @property
     def index(self) -> Index:
+        """The index (zxid) of the last log operation that this process has applied."""
         return self._mirrors.index
 
     @property
     def level(self) -> int:
+        """The feature level that is in effect in the cluster."""
         return self._mirrors.stamps.level
 
     @property
     def leader(self) -> NodeId:
+        """The id of the leader, or 0 if there is none or the node's main process is unreachable."""
         return self._leader
 
     @property
     def cluster_ms(self) -> int:
-        """The cluster time. If this node leads, it runs on locally, and lags by the delay of the last LEADER frame."""
+        """The cluster's shared monotonic clock as of the last applied entry, or extrapolated locally if this node leads."""
         applied_ms = self._mirrors.stamps.cluster_ms
         if self._leader != self.node:
             return applied_ms
         return max(applied_ms, self._leader_cluster_ms + int((self.env.clock.monotonic() - self._leader_updated_s) * 1000))
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
+        """Call `done(index)` once this process has applied all writes acknowledged so far, or `done(None)` on a timeout."""
         self._barriers.add(done, self.env.clock.monotonic())
         self._alarm.within(HEARTBEAT_MS)
         self._schedule()
@@ -268,7 +277,7 @@ class RemoteLog:
     # --- the connection ------------------------------------------------------------------------------------------------------
 
     def connected(self, stream: _Stream) -> None:
-        """Send OPEN on a fresh connection."""
+        """Send the subscription request (OPEN) on a fresh connection to the node's main process."""
         self._stream = stream
         self._connection = 0
         self._epoch = 0
@@ -277,7 +286,7 @@ class RemoteLog:
         )
 
     def disconnected(self, stream: _Stream) -> None:
-        """Handle a broken connection: interrupt pending proposals, retry barriers, and report that there is no leader."""
+        """Handle a broken connection: give up on pending proposals, retry linearizable reads, and report no leader."""
         if stream is not self._stream:
             return
         self._stream = None
@@ -292,7 +301,7 @@ class RemoteLog:
         self._lost.set()
 
     def received(self, kind: RemoteFrameType, body: bytes) -> None:
-        """Handle a frame, or buffer it until the state is complete. Raises PeerError if it violates the protocol."""
+        """Handle a frame from the node's main process, or buffer it during a state transfer. Raises PeerError if invalid."""
         handler = self._handlers.get(kind)
         if handler is None:
             raise PeerError(f"the control process sent an unexpected {kind.name} frame")
@@ -304,7 +313,7 @@ class RemoteLog:
             handler(body)
 
     def failed(self, error: LoggosError) -> None:
-        """Stop, and report that the mirrors can no longer be trusted."""
+        """Stop, and report the fatal error that has made this process's copies of the state machines unusable."""
         if isinstance(error, ConfigError):
             self._refused = str(error)
         self.stop()
@@ -340,7 +349,7 @@ class RemoteLog:
         self._mirrors.drop_pending_events()
 
     def _on_begin(self, body: bytes) -> None:
-        """Start a state transfer. Buffered batches are dropped because the state includes them; other frames are kept."""
+        """Start receiving a full copy of the state. Buffered log entries are dropped, because that copy includes them."""
         index, wall_ms, cluster_ms, level = unpack(POSITION, body)
         self._epoch += 1
         self._position = Index(index), self._check_level(Stamps(wall_ms, cluster_ms, level))
@@ -350,7 +359,7 @@ class RemoteLog:
         self._interrupt()
 
     def _check_level(self, stamps: Stamps) -> Stamps:
-        """Return the stamps. Raises ConfigError if this process does not support their feature level (safety rule 15)."""
+        """Return a log entry's header values unchanged. Raises ConfigError if their feature level is not supported here."""
         if stamps.level not in (NO_LEVEL, self._mirrors.stamps.level):
             check_level_known(stamps.level, self.levels, "the log of the control process")
             self._changed.set()
@@ -366,7 +375,7 @@ class RemoteLog:
         self.env.spawner.spawn(self._install_state(self._stream, self._sync_generation), "restore-state")
 
     async def _install_state(self, stream: _Stream, generation: int) -> None:
-        """Install the received state, yielding to the event loop every `state_turn_ms`."""
+        """Install the state that the node's main process has sent, yielding to the event loop at regular intervals."""
         clock = self.env.clock
         work = self._install_steps()
         turn_s = clock.monotonic()
@@ -380,7 +389,7 @@ class RemoteLog:
         await asyncio.sleep(0)
 
     def _install_steps(self) -> Iterator[None]:
-        """Build the state next to the current one, swap it in, and then process the buffered frames."""
+        """Build the received state next to the current one, swap it in, and then process the frames buffered meanwhile."""
         yield from self._mirrors.restore_steps(self._position, self._chunks)
         while self._backlog:
             kind, body = self._backlog.popleft()
@@ -409,7 +418,7 @@ class RemoteLog:
             self._notify_writable()
 
     def _own_callback(self, item: BatchItem) -> OutcomeCallback | None:
-        """Return the callback that waits for a command of this process, if it has one."""
+        """Mark this process's own command, which `item` reports, as no longer pending. Return its callback, if it has one."""
         outbox = self._outboxes.get(cast(Priority, item.priority))
         if outbox is None or not outbox.is_mine(self.node, outbox.epoch):
             raise PeerError(f"received an outcome at index {item.last} for a command that this process did not propose")
@@ -454,7 +463,7 @@ class RemoteLog:
     # --- barriers ------------------------------------------------------------------------------------------------------------
 
     def _on_barrier_done(self, body: bytes) -> None:
-        """Record the index that the control process had reached. The barrier passes once the mirrors have reached it too."""
+        """Handle the answer to a linearizable read request: the log index that this process must reach before it reads."""
         context, index = unpack(GRANT, body)
         self._barriers_in_flight.pop(context, None)
         self._barriers.granted(context, Slot(index))  # on -1 the callers retry at each tick until their deadline
@@ -465,7 +474,7 @@ class RemoteLog:
 
 
 class _Stream(asyncio.Protocol):
-    """One connection to the control process."""
+    """One local socket connection from this child process to its node's main process."""
 
     def __init__(self, owner: RemoteLog) -> None:
         self._owner = owner
@@ -480,7 +489,7 @@ class _Stream(asyncio.Protocol):
         self.attempt(lambda: self._reader.feed(data))
 
     def attempt(self, work: Callable[[], object]) -> bool:
-        """Run `work` and return True. On a protocol error or a diverged mirror, handle the error and return False."""
+        """Run `work` and return True. Return False after a protocol error, which aborts the connection, or a fatal error."""
         try:
             work()
         except PeerError as error:

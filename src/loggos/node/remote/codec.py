@@ -1,10 +1,13 @@
-"""The protocol between the control process and a process that subscribes to its log. This module does no I/O.
+"""The protocol between a node's main (control) process and a child process that subscribes to its log.
+
+The subscriber keeps copies (*mirrors*) of some state machines. A *barrier* asks for the index that a linearizable read must wait
+for, and *credit* is how many bytes of proposals may be pending. This module does no I/O.
 
 Frames have the format of the peer protocol (node/wire.py), with their own types. The subscriber sends:
 
     OPEN          JSON, first and only once: version, cluster, name, subscriptions, and the last index that it has seen
-    PROPOSE       epoch u32 (the number of BEGINs and INTERRUPTEDs received on this connection), priority u8, then runs
-                  (node/batch.py), whose origin and epoch are ignored
+    PROPOSE       epoch u32 (the number of BEGINs and INTERRUPTEDs received on this connection), priority u8, then commands
+                  with headers (node/batch.py), whose origin and epoch are ignored
     BARRIER       context u32
     SEND_TO_PEER  node u8, machine u8, then a message for the same service on that node
 
@@ -12,7 +15,7 @@ The control process sends, in log order:
 
     WELCOME       JSON: version, connection number, node, credit in bytes
     BEGIN         index i64, wall_ms i64, cluster_ms i64, level u8; the state of all mirrored machines at this index follows
-    CHUNK         machine u8, then a slice of its state; other frames may be interleaved, and take effect only after END
+    CHUNK         machine u8, then a piece of its state; other frames may be interleaved, and take effect only after END
     END           empty
     BATCH         wall_ms i64, cluster_ms i64, level u8, index i64, done u8, then items; without `done` the batch continues
       item        kind u8, owner u32 (the proposing connection, or 0), priority u8, machine u8, index i64 (of its last
@@ -49,7 +52,7 @@ GRANT: Final = struct.Struct(">Iq")
 
 
 class RemoteFrameType(IntEnum):
-    """The frame types that the module docstring describes."""
+    """The types of the frames between a node's main process and a child process that subscribes to its log."""
 
     OPEN = 1
     PROPOSE = 2
@@ -68,7 +71,7 @@ class RemoteFrameType(IntEnum):
 
 
 class ItemKind(IntEnum):
-    """What an item of a BATCH frame holds."""
+    """What a child process is sent about the log: an applied command, an event, or a command that missed its deadline."""
 
     COMMAND = 0
     EVENT = 1
@@ -76,7 +79,7 @@ class ItemKind(IntEnum):
 
 
 class Subscription(msgspec.Struct, frozen=True):
-    """A process's subscription to one state machine."""
+    """A child process's request to follow one state machine of the replicated log."""
 
     machine: int
     state: bool  # the process mirrors it, and needs a snapshot first
@@ -85,7 +88,7 @@ class Subscription(msgspec.Struct, frozen=True):
 
 
 class OpenRequest(msgspec.Struct, frozen=True):
-    """The body of OPEN: the subscriber's identity and its subscriptions."""
+    """A child process's first message to its node's main process: who it is, and which state machines it wants to follow."""
 
     protocol: int
     cluster: str = msgspec.field(name="cell")
@@ -95,7 +98,7 @@ class OpenRequest(msgspec.Struct, frozen=True):
 
 
 class Welcome(msgspec.Struct, frozen=True):
-    """The body of WELCOME."""
+    """The main process's reply to a child's subscription: the connection's number, and how many bytes it may have pending."""
 
     protocol: int
     connection: int  # from 1
@@ -104,17 +107,17 @@ class Welcome(msgspec.Struct, frozen=True):
 
 
 class OutcomeCodec(Protocol):
-    """Encodes one state machine's outcomes for other processes. Each service supplies its own."""
+    """Serialises the results of one state machine's commands, for sending to child processes. Each service supplies its own."""
 
     def encode(self, outcome: Any, replies: bool) -> bytes:
-        """Encode an outcome's codes and what listeners use. Without `replies`, omit the replies, as if no client were waiting."""
+        """Serialise a command's result. The replies for its client are included only if `replies` is True."""
 
     def decode(self, data: bytes) -> Any:
-        """Decode an outcome that `encode` produced."""
+        """Deserialise a command's result that `encode` produced."""
 
 
 class BatchItem(NamedTuple):
-    """One applied command, expired command or event."""
+    """One element of the log as a child process receives it: an applied command, an event, or a command past its deadline."""
 
     kind: int
     owner: int
@@ -127,7 +130,7 @@ class BatchItem(NamedTuple):
 
 
 class AppliedBatch(NamedTuple):
-    """A decoded BATCH frame. Unless `is_done`, the batch continues in the next frame."""
+    """The part of an applied log entry that one frame carries to a child process. Unless `is_done`, more frames follow."""
 
     stamps: Stamps
     applied: Index  # the log's index after these items
@@ -139,7 +142,7 @@ S = TypeVar("S", OpenRequest, Welcome)
 
 
 def decode_greeting(body: bytes, kind: type[S]) -> S:
-    """Decode the body of OPEN or WELCOME. Raises PeerError if it is malformed or has another protocol version."""
+    """Decode the JSON of either side's first message. Raises PeerError if it is malformed or has another protocol version."""
     try:
         greeting = msgspec.json.decode(body, type=kind)
     except msgspec.MsgspecError as error:
@@ -152,18 +155,18 @@ def decode_greeting(body: bytes, kind: type[S]) -> S:
 
 
 def encode_item(item: BatchItem) -> list[Buffer]:
-    """Return the buffers of one item of a BATCH frame."""
+    """Encode one applied command or event for a child process, as buffers to be written in order."""
     head = ITEM_HEAD.pack(*item[:6], len(item.command), len(item.outcome))
     return [head, item.command, item.outcome]
 
 
 def encode_batch_head(stamps: Stamps, index: Index, is_done: bool) -> bytes:
-    """Return the header of a BATCH frame."""
+    """Encode the header of a frame of applied commands: timestamps, feature level, log index, and whether the entry ends."""
     return BATCH_HEAD.pack(*stamps, index, is_done)
 
 
 def decode_batch(body: bytes) -> AppliedBatch:
-    """Decode a BATCH frame. Raises PeerError if it is truncated."""
+    """Decode a frame of applied commands and events. Raises PeerError if it is truncated."""
     wall_ms, cluster_ms, level, index, done = unpack(BATCH_HEAD, body)
     return AppliedBatch(Stamps(wall_ms, cluster_ms, level), Index(index), bool(done), list(_items(body, BATCH_HEAD.size)))
 

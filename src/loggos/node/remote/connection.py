@@ -1,4 +1,4 @@
-"""The control process's side of one subscriber connection: its socket, its outstanding proposals and its frames (codec.py).
+"""The main process's end of the connection to one child process (the *subscriber*) that follows the log: see codec.py.
 
 A protocol violation closes only that connection, after a REFUSED frame with the reason.
 """
@@ -39,7 +39,7 @@ RemoteCommand = tuple[int, int, bytes]  # state machine id, deadline (0 for none
 
 
 class RemoteProposal(NamedTuple):
-    """A command that a subscriber has proposed. It is void once the connection's epoch has advanced."""
+    """A command that a child process has proposed through the node's main process and that is not applied yet."""
 
     connection: RemoteConnection
     epoch: int
@@ -48,7 +48,7 @@ class RemoteProposal(NamedTuple):
 
     @property
     def is_live(self) -> bool:
-        """Whether the subscriber is still waiting for the outcome."""
+        """Whether the child process that proposed the command is still connected and waiting for its outcome."""
         return not self.connection.closed and self.connection.epoch == self.epoch
 
 
@@ -71,7 +71,7 @@ class ConnectionOwner(Protocol):
 
 
 class RemoteConnection(asyncio.Protocol):
-    """The connection of one subscriber process."""
+    """The main process's end of the local socket to one child process that follows the replicated log."""
 
     opened: OpenRequest  # its first frame
 
@@ -98,16 +98,16 @@ class RemoteConnection(asyncio.Protocol):
         }
 
     def mirrors(self, machine: int) -> bool:
-        """Return whether the subscriber mirrors this state machine."""
+        """Return whether the child process keeps its own copy of this state machine, and so needs all its commands."""
         return machine in self.mirrored
 
     def record_proposal(self, machine: int, priority: Priority, size: int) -> None:
-        """Charge a proposal to the subscriber's credit."""
+        """Count a proposal of `size` bytes against the child process's limit on pending proposals."""
         self.outstanding_bytes[priority] += size
         self.outstanding[machine] = self.outstanding.get(machine, 0) + 1
 
     def record_outcome(self, machine: int, priority: Priority, size: int) -> None:
-        """Return a finished proposal's bytes to the subscriber's credit."""
+        """Stop counting a finished proposal of `size` bytes against the child process's limit on pending proposals."""
         self.outstanding_bytes[priority] -= size
         self.outstanding[machine] -= 1
 
@@ -143,7 +143,7 @@ class RemoteConnection(asyncio.Protocol):
     # --- sending ----------------------------------------------------------------------------------------------------------------
 
     def post(self, buffers: Iterable[Buffer]) -> None:
-        """Queue buffers for the end of this event loop iteration. A subscriber with too much unsent data is disconnected."""
+        """Queue buffers for the end of this event loop iteration. A child process with too much unread data is disconnected."""
         if self.closed or self._transport is None:
             return
         if not self._outgoing:
@@ -162,7 +162,7 @@ class RemoteConnection(asyncio.Protocol):
         self._outgoing_bytes = 0
 
     def is_full(self) -> bool:
-        """Return whether so much is queued that a snapshot transfer should `drain` first."""
+        """Return whether so much output is queued that a state transfer should wait for the socket before it adds more."""
         return self._outgoing_bytes >= _WRITE_HIGH_BYTES // 2
 
     async def drain(self) -> bool:
@@ -202,7 +202,7 @@ class RemoteConnection(asyncio.Protocol):
         self._server.closed(self)
 
     def interrupt(self) -> None:
-        """Advance the epoch, which voids all outstanding proposals and restores the credit."""
+        """Give up on all pending proposals of this child process, so that their outcomes are not reported to it."""
         self.epoch += 1
         self.outstanding_bytes = dict.fromkeys(Priority, 0)
         self.outstanding.clear()
@@ -240,7 +240,7 @@ class RemoteConnection(asyncio.Protocol):
         server.log("subscriber connected", connection=self.number, process=opened.name[:100], machines=[*self.machines])
 
     def _check(self, subscription: Subscription) -> None:
-        """Raise PeerError unless this node serves the state machine and the subscriber's mirror consumes the same events."""
+        """Raise PeerError unless this node serves the requested state machine, and both sides agree on the events it consumes."""
         event_signatures = self._server.event_signatures.get(subscription.machine)
         if event_signatures is None:
             raise PeerError(f"this node does not serve state machine {subscription.machine}: run the same Loggos version")

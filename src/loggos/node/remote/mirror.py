@@ -1,7 +1,7 @@
-"""A mirror: a process's own copy of a state machine, kept current from the log.
+"""A mirror: a child process's own copy of a state machine, kept current from the replicated log.
 
-`StateMachineMirror` runs the same state machine again, so a service can read it as it would in the control process. If its result
-differs from the control process's, it raises InternalError (safety rule 18).
+`StateMachineMirror` runs the same state machine again, so a service can read it as it would in the node's main process. If a
+result differs from that of the main process, it raises InternalError (safety rule 18).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from loggos.node.remote.codec import OutcomeCodec, Subscription
 
 
 class StateMirror(Protocol):
-    """The state that `RemoteLog` updates before it notifies its listeners."""
+    """The interface of a child process's own copy of a state machine, which is updated from the replicated log."""
 
     @property
     def level(self) -> int:
@@ -30,24 +30,24 @@ class StateMirror(Protocol):
 
     @property
     def event_signatures(self) -> tuple[str, ...]:
-        """The signatures of the events that the state machine consumes (base/events.py)."""
+        """The names and field types of the events that the state machine consumes, for checking that both processes agree."""
         ...
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
-        """Build the state from a snapshot, in steps, and return a function that makes it the current state."""
+        """Build a state from a snapshot's chunks, yielding between short steps. Return a function that makes it current."""
         ...
 
     def apply(self, first: Index, stamps: Stamps, command: bytes, outcome: Any) -> None:
-        """Apply a command that had `outcome` in the control process. Its operations take the indices from `first` on."""
+        """Apply a command that had `outcome` in the node's main process. Its operations have the log indices from `first` on."""
         ...
 
     def handle_event(self, index: Index, stamps: Stamps, event: bytes) -> Event:
-        """Decode and apply an event that the state machine consumed in the control process, and return it."""
+        """Decode an event that another state machine has emitted, apply it to this copy of the state, and return it."""
         ...
 
 
 class StateMachineMirror:
-    """A `StateMirror` that applies every command to its own instance of the state machine."""
+    """A child process's copy of a state machine, kept current by applying every command of the log to it again."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
@@ -56,15 +56,18 @@ class StateMachineMirror:
         self._decode = decoder(getattr(machine, "CONSUMES", ()))
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
+        """Build a state from a snapshot's chunks, yielding between short steps. Return a function that makes it current."""
         return self.machine.restore_steps(chunks)
 
     def apply(self, first: Index, stamps: Stamps, command: bytes, outcome: Any) -> None:
+        """Apply a command to the copy. Raises InternalError if the result differs from `outcome`, that of the main process."""
         local = self.machine.apply(first, stamps, command, False)
         if list(local.codes) != list(outcome.codes):
             where = f"state machine {self.machine.ID} at index {first}"
             raise InternalError(f"this process's mirror of {where} differs from the control process: restart this process")
 
     def handle_event(self, index: Index, stamps: Stamps, event: bytes) -> Event:
+        """Decode, apply and return an event from another state machine. Raises InternalError if it cannot be decoded."""
         consumer: Any = self.machine
         try:
             decoded = self._decode(event)
@@ -76,10 +79,10 @@ class StateMachineMirror:
 
 
 class FollowedMachine(NamedTuple):
-    """How a process subscribes to one state machine.
+    """How a child process subscribes to one state machine of the replicated log.
 
-    With a `mirror`, it sees every command; with None, only its own. With `replies`, the outcomes of its own commands include the
-    replies for clients.
+    With a `mirror` (a local copy of the state), the process sees every command; with None, only its own. With `replies`, the
+    outcomes of its own commands include the replies for clients.
     """
 
     codec: OutcomeCodec
@@ -92,6 +95,6 @@ class FollowedMachine(NamedTuple):
         return self.mirror.level if self.mirror is not None else OLDEST_LEVEL
 
     def subscription(self, machine: int) -> Subscription:
-        """Return the subscription as it is sent in OPEN."""
+        """Return the request that the child process sends in order to follow the state machine with id `machine`."""
         event_signatures = self.mirror.event_signatures if self.mirror is not None else ()
         return Subscription(machine, self.mirror is not None, self.replies, event_signatures)

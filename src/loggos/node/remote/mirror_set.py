@@ -1,4 +1,4 @@
-"""The mirrors of one process, which are all at the same index, and their listeners.
+"""A child process's copies (*mirrors*) of state machines, which are all at the same log index, and their listeners.
 
 A listener is notified of a command once its mirror has applied it, and of an event once all mirrors have reached that index.
 client.py handles the transport.
@@ -49,7 +49,7 @@ class ChunkBuffer:
 
 
 class MirrorSet:
-    """The mirrors of one process. `machines` describes each subscription, by state machine id."""
+    """A child process's copies of state machines, and their listeners. `machines` has each subscription by state machine id."""
 
     def __init__(self, machines: Mapping[int, FollowedMachine]) -> None:
         self.machines = dict(machines)
@@ -64,7 +64,7 @@ class MirrorSet:
         self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
 
     def restore_steps(self, position: tuple[Index, Stamps], chunks: Mapping[int, ChunkBuffer]) -> Iterator[None]:
-        """Build the state from the chunks, in steps and next to the current one. Then swap it in and notify the listeners."""
+        """Build a second state from snapshot chunks, in short steps. Then swap it in and notify the listeners."""
         replacements = []
         for machine, followed in self.machines.items():
             if followed.mirror is not None:
@@ -76,15 +76,15 @@ class MirrorSet:
             listener.restored()
 
     def drop_pending_events(self) -> None:
-        """Drop the unreported events, because the state is about to be replaced by one that includes them."""
+        """Drop the events that the listeners have not been notified of, because a snapshot is about to replace the state."""
         self._pending_events = []
 
     # --- the log -------------------------------------------------------------------------------------------------------------
 
     def apply_item(self, item: BatchItem, is_own: bool) -> Any:
-        """Apply the next item from the control process. Return its outcome, or None if it is an event.
+        """Apply the next command or event from the node's main process, and return the command's outcome, or None for an event.
 
-        `is_own` is True if this process proposed it.
+        `is_own` is True if this process proposed the command.
         """
         if self._pending_events and self._pending_events[0][1] != item.last:
             self._notify_events()
@@ -97,7 +97,7 @@ class MirrorSet:
         return None
 
     def done(self, index: Index) -> None:
-        """Finish a batch that ends at `index`, and notify the listeners."""
+        """Finish applying a log entry whose last operation has `index`, and notify the listeners."""
         self._notify_events()
         self.index = index
         for listener in self.listeners.values():

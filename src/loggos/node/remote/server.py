@@ -1,4 +1,6 @@
-"""The control process's side of the `Log` interface over a local socket, through which child processes propose and subscribe.
+"""Serves the replicated log from a node's main (control) process to its child processes, over a local socket.
+
+A child is a *subscriber*: it proposes commands, and keeps copies (*mirrors*) of some state machines.
 
 One relay per state machine listens to the log. Each subscriber first gets the state of its mirrored state machines at one index,
 and then everything that the relays receive, in log order.
@@ -54,7 +56,7 @@ from loggos.node.wire import frame
 
 
 class _Relay:
-    """The `LogListener` that relays one state machine to the subscribers.
+    """Listens to one state machine, and relays its applied commands and events to the subscribed child processes.
 
     Callbacks that are the same for all state machines are passed on only by the relay that `is_primary`.
     """
@@ -69,7 +71,7 @@ class _Relay:
         return any(connection.mirrors(self._machine) for connection in self._server.subscribers.values())
 
     def _finish_proposal(self) -> RemoteProposal | None:
-        """Return the live proposal behind the local command that is being applied, if any, and release its credit."""
+        """If a child process awaits the command that is being applied, stop counting it as pending and return its proposal."""
         proposed = self._server.replica.outbox.proposer
         if not isinstance(proposed, RemoteProposal) or not proposed.is_live:
             return None
@@ -92,7 +94,7 @@ class _Relay:
         return any(self._machine in connection.machines for connection in self._server.subscribers.values())
 
     def needs_every_command(self) -> bool:
-        """Return whether a subscriber mirrors the state machine, or waits for the outcome of its own command."""
+        """Return whether a child process keeps a copy of the state machine, or waits for the outcome of its own command."""
         machine = self._machine
         for connection in self._server.subscribers.values():  # called for every write, so it avoids a generator
             if machine in connection.mirrored or connection.outstanding.get(machine):
@@ -100,7 +102,7 @@ class _Relay:
         return False
 
     def applied_fast(self, index: Index, result: object) -> None:
-        """Do nothing: the command came from another service of this node, so no subscriber waits for it."""
+        """Ignore a command that took the fast path: it came from the main process itself, so no child process waits for it."""
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
         proposed = self._applying
@@ -138,19 +140,19 @@ class _Relay:
             self._server.restored()
 
     def on_discarded(self) -> None:
-        """Do nothing: the subscribers keep their mirrors until the next state arrives."""
+        """Do nothing when this node frees its state for a snapshot: child processes keep their copies until they get the next."""
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        """Pass a message on to the subscribers that mirror the state machine. The others would be woken for nothing."""
+        """Pass a message from another node's service on to the child processes that keep a copy of this state machine."""
         for connection in list(self._server.subscribers.values()):
             if connection.mirrors(self._machine):
                 connection.post(frame(RemoteFrameType.PEER_MESSAGE, bytes((self._machine, sender)), message))
 
 
 class LogServer:
-    """Serves the log of `machines` to this node's child processes. `codecs` encodes the outcomes of each state machine.
+    """Serves the replicated log of the state machines `machines` to this node's child processes, over a local socket.
 
-    Create it while the services are being attached, before the replica starts, then `await start(path)`.
+    `codecs` serialise each state machine's results. Create it before the log replica starts, then `await start(path)`.
     """
 
     state_turn_ms = REMOTE_STATE_TURN_MS
@@ -199,12 +201,12 @@ class LogServer:
             self.event_signatures[machine] = signatures(getattr(replica.registry.machines[machine], "CONSUMES", ()))
 
     async def start(self, path: str) -> None:
-        """Listen at `path`. Raises OSError if another process listens there, or if the path is too long."""
+        """Listen on the Unix socket `path`. Raises OSError if another process listens there, or if the path is too long."""
         self._server = await self.env.network.listen_local(path, self._accept)
         self.env.spawner.spawn(self._keep_syncing(), "serve-state")
 
     def stop(self) -> None:
-        """Stop listening and disconnect all subscribers."""
+        """Stop listening, and disconnect all child processes."""
         if self._server is not None:
             self._server.close()
         for connection in list(self._connections):
@@ -230,7 +232,10 @@ class LogServer:
     # --- to the subscribers -----------------------------------------------------------------------------------------------------
 
     def add(self, item: BatchItem, own: BatchItem | None = None) -> None:
-        """Add an item of the batch that is being applied. Its proposer receives `own` instead, if that is given."""
+        """Queue an applied command or event for the child processes.
+
+        The child that proposed the command receives `own` instead, if that is given: the same item with its client's replies.
+        """
         if own is not None:
             self._own.setdefault(own.owner, {})[len(self._items)] = encode_item(own)
         buffers = encode_item(item)
@@ -268,7 +273,10 @@ class LogServer:
             connection.post(buffers)
 
     def batch_done(self) -> None:
-        """Send the finished batch, or schedule a progress update if it is empty. Then retry the held proposals."""
+        """Send a fully applied log entry to the child processes, and retry the proposals that were held back by overload.
+
+        If the entry concerns none of them, they only get a rate-limited update of the log index.
+        """
         if self._items or self._is_batch_open or self._sent_level != self.replica.level:
             self._emit(is_done=True)
         elif self.subscribers:
@@ -280,7 +288,7 @@ class LogServer:
             self._sync_requested.set()  # a subscriber may be waiting for this index
 
     def send_progress(self) -> None:
-        """Bring every subscriber up to this node's index. Must not be called while a batch is being applied."""
+        """Send this node's current log index to the child processes if they lack it. Do not call this while applying an entry."""
         if self._has_unsent_progress and self.replica.registry.has_state:
             self._emit(is_done=True)
 
@@ -291,7 +299,7 @@ class LogServer:
             self._progress_alarm.within(REMOTE_PROGRESS_MS)
 
     def leader_changed(self, is_self: bool) -> None:
-        """Send the leader to all subscribers, and interrupt their proposals if this node has stopped leading."""
+        """Report the current leader to all child processes, and give up on their proposals if this node has stopped leading."""
         self.send_progress()
         for connection in list(self.subscribers.values()):
             connection.post(self._leader_frame())
@@ -300,7 +308,7 @@ class LogServer:
         self._was_leader = is_self
 
     def interrupt_proposals(self) -> None:
-        """Interrupt the proposals of all subscribers. Those that are already in the log may still be applied.
+        """Notify all child processes that the outcome of their pending proposals is unknown, and drop those not yet submitted.
 
         Decisions made while this node led must not reach another leader, even if they are still in transit (safety rule 13).
         """
@@ -311,7 +319,7 @@ class LogServer:
             connection.post(frame(RemoteFrameType.INTERRUPTED))
 
     def restored(self) -> None:
-        """Send the state to every subscriber again, because a snapshot has replaced it."""
+        """Send the whole state to every child process again, because a peer's snapshot has replaced it."""
         self._has_unsent_progress = False
         for connection in list(self.subscribers.values()):
             self.sync(connection)
@@ -323,9 +331,9 @@ class LogServer:
     # --- from the subscribers ---------------------------------------------------------------------------------------------------
 
     def propose(self, proposed: RemoteProposal, command: RemoteCommand) -> None:
-        """Propose a subscriber's command, or hold it while the log is overloaded.
+        """Propose a child process's command, or queue it while the log is overloaded.
 
-        Raises NotReadyError if its feature level is not active.
+        Raises NotReadyError if the feature level that it needs is not active.
         """
         proposed.connection.record_proposal(command[0], proposed.priority, proposed.size)
         if self.held[proposed.priority] or not self._try_propose(proposed, command):
@@ -347,14 +355,14 @@ class LogServer:
     # --- state transfer ---------------------------------------------------------------------------------------------------------
 
     def sync(self, connection: RemoteConnection) -> None:
-        """Queue a connection for a state transfer. It receives nothing from the log until the transfer begins."""
+        """Queue a child process for a transfer of the whole state. It receives nothing from the log until the transfer begins."""
         self.subscribers.pop(connection.number, None)
         if connection not in self._sync_queue:
             self._sync_queue.append(connection)
         self._sync_requested.set()
 
     async def _keep_syncing(self) -> None:
-        """Run the state transfers one at a time, because a state machine allows only one snapshot walk at once."""
+        """Send the whole state to the queued child processes one at a time, because only one snapshot can be in progress."""
         while True:
             await self._sync_requested.wait()
             self._sync_requested.clear()
@@ -364,7 +372,10 @@ class LogServer:
                     self.sync(connection)
 
     def _next_to_sync(self) -> RemoteConnection | None:
-        """Return the first queued connection that is not ahead of this node, or None. While this node has no state, None."""
+        """Dequeue and return the next child connection to be sent the state, or None if there is none.
+
+        A child whose log index is ahead of this node's must wait, and all must wait while this node is installing a snapshot.
+        """
         registry = self.replica.registry
         for connection in self._sync_queue if registry.has_state else ():
             if connection.closed or connection.opened.seen <= registry.index:
@@ -373,9 +384,9 @@ class LogServer:
         return None
 
     async def _send_state(self, connection: RemoteConnection) -> bool:
-        """Send the state, yielding to the event loop every `state_turn_ms`. From BEGIN on, the connection receives the log.
+        """Send the whole state to a child process in chunks, and subscribe it to the log from that point on.
 
-        Return False if the walk was aborted and the transfer must be repeated.
+        Return False if another snapshot or a restore aborted the transfer, which must then be repeated.
         """
         registry = self.replica.registry
         clock = self.env.clock

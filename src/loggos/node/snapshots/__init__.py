@@ -5,6 +5,6 @@
 - `receiver` stores a peer's snapshot and installs it as this node's state.
 - `manager` holds those three for the replica, and `meta` defines the consensus state that a snapshot stores.
 
-The chunks of a snapshot come from the registry. A transfer is BEGIN, then CHUNKs with at most SNAPSHOT_CHUNKS_AHEAD
+The chunks of a snapshot are serialised state. A transfer is BEGIN, then CHUNKs with at most SNAPSHOT_CHUNKS_AHEAD
 unacknowledged, then END; the last ACK confirms the installation. A broken transfer leaves no file behind.
 """

@@ -1,6 +1,6 @@
 """Takes snapshots when the journal has grown, when the disk is nearly full, and on request.
 
-The first chunk fixes the state, together with the consensus state at the same slot. The rest is written while the log continues.
+A snapshot captures the state machines and the consensus state at one log slot, and is written in chunks while the log continues.
 Afterwards the journal is truncated up to the oldest snapshot that is kept.
 """
 
@@ -37,9 +37,9 @@ class SnapshotCreator:
         self._stopped = False
 
     def resume(self, journal_bytes: int, snapshot_bytes: int) -> None:
-        """Account for the journal after the newest snapshot, and for that snapshot's size, as found at startup.
+        """At startup, count the `journal_bytes` written since the newest snapshot towards the threshold for the next one.
 
-        Otherwise a node that restarts often would never take a snapshot.
+        Otherwise a node that restarts often would never take a snapshot. `snapshot_bytes` is the size of the newest one.
         """
         self._bytes_at_snapshot -= journal_bytes
         self._last_bytes = snapshot_bytes
@@ -53,11 +53,11 @@ class SnapshotCreator:
         return self._due_share * max(self._every_bytes, self._last_bytes)
 
     def _draw_share(self) -> float:
-        """Return a random factor from 0.5 to 1."""
+        """Return a random factor from 0.5 to 1 for the snapshot threshold, so that nodes do not take snapshots together."""
         return 1 - self._replica.env.entropy.below(SNAPSHOT_JITTER_STEPS) / (2 * SNAPSHOT_JITTER_STEPS)
 
     def request(self) -> None:
-        """Request a snapshot of the current or a later state. It starts at the next tick at which none is in progress."""
+        """Request a snapshot, however little was written. It starts at the next timer tick at which none is in progress."""
         self._is_wanted = True
 
     def reclaim_space(self) -> None:
@@ -95,7 +95,7 @@ class SnapshotCreator:
             self._task = None
 
     def make_meta(self) -> SnapshotMeta:
-        """Return the metadata for a snapshot at the applied slot."""
+        """Return the log position and the membership to store with a snapshot of the current state."""
         state = self._replica.engine.applied_state()
         registry = self._replica.registry
         return make_meta(registry.slot, registry.index, state.origin_applied, state.membership)

@@ -23,7 +23,7 @@ class SnapshotManager:
         return SnapshotReceiver(replica, store)
 
     def tick(self) -> None:
-        """Run the timers of all three components."""
+        """Run the timers of the snapshot creator, sender and receiver."""
         self.creator.tick()
         self.sender.tick()
         self.receiver.tick()

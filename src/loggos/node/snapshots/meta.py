@@ -24,7 +24,7 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
         return msgspec.json.encode(self)
 
     def decode_membership(self) -> Membership:
-        """Return the decoded membership."""
+        """Return the cluster's voters and learners at the snapshot."""
         return decode_membership(base64.b64decode(self.membership))
 
 

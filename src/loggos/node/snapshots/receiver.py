@@ -26,17 +26,17 @@ from loggos.storage.snapshots import SnapshotStore, SnapshotWriter
 
 
 class ReceiverOwner(ReplicaContext, Protocol):
-    """What the receiver needs from its replica."""
+    """The parts of a node's log replica that are needed to receive and install a peer's snapshot."""
 
     tail: LogTail
     leader_tracker: LeaderTracker
 
     @property
     def leader(self) -> NodeId:
-        """The leader that accepts proposals, or 0."""
+        """The id of the leader that accepts proposals, or 0 if there is none."""
 
     def log_level_change(self) -> bool:
-        """Log the feature level if it has changed."""
+        """Write a log line if the cluster's feature level has changed, and return whether it has."""
 
 
 class IncomingSnapshot:
@@ -85,7 +85,7 @@ class SnapshotReceiver:
     # --- frames --------------------------------------------------------------------------------------------------------------
 
     def on_begin(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        """Start receiving a snapshot. Reject it if it would not advance this node, or if another transfer takes precedence."""
+        """Start receiving a peer's snapshot. Reject it if it is not ahead of this node, or if another transfer has priority."""
         (slot,) = SLOT.unpack_from(body)
         if decode_meta(body[SLOT.size :]).slot != slot:
             raise PeerError(f"the snapshot at slot {slot} has the metadata of another slot")
@@ -113,7 +113,7 @@ class SnapshotReceiver:
         return not incoming.is_complete and now - incoming.last_chunk_s > bound_ms / 1000
 
     def on_chunk(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        """Queue a chunk for writing. A chunk out of sequence, or far beyond the window, aborts the transfer."""
+        """Queue a snapshot chunk for writing. Abort the transfer if the chunk is out of sequence, or if too many are queued."""
         incoming = self.incoming
         slot, number = CHUNK.unpack_from(body)
         if incoming is None or incoming.sender != node or incoming.slot != slot:
@@ -127,7 +127,7 @@ class SnapshotReceiver:
         incoming.queue.put_nowait(body[CHUNK.size :])
 
     def on_end(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        """Finish the transfer, or abort it if chunks are missing."""
+        """Handle the end of a snapshot transfer: install the snapshot, or abort if chunks are missing."""
         incoming = self.incoming
         slot, count = CHUNK.unpack_from(body)
         if incoming is not None and incoming.sender == node and incoming.slot == slot:
@@ -187,7 +187,7 @@ class SnapshotReceiver:
     # --- installing -------------------------------------------------------------------------------------------------------------
 
     async def _install(self, incoming: IncomingSnapshot) -> None:
-        """Install the newest stored snapshot, unless the log has already passed it. Its sender retains the later entries."""
+        """Replace the state with the newest stored snapshot, unless this node has meanwhile applied the log beyond it."""
         reader = await self._store.latest()
         if reader is None:
             return
@@ -213,10 +213,10 @@ class SnapshotReceiver:
         replica.schedule()
 
     def _make_pause(self, incoming: IncomingSnapshot) -> Callable[[], Awaitable[None]]:
-        """Return the function to await between restore steps.
+        """Return the coroutine function to await between the steps of installing a snapshot.
 
-        It keeps the engine from fetching what the snapshot covers, and sends periodic acknowledgements so that the sender keeps
-        retaining the later entries.
+        It keeps consensus from fetching the entries that the snapshot covers, and sends periodic acknowledgements so that the
+        sender keeps the later entries in memory.
         """
         acknowledged_s = self._now()
 

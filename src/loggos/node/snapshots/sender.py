@@ -1,7 +1,8 @@
-"""Sends snapshots to peers that lag behind the log in memory.
+"""Sends snapshots to peers that need entries which are not in this node's memory any more.
 
-A snapshot is useful only together with the entries after it. So those are pinned in `LogTail` from before the snapshot is taken
-until the receiver has caught up or stalls. Otherwise the receiver could find the entries gone and need another snapshot, forever.
+A snapshot is useful only together with the entries after it. So those are *pinned* in memory (log_tail.py) from before the
+snapshot is taken until the receiver has caught up or stalls. Otherwise the receiver could find the entries gone and need another
+snapshot, forever.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 
 
 class SenderOwner(ReplicaContext, Protocol):
-    """What the sender needs from its replica."""
+    """The parts of a node's log replica that are needed to send snapshots, including its record of the entries in memory."""
 
     tail: LogTail
 
@@ -66,7 +67,7 @@ class SnapshotSender:
             self._replica.env.spawner.spawn(self._send(node, self._transfers[node]), f"send-snapshot-{node}")
 
     def tick(self) -> None:
-        """Unpin the log for the peers that have caught up or stalled."""
+        """Stop keeping log entries in memory for the peers that have caught up after their snapshot, or have stalled."""
         if self._catching_up:
             self._unpin_caught_up(self._now())
 
@@ -82,7 +83,7 @@ class SnapshotSender:
         self._stopped = True
 
     def on_ack(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        """Record the receiver's progress, or its rejection."""
+        """Record how many snapshot chunks a peer has stored, or that it has rejected the snapshot."""
         transfer = self._transfers.get(node)
         slot, taken = CHUNK.unpack_from(body)
         if transfer is None or slot != transfer.slot:
@@ -119,9 +120,9 @@ class SnapshotSender:
                 self._replica.schedule()
 
     async def _usable_snapshot(self, node: NodeId) -> SnapshotReader | None:
-        """Return a snapshot that connects to the log in memory, taking one if necessary, and pin the log after it for `node`.
+        """Return a snapshot whose following log entries are all in memory, taking one if necessary, and keep those for `node`.
 
-        Return None if the disk is full, or if more was written meanwhile than may be pinned.
+        Return None if the disk is full, or if more was written meanwhile than may be kept in memory.
         """
         self._pin_log(node)
         for tries in range(SNAPSHOT_TRIES_MAX + 1):
@@ -168,11 +169,11 @@ class SnapshotSender:
     # --- pinning the log --------------------------------------------------------------------------------------------------------
 
     def _pin_log(self, node: NodeId) -> None:
-        """Pin all entries that are in memory, before a snapshot is taken."""
+        """Keep all log entries that are in memory from being compacted, while a snapshot for `node` is found or taken."""
         self._replica.tail.pin(node, Slot(self._replica.engine.status().first - 1))
 
     def _unpin_caught_up(self, now: float) -> None:
-        """Unpin the log for each peer that is close to its end, or has made no progress for LOG_PIN_IDLE_MS."""
+        """Stop keeping log entries in memory for each peer that has nearly caught up, or has made no progress for a while."""
         tail = self._replica.tail
         for node, peer in list(self._catching_up.items()):
             chosen = self._replica.engine.peer_chosen(node)
