@@ -10,7 +10,7 @@
     simulation/   a simulated server farm that runs the same policies, checked against published theory
     types.py      endpoints, load reports and the `Policy` interface
 
-Must not know: the log, other services.
+This package must not depend on the replicated log or on other services.
 """
 
 from __future__ import annotations

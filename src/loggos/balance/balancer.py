@@ -1,6 +1,6 @@
 """`Balancer`: endpoints, filters, a policy and guards combined in one object that does no I/O.
 
-For each request, the owner does this:
+For each request, the caller does this:
 
 1. It calls `may_send`, which returns a SendRejection if the request is over the concurrency limit or too late.
 2. It calls `choose` and then `started`. It probes the endpoints in `probes_wanted`, and passes the replies to `probed`.
@@ -8,12 +8,12 @@ For each request, the owner does this:
 4. After a failure it calls `may_retry`, and repeats from step 2 with the tried endpoints as `avoid` and `is_repeat=True`. Hedging
    works the same way, with `may_hedge` after `hedge_delay_s`.
 
-The filters apply in this order: health and outlier ejection under the panic threshold, circuit breakers, slow start, zones. They
-are evaluated only when something changed or is due. In between, a pick costs one comparison and the policy.
+The filters apply in this order: health and outlier ejection (both ignored if too few endpoints would remain), circuit breakers,
+slow start, zones. Their result is cached until something changes or a timer expires, so most requests pay only for the policy.
 
 A balancer is not thread-safe. Times are seconds of one monotonic clock.
 
-Must not know: event loops, sockets, requests.
+This module must not depend on event loops, sockets or requests.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ class SendRejection(Enum):
 
 
 class Balancer:
-    """Makes the decisions for one client of one service. Filters and guards that are not given are disabled."""
+    """Decides for one client which endpoint gets each request, and whether to send, retry or hedge it.
+
+    It does no I/O. Optional features, such as circuit breakers or a retry budget, are disabled unless they are passed in.
+    """
 
     def __init__(
         self,
@@ -111,7 +114,7 @@ class Balancer:
 
     @property
     def panicking(self) -> bool:
-        """Whether health was ignored at the last evaluation because too few endpoints were healthy."""
+        """Whether so few endpoints were healthy at the last pick that all are used regardless of health (Envoy's panic mode)."""
         return self._panic.panicking
 
     @property
@@ -141,7 +144,10 @@ class Balancer:
         return self._policy.pick(now_s, others, key) or chosen
 
     def started(self, name: str, now_s: float, *, is_repeat: bool = False) -> None:
-        """Record that a request was sent. `is_repeat` marks a retry or a hedge, which does not add to the budgets."""
+        """Record that a request was sent to the endpoint `name`.
+
+        `is_repeat` marks a retry or a hedged request, which does not increase the retry and hedging budgets.
+        """
         self._in_flight += 1
         self._policy.started(name, now_s)
         if self._filters.started(name, now_s):
@@ -168,17 +174,20 @@ class Balancer:
             self._latencies.add(latency_s)
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
-        """Return the names of the endpoints to probe. Call it once after each `choose`."""
+        """Return the names of the endpoints that the policy wants asked for their load. Call it once after each `choose`."""
         return self._policy.probes_wanted(now_s)
 
     def probed(self, name: str, now_s: float, report: Report) -> None:
-        """Record the reply to a probe."""
+        """Record the load `report` that the endpoint `name` returned when it was asked for its load."""
         self._policy.probed(name, now_s, report)
 
     # --- retries and hedging ----------------------------------------------------------------------------------------------------
 
     def may_retry(self, now_s: float, deadline: Deadline | None = None) -> bool:
-        """Take one retry from the budget, and return whether that succeeded. Without a budget there are no retries."""
+        """Return whether a failed request may be retried, and if so charge the retry budget.
+
+        The deadline and the concurrency limit must allow it too. Without a retry budget there are no retries.
+        """
         return self._retries is not None and self.may_send(now_s, deadline) is None and self._retries.take(now_s)
 
     def hedge_delay_s(self) -> float | None:
@@ -186,7 +195,7 @@ class Balancer:
         return None if self._hedging is None else self._hedging.delay_s()
 
     def may_hedge(self, now_s: float, deadline: Deadline | None = None) -> bool:
-        """Take one hedged request from the budget, and return whether that succeeded."""
+        """Return whether a second copy of a slow request may be sent, and if so charge the hedging budget."""
         return self._hedging is not None and self.may_send(now_s, deadline) is None and self._hedging.take(now_s)
 
     def _candidates(self, now_s: float) -> tuple[Endpoint, ...]:

@@ -42,7 +42,7 @@ class Endpoint:
 
 
 class Report(NamedTuple):
-    """The load that a server reports with a response or to a probe. Unlike local counts, it includes all clients' requests."""
+    """A server's own report of its load, sent with a response or on request. It covers the requests of all clients."""
 
     in_flight: int  # the number of requests that the server is processing
     latency_s: float  # the expected latency of a request that arrives now
@@ -51,8 +51,8 @@ class Report(NamedTuple):
 class Policy(ABC):
     """The interface of a load balancing policy, which chooses one endpoint for each request.
 
-    For each request the owner calls `pick`, then `started`, then `finished` exactly once. An instance belongs to one balancer and
-    is not thread-safe. Times are seconds of a monotonic clock.
+    For each request the balancer calls `pick`, then `started`, then `finished` exactly once. An instance belongs to one balancer
+    and is not thread-safe. Times are seconds of a monotonic clock.
     """
 
     @abstractmethod
@@ -77,8 +77,8 @@ class Policy(ABC):
         """Record that a request ended `latency_s` after `started`. `ok` is its success, and `report` came with the response."""
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
-        """Return the names of the endpoints to probe for a `Report`. It is called once after each `pick`."""
+        """Return the names of the endpoints to ask for a `Report` of their load. It is called once after each `pick`."""
         return ()
 
     def probed(self, name: str, now_s: float, report: Report) -> None:  # noqa: B027
-        """Record the reply to a probe."""
+        """Record the load `report` that the endpoint `name` returned when it was asked for its load."""

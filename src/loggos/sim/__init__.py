@@ -2,5 +2,5 @@
 
 - `environment/`: a virtual clock, and a network and disks that fail, all driven by one seed. It depends on no service.
 - `checkers/`: pure functions that find violations in a recorded history.
-- `scenarios/`: whole clusters under a workload and faults, and the explorer behind `loggos sim`.
+- `scenarios/`: whole clusters under a workload and faults, and the command `loggos sim`, which runs many seeds.
 """

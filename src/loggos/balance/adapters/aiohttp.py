@@ -3,7 +3,7 @@
 A real aiohttp session sends the request with its URL unchanged, and only the connection is redirected to the endpoint. So
 cookies, credentials, headers, certificates and redirects all refer to the service's name.
 
-Must not know: policies.
+This module must not depend on policies.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class BalancedSession:
         return self._session
 
     def request(self, method: str, url: str | URL, **arguments: Any) -> RequestContext:
-        """Prepare a request for `url`, which is a path of the service or an absolute URL. `arguments` are aiohttp's.
+        """Prepare a request for `url`, which is a path of the service or an absolute URL. Keyword arguments go to aiohttp.
 
         With `async with`, the response is streamed and counts as in flight until the block ends. With `await`, the whole body is
         read first.
@@ -135,7 +135,11 @@ class BalancedSession:
         await self.close()
 
     async def send(self, method: str, given: str | URL, arguments: dict[str, Any]) -> tuple[aiohttp.ClientResponse, Lease | None]:
-        """Internal: send a request. Return the unread response and its open lease, which is None if the pool was bypassed."""
+        """Send a request to the URL `given`, with retries. This is internal: applications call `request`.
+
+        Return the unread response, and the `Lease` that counts it as in flight at its endpoint until the caller closes the lease.
+        The lease is None if the URL is not the service's, so that the pool was bypassed.
+        """
         session = self.session
         url = self._absolute_url(given)
         if url is None or url.origin() != self._origin:
@@ -185,7 +189,10 @@ class BalancedSession:
         return response, lease
 
     async def connect(self, given: str | URL, arguments: dict[str, Any]) -> aiohttp.ClientWebSocketResponse:
-        """Internal: open a WebSocket whose lease ends when its connection closes."""
+        """Open a WebSocket to the URL `given`, which counts as in flight at its endpoint until it closes.
+
+        This is internal: applications call `ws_connect`.
+        """
         url = self._absolute_url(given)
         if url is not None and url.scheme in WEBSOCKET:
             url = url.with_scheme(WEBSOCKET[url.scheme])

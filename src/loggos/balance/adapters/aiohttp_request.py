@@ -2,7 +2,7 @@
 
 Like aiohttp's own, they support `async with`, `await` and `asyncio.create_task`. Nothing is sent before one of those.
 
-Must not know: pools.
+This module must not depend on `Pool`.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ The request keeps the service's URL, which aiohttp uses for cookies, credentials
 address replaces the service's name only while the connector is asked for a connection. The certificate must still match the
 service's name.
 
-Must not know: pools, policies.
+This module must not depend on `Pool` or on policies.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 
 def route_session(session: aiohttp.ClientSession, service: URL, lease: Lease) -> aiohttp.ClientSession:
-    """Return a shallow copy of `session` whose connections to `service` go to the lease's endpoint. Detach it after use."""
+    """Return a shallow copy of `session` that connects to the endpoint chosen in `lease` for URLs of the origin `service`.
+
+    Call `detach()` on the copy after use, because it shares the original's connector.
+    """
     routed_session = copy.copy(session)
     if session.connector is not None:
         routed_session._connector = cast(aiohttp.BaseConnector, _RoutingConnector(session.connector, service, lease))
@@ -33,7 +36,7 @@ def route_session(session: aiohttp.ClientSession, service: URL, lease: Lease) ->
 
 
 def connection_of(routed_session: aiohttp.ClientSession) -> aiohttp.connector.Connection:
-    """Return the last connection that a routed session used."""
+    """Return the last connection that `routed_session`, a result of `route_session`, used."""
     connection: aiohttp.connector.Connection = cast(_RoutingConnector, routed_session.connector).connection
     return connection
 
@@ -46,7 +49,7 @@ def _server(scheme: str, name: str) -> URL:
 
 
 class _RoutingConnector:
-    """Wraps a connector, and redirects connections for the service to the lease's endpoint."""
+    """Wraps an aiohttp connector, so that connections to the service's name go to the endpoint that the pool chose."""
 
     def __init__(self, connector: aiohttp.BaseConnector, service: URL, lease: Lease) -> None:
         self._connector = connector
@@ -58,7 +61,10 @@ class _RoutingConnector:
         return getattr(self._connector, name)
 
     async def connect(self, req: aiohttp.ClientRequest, traces: list[Any], **limits: Any) -> Any:
-        """Connect for `req`. A failure while waiting for the connector's own limit does not count against the endpoint."""
+        """Return a connection for `req`, to the chosen endpoint if the request is for the balanced service.
+
+        A failure while waiting for a free connection under aiohttp's own limit does not count against the endpoint.
+        """
         url = req.url
         if url.origin() != self._service:
             self._lease.succeeded()  # the endpoint returned a redirect, and is not responsible for its target
@@ -97,4 +103,4 @@ class _QueueTrace:
 
 
 async def _ignore_event(*_: object) -> None:
-    """Ignore any other trace event."""
+    """Do nothing. It stands in for every aiohttp trace callback that `_QueueTrace` does not define."""

@@ -1,6 +1,6 @@
 """One attempt to open a WebSocket at one endpoint. A rejected handshake is classified like any other HTTP response.
 
-Must not know: how endpoints are chosen.
+This module must not depend on how endpoints are chosen.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ class OpenWebSocket(NamedTuple):
 async def open_socket(
     session: aiohttp.ClientSession, url: URL, arguments: dict[str, Any], lease: Lease
 ) -> OpenWebSocket | aiohttp.ClientResponseError:
-    """Open a WebSocket for the service's `url` at the lease's endpoint. A rejected handshake is returned, not raised."""
+    """Open a WebSocket for `url` at the endpoint chosen in `lease`.
+
+    If the server rejects the handshake, the error is returned and not raised.
+    """
     routed_session = route_session(session, url.origin(), lease)
     try:
         return OpenWebSocket(await routed_session.ws_connect(url, **arguments), connection_of(routed_session))
@@ -42,7 +45,10 @@ async def open_socket(
 
 
 def classify_handshake(result: OpenWebSocket | aiohttp.ClientResponseError) -> Verdict:
-    """Return the verdict on a handshake. It can always be retried, because no message has been sent yet."""
+    """Return whether a WebSocket handshake succeeded and whether to retry it, as a `Verdict`.
+
+    A retry is always safe, because no message has been sent yet.
+    """
     return GOOD if isinstance(result, OpenWebSocket) else verdict(result.status, result.headers or {}, may_repeat=True)
 
 

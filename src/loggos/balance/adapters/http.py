@@ -29,7 +29,7 @@ __all__ = ["HEADER", "IDEMPOTENT", "MISSING", "RETRIED", "planned", "verdict"]
 
 @lru_cache(HTTP_PLANS_KEPT)
 def planned(plan: CallPlan, method: str, replayable: bool, unsent: tuple[type[BaseException], ...]) -> CallPlan:
-    """Return the pool's `plan` adapted to one HTTP request.
+    """Return the pool's retry settings `plan`, adapted to whether one HTTP request may safely be sent again.
 
     The request is idempotent if its `method` is, or if `plan.idempotent` says so for all methods. Unless its body is
     `replayable`, it is sent only once. `unsent` lists the client's exceptions that prove that nothing was sent.

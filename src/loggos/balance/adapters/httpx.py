@@ -1,9 +1,10 @@
 """httpx transports that send each request to the endpoint that a pool chooses.
 
 The host in the URL is the service's name. It stays in the Host header and, with HTTPS, the certificate must match it. Requests
-and redirects for other hosts bypass the pool (httpx_service.py). A lease lasts until the response has been read or closed.
+and redirects for other hosts bypass the pool (httpx_service.py). A request counts as in flight at its endpoint until the response
+has been read or closed.
 
-Must not know: policies.
+This module must not depend on policies.
 """
 
 from __future__ import annotations
@@ -52,7 +53,10 @@ class _BaseTransport:
         return lambda response: verdict(response.status_code, response.headers, may_repeat=plan.idempotent)
 
     def _addressed(self, request: httpx.Request, lease: Lease) -> httpx.Request:
-        """Return a copy of `request` that is addressed to the lease's endpoint."""
+        """Return a copy of `request` whose URL has the address of the endpoint chosen in `lease`.
+
+        The Host header is unchanged.
+        """
         host, port = split_address(lease.endpoint.name)
         extensions = dict(request.extensions)
         if request.url.scheme == "https":
@@ -98,7 +102,10 @@ class _Upload(httpx.AsyncByteStream, httpx.SyncByteStream):
 
 
 class _ProgressTrace:
-    """An httpx trace callback. Before its first event, the request is waiting for the client's own connection limit."""
+    """An httpx trace callback that records whether a request has begun to connect or send.
+
+    Until then it is waiting for a free connection of the client, so a timeout is not the endpoint's fault.
+    """
 
     def __init__(self, trace: Callable[[str, dict[str, Any]], Awaitable[None]] | None) -> None:
         self._trace = trace
@@ -173,7 +180,7 @@ class AsyncBalancedTransport(_BaseTransport, httpx.AsyncBaseTransport):
 
 
 class _AsyncBody(httpx.AsyncByteStream):
-    """A response body that ends its lease when it is closed or fails."""
+    """An asynchronous response body that notifies the pool that the request has ended, when it is closed or fails."""
 
     def __init__(self, stream: httpx.AsyncByteStream, lease: Lease) -> None:
         self._stream = stream
@@ -240,7 +247,7 @@ class BalancedTransport(_BaseTransport, httpx.BaseTransport):
 
 
 class _Body(httpx.SyncByteStream):
-    """A response body that ends its lease when it is closed or fails."""
+    """A response body that notifies the pool that the request has ended, when it is closed or fails."""
 
     def __init__(self, stream: httpx.SyncByteStream, lease: Lease) -> None:
         self._stream = stream

@@ -6,7 +6,7 @@ request is recorded there.
 - A request or redirect uses the pool if its scheme, host and port are the service's.
 - If no service was configured, a host name that the caller wrote and that DNS does not know also uses the pool.
 
-Must not know: how endpoints are chosen.
+This module must not depend on how endpoints are chosen.
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ class OriginalRequest(NamedTuple):
 
 
 class ServiceMatcher:
-    """Recognizes requests for the service `name`, such as "http://users", or by default for the first request's origin.
+    """Decides whether an httpx request is for the load-balanced service, or for some other host.
+
+    The service is the origin `name`, such as "http://users", or by default the origin of the first request.
 
     Raises ConfigError if `name` is not an HTTP or HTTPS URL.
     """
@@ -54,7 +56,11 @@ class ServiceMatcher:
         return bool(_origin(request.url) != original.service)
 
     def adopts(self, request: httpx.Request, error: httpx.ConnectError) -> bool:
-        """Return whether an unreachable host is another name for the service: the caller wrote it, and DNS does not know it."""
+        """Return whether a request that failed to connect should be sent through the pool instead, and mark it so.
+
+        Its host is taken as another name for the service if no service name was configured, DNS does not know the host, and the
+        URL came from the caller and not from a redirect.
+        """
         original = request.extensions[ORIGINAL_REQUEST]
         if self._named or original.url != request.url or not _is_unknown_host(error):
             return False
@@ -62,7 +68,11 @@ class ServiceMatcher:
         return True
 
     def _may_be_service(self, url: httpx.URL) -> bool:
-        """Return whether `url` can name the service. An IP address with a port means one server, unless that is in the pool."""
+        """Return whether `url` may be taken as the name of the balanced service.
+
+        A URL with an IP address and a port means one specific server, so it qualifies only if that is one of the pool's
+        endpoints.
+        """
         members = self._pool.endpoints()
         if url.port is None or not _is_address(url.host) or not members:
             return True

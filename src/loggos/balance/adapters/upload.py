@@ -10,14 +10,17 @@ if TYPE_CHECKING:
 
 
 class StreamedBody:
-    """Wraps the chunks of one request body, and abandons the lease if producing a chunk fails."""
+    """Wraps a streamed request body, so that an error in the caller's generator does not count against the endpoint."""
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
         self.is_waiting_for_caller = False
 
     async def wrap(self, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-        """Yield the same chunks, and record while the caller's generator is being awaited."""
+        """Yield the chunks of an asynchronous request body.
+
+        If producing one fails, the endpoint is not blamed. `is_waiting_for_caller` is True while the next chunk is awaited.
+        """
         source = aiter(chunks)
         while True:
             self.is_waiting_for_caller = True
@@ -35,7 +38,7 @@ class StreamedBody:
             yield chunk
 
     def wrap_sync(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the same chunks from a synchronous generator."""
+        """Yield the chunks of a synchronous request body. If producing one fails, the endpoint is not blamed."""
         source = iter(chunks)
         while True:
             try:
@@ -48,6 +51,9 @@ class StreamedBody:
             yield chunk
 
     def on_cancelled(self) -> None:
-        """Handle a timeout or cancellation. If the caller's generator was being awaited, the endpoint is not at fault."""
+        """Handle a timeout or cancellation of the request.
+
+        If it was waiting for the caller to produce the next chunk of the body, the endpoint is not blamed.
+        """
         if self.is_waiting_for_caller:
             self._lease.given_up()

@@ -1,6 +1,6 @@
 """A filter with one circuit breaker per endpoint.
 
-It is applied after the panic threshold, not within it, so that requests fail immediately when all breakers are open.
+Unlike health checks, breakers are respected even if few endpoints remain, so requests fail immediately when all are open.
 """
 
 from __future__ import annotations

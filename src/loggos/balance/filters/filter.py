@@ -1,6 +1,6 @@
-"""The `Filter` interface, and a chain of filters.
+"""The `Filter` interface, which selects the endpoints that are eligible for requests, and a chain of filters.
 
-A filter returns a subset of its input in the same order, possibly with other weights. The owner caches the result until the
+A filter returns a subset of its input in the same order, possibly with other weights. The balancer caches the result until the
 endpoints change, `started` or `finished` returns True, or `changes_at_s` is reached. So filters cost nothing per pick.
 """
 

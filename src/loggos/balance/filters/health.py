@@ -1,7 +1,7 @@
-"""Endpoint health as set by the owner, and the panic threshold.
+"""Excludes the endpoints that health checks have marked unhealthy, unless too few would remain.
 
-Endpoints are healthy until the owner marks them otherwise. If only a few are healthy, sending all traffic to them would overload
-them too, and a broken health check would empty the pool. So below the panic threshold, health is ignored.
+Endpoints start healthy. If only a few are healthy, sending all traffic to them would overload them too, and a broken health check
+would empty the pool. So if the healthy fraction is below the *panic threshold*, health is ignored.
 
 Source: Envoy, "Panic threshold" (healthy_panic_threshold, 50 %).
 """
@@ -39,7 +39,10 @@ class HealthFilter(Filter):
 
 
 class PanicThreshold(FilterChain):
-    """Applies its filters, but returns all endpoints if fewer than the fraction `below` would remain. 0 disables that."""
+    """A chain of endpoint filters that is ignored if less than the fraction `below` of the endpoints would remain.
+
+    With `below=0` it is never ignored.
+    """
 
     def __init__(self, filters: Sequence[Filter], *, below: float = 0.5) -> None:
         check_between("below", below, 0, 1)

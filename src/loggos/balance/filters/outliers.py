@@ -118,7 +118,10 @@ class OutlierEjection(Filter):
         return True
 
     def _sweep(self, now_s: float) -> None:
-        """End an interval: lower the ejection counts, eject success rate outliers, and reset the counters."""
+        """Do the periodic check: eject the endpoints with unusually low success rates, and restart the request counts.
+
+        It also shortens the next ejection of each endpoint that is not ejected.
+        """
         first = self._sweep_at_s == -inf
         self._sweep_at_s = now_s + self._interval_s
         if first:

@@ -4,7 +4,7 @@ A zone's capacity is its share of the total weight, and its demand is its share 
 requests stay local. Otherwise the fraction capacity / demand stays, and the rest goes to other zones in proportion to their spare
 capacity. So no zone gets more than its share.
 
-The result is a split rather than a subset: the owner draws one of its parts at random for each request.
+The result is a list of groups of endpoints, each with its share of the requests. The balancer draws a group for each request.
 
 Source: Envoy, "Zone aware routing" (min_cluster_size, local and upstream percentages, residual capacity).
 """
@@ -47,12 +47,16 @@ class ZoneAware:
         self._zones: tuple[str, ...] = ()
 
     def update(self, endpoints: Sequence[Endpoint]) -> None:
-        """Record the zones of all endpoints, healthy or not. Without `clients`, these are assumed to be the clients' zones."""
+        """Record which zones have endpoints, healthy or not.
+
+        Unless the constructor was given `clients`, the clients are assumed to be spread evenly over these zones.
+        """
         self._zones = tuple(dict.fromkeys(endpoint.zone for endpoint in endpoints))
 
     def split(self, endpoints: Sequence[Endpoint]) -> tuple[ZoneSplit, ...]:
-        """Split the eligible endpoints into groups whose shares sum to 1, the local one first. If zones do not apply, there is
-        one.
+        """Group the eligible endpoints by zone, with the fraction of the requests that each group should get.
+
+        The client's own zone comes first, and the fractions sum to 1. If zones are ignored, all endpoints form one group.
         """
         members: dict[str, list[Endpoint]] = {}
         for endpoint in endpoints:

@@ -120,8 +120,8 @@ class Breaker:
         self._openings = min(self._openings + 1, 64)
         self.state = BreakerState.OPEN
         self.opens_until_s = now_s + stays_s
-        # No request is sent while the breaker is open, so the midpoint separates old requests from trials despite rounding
-        # errors.
+        # No request is sent while the breaker is open. So the middle of that period separates earlier requests from trials,
+        # even if their computed send times have rounding errors.
         self._trial_from_s = now_s + stays_s / 2
 
     def _close(self) -> None:

@@ -1,6 +1,7 @@
 """Adaptive concurrency limits. Beyond some number of requests in flight, further requests only wait in queues.
 
-Neither limit grows while less than half of it is used, because latency then reveals nothing about the limit.
+Neither `AimdLimit` nor `GradientLimit` grows while less than half of it is used, because latency then reveals nothing about the
+limit.
 
 Sources: Netflix concurrency-limits (AIMDLimit, decrease 0.9); Envoy, "Adaptive concurrency", gradient controller (buffer 25 %,
 windows of 100 ms, minRTT from 50 requests every 60 s at concurrency 3, gradient 0.5 to 2, square root headroom).
@@ -125,7 +126,10 @@ class GradientLimit(ConcurrencyLimit):
             self._adjust_limit(now_s, latency_s, in_flight)
 
     def _measure_baseline(self, now_s: float, latency_s: float) -> None:
-        """Sample the baseline latency, using only requests that were sent after the limit was lowered."""
+        """Add one sample to the measurement of the latency without queueing, during which the limit is at its minimum.
+
+        Requests that were sent before the limit was lowered are ignored. After enough samples, the limit is restored.
+        """
         if now_s - latency_s < self._measuring_since_s:
             return
         self._samples.append(latency_s)

@@ -20,7 +20,7 @@ DIGITS_MAX: Final = 8
 
 @dataclass(frozen=True, slots=True, order=True)
 class Deadline:
-    """A time on the owner's monotonic clock, in seconds."""
+    """The time by which a request must finish, in seconds of this process's monotonic clock."""
 
     at_s: float
 

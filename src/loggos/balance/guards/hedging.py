@@ -44,7 +44,7 @@ class Hedging:
         self._budget = RetryBudget(share=share, per_s_min=per_s_min)
 
     def request(self, now_s: float) -> None:
-        """Record the first attempt of a request, which adds to the budget."""
+        """Record the first attempt of a request. Each one earns the fraction `share` of a hedged request."""
         self._budget.request(now_s)
 
     def answered(self, latency_s: float) -> None:
@@ -58,5 +58,5 @@ class Hedging:
         return max(self._delay_min_s, self.latencies.quantile(self._quantile))
 
     def take(self, now_s: float) -> bool:
-        """Take one hedge from the budget, and return whether one was available."""
+        """Return whether the hedging budget allows a second copy of a slow request, and if so charge it."""
         return self._budget.take(now_s)

@@ -18,7 +18,7 @@ SLICES: Final = 10
 
 
 class WindowCount:
-    """Counts the events of the last `window_s` seconds, in ten slices."""
+    """Counts the events of the last `window_s` seconds, in a sliding window of ten buckets."""
 
     def __init__(self, window_s: float) -> None:
         self._slice_s = window_s / SLICES
@@ -68,7 +68,7 @@ class RetryBudget:
         self._retries = WindowCount(window_s)
 
     def request(self, now_s: float) -> None:
-        """Record the first attempt of a request, which adds to the budget."""
+        """Record the first attempt of a request. Each one earns the fraction `share` of a retry."""
         self._requests.add(now_s)
 
     def left(self, now_s: float) -> float:

@@ -5,9 +5,9 @@
     asgi.py     `ReportLoadASGI`, which adds the header and answers probes
     wsgi.py     `ReportLoadWSGI`, the same for WSGI
 
-A pool's adapters read the header from every response, and `HttpProbe` requests the probe path.
+A pool's adapters read the header from every response, and `HttpProbe` asks for it at a dedicated path, by default `/-/load`.
 
-Must not know: pools, policies.
+This package must not depend on `Pool` or on policies.
 """
 
 from __future__ import annotations

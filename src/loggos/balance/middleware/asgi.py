@@ -3,7 +3,7 @@
 A request is in flight from its arrival until the application returns, fails or is cancelled. Time spent waiting for the client to
 send the body or to read the response does not count as latency.
 
-Must not know: pools, policies. Source: the ASGI specification, HTTP connection scope.
+This module must not depend on `Pool` or on policies. Source: the ASGI specification, HTTP connection scope.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _HEADER: Final = HEADER.encode("ascii")
 
 
 def probe_body(report: Report) -> bytes:
-    """Return the JSON body of the probe path, for people and monitoring systems."""
+    """Return a load report as the JSON body of a response to `GET /-/load`, for people and monitoring systems."""
     return json.dumps({"in_flight": report.in_flight, "latency_s": round(report.latency_s, 9)}).encode("ascii") + b"\n"
 
 
@@ -60,7 +60,7 @@ class ReportLoadASGI:
         self.draining = False
 
     def drain(self) -> None:
-        """Make the probe path return 503, so that health checks take this server out of rotation. Requests are still served."""
+        """Answer `probe_path` with 503, so that health checks take this server out of rotation. Requests are still served."""
         self.draining = True
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -72,7 +72,10 @@ class ReportLoadASGI:
             await self._serve(scope, receive, send)
 
     def _is_probe(self, scope: Scope) -> bool:
-        """Return whether the request is for the probe path. Only some servers include `root_path` in `path`."""
+        """Return whether the request is for `probe_path`, where the server reports its load.
+
+        The path matches with or without the ASGI `root_path`, because only some servers include that.
+        """
         path = scope["path"]
         root = scope.get("root_path", "").rstrip("/")
         return self._probe_path is not None and path in (self._probe_path, root + self._probe_path)

@@ -50,7 +50,7 @@ def parse_report(value: str | None) -> Report | None:
 
 
 def _from_text(rest: str) -> dict[str, float]:
-    """Parse `named_metrics.a=1, named_metrics.b=2`."""
+    """Parse the metrics of a load report header in the text format, `named_metrics.a=1, named_metrics.b=2`, into a dict."""
     metrics = {}
     for pair in rest.split(","):
         name, _, number = pair.strip().partition("=")
@@ -63,7 +63,7 @@ def _from_text(rest: str) -> dict[str, float]:
 
 
 def _from_json(rest: str) -> dict[str, float]:
-    """Parse `{"named_metrics": {"a": 1, "b": 2}}`."""
+    """Parse the metrics of a load report header in the JSON format, `{"named_metrics": {"a": 1, "b": 2}}`, into a dict."""
     try:
         document = json.loads(rest)
     except (ValueError, RecursionError):

@@ -17,13 +17,13 @@ from loggos.base.limits import METER_LEVELS_MAX, METER_SAMPLES_MAX, METER_WINDOW
 
 
 class RequestTicket(NamedTuple):
-    """One request in flight."""
+    """What the load meter remembers about a request in flight: when it arrived, and how many others were in flight then."""
 
     level: int  # the number of other requests in flight at its arrival
     started_s: float
 
     def without(self, waited_s: float, now_s: float) -> RequestTicket:
-        """Return a ticket whose latency excludes `waited_s` seconds that were spent waiting for the client."""
+        """Return a copy with a later start time, so that `waited_s` seconds of waiting for the client do not count as latency."""
         return self._replace(started_s=min(self.started_s + waited_s, now_s))
 
 
@@ -37,8 +37,8 @@ class LatencySample(NamedTuple):
 class LoadMeter:
     """Measures a server's load. Call `started` and `finished` around every request, and `report` at any time.
 
-    Samples expire after `window_s` seconds, and at most `samples` are kept per concurrency level. Times are seconds of one
-    monotonic clock. The meter is not thread-safe.
+    Latency samples expire after `window_s` seconds, and at most `samples` are kept for each number of requests in flight. Times
+    are seconds of one monotonic clock. The meter is not thread-safe.
     """
 
     def __init__(self, *, window_s: float = METER_WINDOW_S, samples: int = METER_SAMPLES_MAX) -> None:

@@ -3,7 +3,7 @@
 A request is in flight until the application raises or the server closes the response, which PEP 3333 requires even if the client
 has disconnected. The time spent sending the response does not count as latency.
 
-Must not know: pools, policies. Source: PEP 3333.
+This module must not depend on `Pool` or on policies. Source: PEP 3333.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class ReportLoadWSGI:
         self.draining = False
 
     def drain(self) -> None:
-        """Make the probe path return 503, so that health checks take this server out of rotation. Requests are still served."""
+        """Answer `probe_path` with 503, so that health checks take this server out of rotation. Requests are still served."""
         self.draining = True
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
@@ -112,7 +112,10 @@ def _wrap_response(body: Iterable[bytes], file_wrapper: object, on_close: OnClos
 
 
 class _CloseHook:
-    """Ends the request when the response is closed. All time since the application returned counts as sending."""
+    """Calls `on_close` when the WSGI server closes a response, with the seconds that the server spent sending it.
+
+    That is all the time since the application returned, and is not counted as the request's latency.
+    """
 
     def __init__(self, body: Iterable[bytes], on_close: OnClose, clock: Callable[[], float]) -> None:
         self._close: Callable[[], object] | None = getattr(body, "close", None)
@@ -135,7 +138,7 @@ class _CloseHook:
 
 
 class _TimedResponse(_CloseHook):
-    """A response that the application generates chunk by chunk. Only the time between chunks counts as sending."""
+    """A WSGI response that measures how long the server takes to send its chunks, to exclude that from the latency."""
 
     def __init__(self, body: Iterable[bytes], on_close: OnClose, clock: Callable[[], float]) -> None:
         super().__init__(body, on_close, clock)

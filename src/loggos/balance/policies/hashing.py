@@ -1,7 +1,8 @@
 """Hash functions that are stable across processes and hosts, and the base class of consistent hashing policies.
 
 All clients with the same set of endpoints map a key to the same one, whatever the order of their lists. If a key's endpoint is
-not eligible, the key continues along its own probe order. So only that endpoint's keys move, and they spread over the others.
+not eligible, the key tries the other endpoints in an order that depends on its hash. So only that endpoint's keys move, and they
+spread over the others.
 
 Bounded load keeps a hot key from overloading its server. An endpoint is skipped if it already has ceil(c × total × weight / total
 weight) requests in flight, where the total includes the new request. With equal weights that is ceil(c × mean). Some endpoint is
@@ -40,7 +41,7 @@ def mix(left: int, right: int) -> int:
 class HashingPolicy(Policy):
     """Consistent hashing with bounded load. Subclasses define the order in which a key tries the endpoints.
 
-    Tables use the weights of the last `update`, so slow start does not move keys.
+    The hash ring or table is built from the weights of the last `update`, so keys do not move while slow start ramps a weight up.
     """
 
     def __init__(self, dice: Dice, c: float | None) -> None:
@@ -55,14 +56,17 @@ class HashingPolicy(Policy):
 
     @abstractmethod
     def _build(self, endpoints: tuple[Endpoint, ...]) -> None:
-        """Build the tables for `endpoints`, which are sorted by name and not empty.
+        """Build the hash ring or lookup table for `endpoints`, which are sorted by name and not empty.
 
-        Raises ConfigError, and keeps the old tables, if the endpoints do not fit.
+        Raises ConfigError, and keeps the previous one, if the endpoints exceed its size limit.
         """
 
     @abstractmethod
     def _probe_order(self, key_hash: int) -> Iterable[int]:
-        """Yield indexes into `_endpoints`, starting with the key's owner. Every index appears eventually, and may repeat."""
+        """Yield the indexes of the endpoints in the order in which a key tries them, starting with the one that it hashes to.
+
+        Every index appears eventually, and may repeat.
+        """
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         ordered = tuple(sorted(endpoints, key=lambda endpoint: endpoint.name))

@@ -38,7 +38,10 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
 
     @abstractmethod
     def _cost(self, load: AnyLoad, now_s: float) -> float:
-        """Return the cost of sending a request to this endpoint. It must be positive for weights to have an effect."""
+        """Return the cost of sending a request to the endpoint with this `load`; the cheapest sampled endpoint is picked.
+
+        The cost is divided by the endpoint's weight, so it must be positive for weights to have an effect.
+        """
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         self._loads.update(endpoints)
@@ -73,7 +76,7 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
 
 
 class ReportedLoad(Load):
-    """An endpoint's last reported load, and this balancer's net number of requests sent since then."""
+    """The load that an endpoint last reported, and how many requests this client has since sent to it minus those completed."""
 
     __slots__ = ("reported", "reported_at_s", "sent_since")
 
@@ -90,7 +93,11 @@ class ReportedLoad(Load):
         self.sent_since = 0
 
     def estimate(self, now_s: float, fade_s: float) -> float:
-        """Estimate the endpoint's requests in flight from its last report. The result is at least the local count."""
+        """Estimate the endpoint's requests in flight from all clients, based on its last load report.
+
+        As the report ages, the estimate decays toward this client's own count, with the time constant `fade_s` seconds. It is
+        never below that count.
+        """
         own = self.in_flight
         reported = self.reported + self.sent_since
         if reported <= own:
@@ -103,7 +110,7 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
 
     - `load`: "local" counts this balancer's requests in flight, and "reported" uses the servers' load reports.
     - `fade_s`: the seconds in which a report's excess over the local count decays to 1/e.
-    - `probe`: with reported load, sample the next pick's endpoints in advance and probe them.
+    - `probe`: with reported load, sample the endpoints for the next request in advance, and ask them for their load.
     """
 
     def __init__(self, dice: Dice, *, d: int = 2, load: str = "local", fade_s: float = 10.0, probe: bool = False) -> None:
@@ -195,7 +202,11 @@ class LeastRequest(Policy):
         return index
 
     def _view(self, among: Sequence[Endpoint]) -> View[Load]:
-        """Return loads and divisors. Minimizing (n + 1) / weight ** (1 / bias) also minimizes (n + 1) ** bias / weight."""
+        """Return the load counter of each endpoint in `among`, and the divisors that turn the loads into weighted costs.
+
+        A divisor is weight ** (1 / bias), and they are None if all weights are equal. Minimizing (n + 1) / divisor also minimizes
+        (n + 1) ** bias / weight.
+        """
         loads = [self._loads[endpoint.name] for endpoint in among]
         if not among or cumulative_weights(among) is None:
             return loads, None

@@ -39,7 +39,7 @@ class Maglev(HashingPolicy):
         self._slots: array[int] = array("l")
 
     def slots(self) -> Sequence[str]:
-        """Return the name of the endpoint that owns each slot."""
+        """Return the Maglev lookup table: for each slot, the name of the endpoint that it maps to."""
         return [self._endpoints[owner].name for owner in self._slots]
 
     def _build(self, endpoints: tuple[Endpoint, ...]) -> None:
@@ -63,7 +63,11 @@ class Maglev(HashingPolicy):
         self._slots = slots
 
     def _turns(self, endpoints: tuple[Endpoint, ...]) -> Iterator[int]:
-        """Yield, `size` times, the index of the endpoint that fills the next slot. In a round, only those with a share due do."""
+        """Yield the indexes of the endpoints in the order in which they take turns to fill a slot of the Maglev table.
+
+        There is one turn per slot. Endpoints with lower weights skip turns, so that their slots are proportional to their
+        weights.
+        """
         most = max(endpoint.weight for endpoint in endpoints)
         shares = [endpoint.weight / most for endpoint in endpoints]
         taken = [0] * len(shares)

@@ -37,7 +37,7 @@ class PeakLoad(Load):
         self.sent_s: list[float] = []  # ascending
 
     def sample(self, latency_s: float, now_s: float, tau_s: float) -> None:
-        """Update the estimate with one latency."""
+        """Update the latency estimate: jump up to a higher sample, or decay toward a lower one with the time constant `tau_s`."""
         if latency_s >= self.latency_s:
             self.latency_s = latency_s
         else:
@@ -46,7 +46,10 @@ class PeakLoad(Load):
         self.at_s = now_s
 
     def forget(self, sent_s: float) -> None:
-        """Remove the send time that is nearest to `sent_s`, which may have a rounding error."""
+        """Remove a finished request from those in flight, by its send time.
+
+        The nearest time is removed, because `sent_s` may have a rounding error.
+        """
         index = bisect_left(self.sent_s, sent_s)
         if index == len(self.sent_s) or (index > 0 and sent_s - self.sent_s[index - 1] < self.sent_s[index] - sent_s):
             index -= 1

@@ -1,4 +1,4 @@
-"""Prequal: picks from a small pool of load probes, which are sent ahead of time and may be reused.
+"""Prequal: asks random endpoints for their load ahead of time (*probes*), and picks from a small pool of the replies.
 
 Each pick probes `probes` random endpoints. The replies join the pool and displace the oldest. A pick uses only the pool, so no
 request waits for a probe. The selection rule is hot-cold lexicographic. A probe is hot if its requests in flight exceed the
@@ -28,11 +28,11 @@ from loggos.balance.types import Dice, Endpoint, Policy, Report
 from loggos.base import limits
 
 USES_MAX: Final = 16.0  # per probe: unlimited reuse would send all requests to an endpoint that was idle once
-POOL_SHARE: Final = 0.25  # with few endpoints, aim to hold this fraction of them, since probes of all would be stale
+POOL_SHARE: Final = 0.25  # aim to keep probes of at most this fraction of the endpoints; more would grow stale
 
 
 class _Probe:
-    """One probe reply in the pool."""
+    """The load that one endpoint reported when asked, with its time and the number of picks that may still use it."""
 
     __slots__ = ("at_s", "in_flight", "latency_s", "name", "uses_left")
 
@@ -45,12 +45,15 @@ class _Probe:
 
 
 class Prequal(Policy):
-    """Picks from a pool of recent load probes, by latency unless all probed endpoints are busy.
+    """Google's Prequal policy: asks random endpoints for their load (*probes*), and picks from the recent replies.
+
+    It takes the endpoint with the lowest latency among those that are not busy or, if all are, the one with the fewest requests.
 
     - `probes` and `remove`: how many probes each pick sends and discards. Fractions carry over to later picks.
     - `pool`: the maximum number of probes kept.
     - `pool_min`: with fewer usable probes than this, the pick is random.
-    - `q_rif`: the quantile of requests in flight above which a probe is hot. 0 uses only requests in flight, and 1 only latency.
+    - `q_rif`: the quantile of requests in flight above which an endpoint is busy. 0 uses only requests in flight, and 1 only
+      latency.
     - `age_s`: older probes are discarded. It should be many times the request latency and the interval between picks.
     - `slack`: the paper's δ, which is 1 there. Probes are reused (1 + slack) times as often as necessary. Fresh probes choose
       better.
@@ -148,7 +151,10 @@ class Prequal(Policy):
         self._pool.append(_Probe(name, report, now_s, self._rounded(self._uses)))
 
     def _choose(self, by_name: dict[str, Endpoint]) -> tuple[_Probe | None, int]:
-        """Return the best probe of an eligible endpoint, and the number of such probes."""
+        """Return the stored load report of the best endpoint in `by_name`, or None, and how many of them have a report.
+
+        The best has the lowest latency among those that are not busy or, if all are busy, the fewest requests in flight.
+        """
         hot_above = self._hot_above()
         best: _Probe | None = None
         best_cost = (True, inf)
@@ -191,10 +197,10 @@ class Prequal(Policy):
         )
 
     def _reuse(self, replicas: int) -> float:
-        """Return how often a probe may be used, at least once, so that the pool is in balance at `wanted` probes.
+        """Return for how many picks each load report may be used, so that reports are consumed as fast as they arrive.
 
-        Of the `probes` replies per pick, the fraction 1 - wanted / replicas is from endpoints that are not in the pool yet.
-        Responses add one report per pick.
+        `replicas` is the number of endpoints, and the result is between 1 and USES_MAX. A reply adds to the stored reports only
+        if its endpoint has none yet. With `use_reports`, responses add one more report per pick.
         """
         if not replicas:
             return 1.0

@@ -1,4 +1,4 @@
-"""Exact quantiles over a sliding window. The window is kept sorted, so adding a value moves part of an array."""
+"""Exact quantiles over a sliding window. The values are kept in a sorted array, so adding one is O(n) and a query O(1)."""
 
 from __future__ import annotations
 
@@ -29,6 +29,6 @@ class WindowQuantile:
         insort(self._sorted, value)
 
     def quantile(self, share: float) -> float:
-        """Return the quantile `share` by nearest rank. The window must not be empty."""
+        """Return the quantile `share` (0.5 for the median) by nearest rank. The window must not be empty."""
         assert self._sorted and 0 <= share <= 1
         return self._sorted[max(0, ceil(share * len(self._sorted)) - 1)]

@@ -24,14 +24,16 @@ def cumulative_weights(among: Sequence[Endpoint]) -> list[float] | None:
 
 
 def draw_one(rng: Dice, count: int, cumulative: list[float] | None) -> int:
-    """Return a random index below `count`, weighted if `cumulative` is given."""
+    """Return a random index below `count`: uniformly, or weighted if `cumulative` holds the running sums of the weights."""
     if cumulative is None:
         return int(rng.random() * count)
     return min(bisect_right(cumulative, rng.random() * cumulative[-1]), count - 1)
 
 
 def draw_some(rng: Dice, count: int, wanted: int, cumulative: list[float] | None) -> Sequence[int]:
-    """Return `wanted` distinct random indexes, or all indexes if there are not more than that.
+    """Return `wanted` distinct random indexes below `count`, or all of them if `wanted` >= `count`.
+
+    They are weighted if `cumulative` holds the running sums of the weights.
 
     Duplicates are redrawn a limited number of times. If one endpoint has almost all the weight, the result may therefore be
     shorter.
@@ -85,5 +87,5 @@ class WeightedRandom(Policy):
 
 
 def check_choices(d: int) -> None:
-    """Raise ConfigError unless `d` is a valid number of choices."""
+    """Raise ConfigError unless `d`, the number of endpoints to sample for each request, is an integer in the allowed range."""
     check_integer("d", d, 1, limits.CHOICES_MAX)

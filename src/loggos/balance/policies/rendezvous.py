@@ -20,7 +20,7 @@ SCALE = 2.0**-64
 
 
 class Rendezvous(Policy):
-    """Weighted rendezvous hashing. A request without a key gets a random one."""
+    """Picks an endpoint by weighted rendezvous hashing of the request's key. A request without a key goes to a random one."""
 
     def __init__(self, dice: Dice) -> None:
         self._rng = dice
@@ -42,7 +42,10 @@ class Rendezvous(Policy):
 
 
 def score(rank: int, weight: float) -> float:
-    """Weight a 64-bit hash, so that the chance of having the highest score is proportional to `weight`."""
+    """Convert `rank`, the 64-bit hash of a key and an endpoint, to the endpoint's score in weighted rendezvous hashing.
+
+    The chance of having the highest score is proportional to `weight`.
+    """
     return -weight / log((rank + 0.5) * SCALE)
 
 

@@ -58,7 +58,7 @@ class RingHash(HashingPolicy):
 
 
 def points_of(name: bytes, count: int) -> list[int]:
-    """Return the first `count` 64-bit points of an endpoint. Each hash yields eight."""
+    """Return `count` positions on the 64-bit hash ring for the endpoint `name`. A larger count only adds positions."""
     points: list[int] = []
     for number in range(0, count, 8):
         digest = hashlib.blake2b(b"%d " % number + name, digest_size=64).digest()

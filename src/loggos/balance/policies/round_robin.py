@@ -17,7 +17,7 @@ from loggos.balance.types import Dice, Endpoint, Policy
 
 
 class _Cursor:
-    """The index of the next endpoint in one view."""
+    """The round robin position in one list of eligible endpoints: the index of the endpoint to pick next."""
 
     __slots__ = ("next",)
 
@@ -28,8 +28,8 @@ class _Cursor:
 class RoundRobin(Policy):
     """Picks each endpoint in turn.
 
-    Each view has its own cursor, which starts after the last chosen endpoint. So every zone is served evenly even though requests
-    alternate between zones at random.
+    Each list of eligible endpoints, such as those of one zone, has its own position, which starts after the last chosen endpoint.
+    So every zone is served evenly even though requests alternate between zones at random.
     """
 
     def __init__(self, dice: Dice) -> None:
@@ -63,7 +63,7 @@ class RoundRobin(Policy):
 
 
 class _Credit:
-    """How far an endpoint is behind its share, in units of weight."""
+    """An endpoint's counter in smooth weighted round robin: how far it is behind its share of the requests."""
 
     __slots__ = ("current",)
 
@@ -72,7 +72,11 @@ class _Credit:
 
 
 class SmoothWeightedRoundRobin(Policy):
-    """Each pick adds every endpoint's weight to its credit, and the highest credit wins and pays the total. A pick is O(n)."""
+    """Weighted round robin as in nginx, which spreads an endpoint's turns out evenly instead of sending bursts.
+
+    Each pick adds every endpoint's weight to its counter, takes the endpoint with the highest counter, and subtracts the total
+    weight from that counter. A pick is O(n).
+    """
 
     def __init__(self, dice: Dice) -> None:
         self._credits: dict[str, _Credit] = {}

@@ -1,7 +1,8 @@
 """Subsetting: each client uses only a few of many endpoints, so that connections do not grow as clients × endpoints.
 
-- `deterministic_subset` is for clients numbered 0, 1, 2 and so on. The endpoints are shuffled once per round of clients and cut
-  into subsets, so they are used almost equally. A change of endpoints reshuffles many subsets.
+- `deterministic_subset` is for clients numbered 0, 1, 2 and so on. The endpoints are shuffled and cut into subsets for
+  consecutive clients, and shuffled again when these run out. So all are used almost equally. A change of endpoints reshuffles
+  many subsets.
 - `rendezvous_subset` needs no numbering. Adding or removing an endpoint changes at most one member of a subset, but the number of
   clients per endpoint varies at random.
 
@@ -22,7 +23,10 @@ Subset = Callable[[Sequence[Endpoint]], tuple[Endpoint, ...]]
 
 
 def deterministic_subset(endpoints: Sequence[Endpoint], client: int, size: int) -> tuple[Endpoint, ...]:
-    """Return the `size` endpoints of client number `client`, or all if there are not more. Clients must have the same set."""
+    """Return the subset of `size` endpoints that the client number `client` should use, or all if there are no more.
+
+    Clients numbered 0, 1, 2 and so on use the endpoints almost equally, provided that all pass the same set of `endpoints`.
+    """
     check_integer("client", client, 0)
     check_integer("size", size, 1)
     if size >= len(endpoints):
@@ -35,7 +39,10 @@ def deterministic_subset(endpoints: Sequence[Endpoint], client: int, size: int) 
 
 
 def rendezvous_subset(endpoints: Sequence[Endpoint], client: str, size: int) -> tuple[Endpoint, ...]:
-    """Return the `size` endpoints that rank highest for `client`, in their original order, or all if there are not more."""
+    """Return the subset of `size` endpoints that `client` should use, chosen by rendezvous hashing of its name.
+
+    They keep their original order. If there are no more than `size`, all are returned.
+    """
     check_integer("size", size, 1)
     if size >= len(endpoints):
         return tuple(endpoints)
@@ -46,7 +53,10 @@ def rendezvous_subset(endpoints: Sequence[Endpoint], client: str, size: int) -> 
 
 
 class Subsetting(Policy):
-    """Restricts `policy` to a subset. If no endpoint of the subset is eligible, it picks among all eligible ones."""
+    """Restricts `policy` to the endpoints that the function `subset` selects.
+
+    If none of those is eligible, it picks among all eligible ones.
+    """
 
     def __init__(self, policy: Policy, subset: Subset) -> None:
         self._policy = policy

@@ -1,8 +1,8 @@
-"""The state that policies keep: a cached table per view, and a load counter per endpoint.
+"""The state that policies keep: cached data for each set of eligible endpoints, and a load counter per endpoint.
 
 A *view* is the tuple of eligible endpoints. It stays the same object until something changes, so a policy can cache what it
-computes for it, such as cumulative weights. The identity check is only a fast path: an equal view finds the same table. State
-that must survive a change of view belongs in a `LoadTable` or in the policy.
+computes for it (a *table*), such as cumulative weights. The identity check is only a fast path: an equal view finds the same
+table. State that must survive a change of view belongs in a `LoadTable` or in the policy.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Table = TypeVar("Table")
 
 
 class ViewCache(Generic[Table]):
-    """Caches the result of `make(view)` for the most recent views."""
+    """Caches what a policy precomputes with `make(endpoints)`, for the last few tuples of eligible endpoints (*views*)."""
 
     def __init__(self, make: Callable[[Sequence[Endpoint]], Table], kept: int = limits.BALANCE_VIEWS_MAX) -> None:
         assert kept >= 1
@@ -28,13 +28,13 @@ class ViewCache(Generic[Table]):
         self._others: list[tuple[Sequence[Endpoint], Table]] = []  # oldest first, including the last view
 
     def of(self, among: Sequence[Endpoint]) -> Table:
-        """Return the table for the view `among`, building it if necessary."""
+        """Return `make(among)`, the policy's precomputed data for the eligible endpoints `among`, from the cache if possible."""
         if among is self._last:
             return self._table
         return self._find_or_build(among)
 
     def clear(self) -> None:
-        """Drop all tables, because the endpoints changed."""
+        """Empty the cache. A policy calls this when its endpoints change."""
         self._last = None
         self._others.clear()
 
@@ -60,7 +60,7 @@ class ViewCache(Generic[Table]):
 
 
 class Load:
-    """One balancer's count of its own requests to one endpoint."""
+    """The number of requests that this client has in flight to one endpoint."""
 
     __slots__ = ("in_flight",)
 
@@ -72,7 +72,7 @@ AnyLoad = TypeVar("AnyLoad", bound=Load)
 
 
 class LoadTable(Generic[AnyLoad]):
-    """One load record per endpoint. A removed endpoint's record is kept until its last request ends."""
+    """The count of requests in flight for each endpoint. That of a removed endpoint is kept until its last request ends."""
 
     def __init__(self, make: Callable[[], AnyLoad]) -> None:
         self._make = make
@@ -93,7 +93,10 @@ class LoadTable(Generic[AnyLoad]):
         self._removed = {name: load for name, load in before.items() if load.in_flight > 0}
 
     def started(self, name: str) -> AnyLoad:
-        """Count a new request and return the load. The endpoint may have been removed since it was picked."""
+        """Count a request as in flight to the endpoint `name`, and return its `Load`.
+
+        This also works if the endpoint was removed since it was picked.
+        """
         load = self._current.get(name)
         if load is None:
             load = self._removed.setdefault(name, self._make())
@@ -101,7 +104,10 @@ class LoadTable(Generic[AnyLoad]):
         return load
 
     def finished(self, name: str) -> AnyLoad:
-        """Count a completed request and return the load. The endpoint may have been removed since it was picked."""
+        """Count a request to the endpoint `name` as ended, and return its `Load`.
+
+        This also works if the endpoint was removed since it was picked.
+        """
         load = self._current.get(name)
         if load is not None:
             assert load.in_flight > 0, f"a request to {name} finished that was not started"

@@ -21,10 +21,13 @@ Work = Callable[[], Coroutine[Any, Any, None]]
 
 
 class BackgroundLoop:
-    """The event loop and tasks of one pool. The `start_*` methods are idempotent."""
+    """Runs one pool's background tasks, such as health checks, in the caller's event loop or in a thread of its own."""
 
     def __init__(self, name: str, on_closed: Callable[[], None]) -> None:
-        """Create it without starting anything. `on_closed` is called in the loop after all tasks were cancelled."""
+        """Set up without starting a loop or thread.
+
+        `on_closed` is called in the loop on closing, after the tasks are cancelled.
+        """
         self._name = name
         self._on_closed = on_closed
         self._lock = threading.Lock()
@@ -34,7 +37,10 @@ class BackgroundLoop:
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     def start_in_loop(self) -> bool:
-        """Adopt the running event loop unless there already is an open one. Return whether it was adopted."""
+        """Use the caller's running event loop for the background tasks.
+
+        Return False, and do nothing, if they already have one.
+        """
         if self._loop is not None and not self._loop.is_closed():
             return False
         with self._lock:
@@ -47,7 +53,7 @@ class BackgroundLoop:
             return True
 
     def start_in_thread(self) -> bool:
-        """Start a thread with its own loop unless there already is an open one. Return whether it was started."""
+        """Start a thread with an event loop for the background tasks. Return False, and do nothing, if they already have one."""
         if self._loop is not None and not self._loop.is_closed():
             return False
         with self._lock:
@@ -63,11 +69,14 @@ class BackgroundLoop:
 
     @property
     def running(self) -> bool:
-        """Whether there is an open event loop."""
+        """Whether the background tasks have an event loop that has not been closed."""
         return self._loop is not None and not self._loop.is_closed()
 
     def spawn(self, work: Work) -> None:
-        """Start `work` as a task, from any thread. Does nothing without an open loop."""
+        """Start the coroutine function `work` as a background task, from any thread.
+
+        Does nothing if no event loop was started.
+        """
         loop = self._loop
         if loop is None or loop.is_closed():
             return

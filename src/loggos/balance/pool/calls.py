@@ -1,4 +1,4 @@
-"""Implements `Pool.call`: retries, deadlines and hedging around a function of an endpoint.
+"""Implements `Pool.call`, which calls the user's function with a chosen endpoint, and adds retries, deadlines and hedging.
 
 - Only calls that the caller declares idempotent are retried or hedged, unless the error proves that nothing was sent.
 - A retry prefers another endpoint, and waits with exponential backoff and full jitter. It needs the retry budget, so that retries
@@ -9,7 +9,7 @@
   the maximum backoff, the call ends with that response.
 - The last error is raised unchanged, with a note that lists the endpoints tried.
 
-Must not know: HTTP.
+This module must not depend on HTTP.
 """
 
 from __future__ import annotations
@@ -89,7 +89,11 @@ class CallPlan:
 
 @dataclass(slots=True)
 class CallAttempt(Generic[T]):
-    """One attempt. It has a result and an open lease, or an error and a closed lease, or the pool rejected it."""
+    """One attempt to send a request to one endpoint, with its result or error.
+
+    With a result, `lease` still counts the request as in flight at the endpoint. With an error, the lease is closed. `rejected`
+    means that the pool refused the attempt before it was sent.
+    """
 
     lease: Lease
     verdict: Verdict = GOOD
@@ -104,13 +108,16 @@ class CallAttempt(Generic[T]):
 
     @property
     def preference(self) -> int:
-        """The rank among hedged attempts: a good result, then any result, then an error, then a rejection."""
+        """A rank for choosing among hedged attempts, where the highest wins.
+
+        It is 3 for a result that needs no retry, 2 for any other result, 1 for an error, and 0 if the attempt was never sent.
+        """
         if self.error is None:
             return 3 if self.good else 2
         return 0 if self.rejected else 1
 
     def classify(self, classify: Classifier[T] | None) -> None:
-        """Classify the result, and pass the verdict to the lease."""
+        """Ask the function `classify` whether the result is a success, and record its answer and load report for the endpoint."""
         if classify is not None:
             self.verdict = classify(self.result)  # type: ignore[arg-type]  # without an error there is a result, possibly None
             self.lease.report(self.verdict.report)
@@ -118,7 +125,7 @@ class CallAttempt(Generic[T]):
                 self.lease.failed()
 
     def outcome(self) -> tuple[T, Lease]:
-        """Return the result and its lease."""
+        """Return the attempt's result, and the `Lease` that the caller must close to report that the request has ended."""
         return self.result, self.lease  # type: ignore[return-value]  # as in `classify`
 
 
@@ -135,13 +142,13 @@ class RetryState:
         self._begun = False
 
     def lease(self) -> Lease:
-        """Return the lease for the next attempt, which prefers an endpoint that was not tried yet."""
+        """Return a `Lease` that picks the endpoint for the next attempt when it is entered, preferring one not tried yet."""
         is_repeat, self._begun = self._begun, True
         avoid = self.tried if not self._retry_after or self._pool.core.has_other_endpoints(self.tried) else self._backing_off()
         return Lease(self._pool, self._plan.key, tuple(avoid), self._deadline, again=is_repeat)
 
     def note_retry_after(self, attempt: CallAttempt[Any]) -> None:
-        """Record the Retry-After time in the attempt's verdict, if it has one."""
+        """Remember until when the attempt's endpoint must not be retried, if its response had a Retry-After time."""
         if attempt.verdict.not_before_s > 0:
             self._retry_after[attempt.lease.endpoint.name] = self._pool.core.clock() + attempt.verdict.not_before_s
 
@@ -151,7 +158,7 @@ class RetryState:
         return [name for name, until_s in self._retry_after.items() if until_s > now_s]
 
     def _retry_after_s(self) -> float:
-        """Return the seconds until some endpoint may be tried."""
+        """Return the seconds until the first endpoint's Retry-After time has passed, or 0 if some endpoint may be tried now."""
         waiting = self._backing_off()
         if not waiting or self._pool.core.has_other_endpoints(waiting):
             return 0.0
@@ -191,7 +198,10 @@ class RetryState:
         return slow
 
     def pause_s(self, attempt: CallAttempt[Any]) -> float | None:
-        """Return the backoff in seconds before the next attempt, or None if there is none. Raises BudgetExhaustedError."""
+        """Decide whether to retry after a failed attempt. Return the backoff in seconds, or None if the call should end.
+
+        Raises BudgetExhaustedError if the attempt raised an error and only the retry budget prevents a retry.
+        """
         self._tries += 1
         if attempt.rejected or self._tries >= self._plan.tries or not self._may_repeat(attempt):
             return None
@@ -212,7 +222,7 @@ class RetryState:
         return pause_s
 
     def may_hedge(self) -> bool:
-        """Take one hedge from the budget, and return whether that succeeded."""
+        """Return whether a second copy of this slow request may be sent, and if so charge the pool's hedging budget."""
         return self._pool.core.may_hedge(self._deadline)
 
     def _may_repeat(self, attempt: CallAttempt[Any]) -> bool:
@@ -234,9 +244,10 @@ class RetryState:
 
 
 class AsyncCall(Generic[T]):
-    """One call in an event loop.
+    """Sends one request through a pool under asyncio, with retries, deadlines and hedging.
 
-    `send` is called with an entered lease, `classify` returns the verdict on a result, and `discard` releases an unused result.
+    `send(lease)` makes one attempt at `lease.endpoint`. `classify(result)` says whether a result is a success and whether to
+    retry. `discard(result)` frees a result that is not returned.
     """
 
     def __init__(
@@ -255,7 +266,10 @@ class AsyncCall(Generic[T]):
         self._retry_state = RetryState(pool, plan)
 
     async def run(self) -> tuple[T, Lease]:
-        """Return the first good result or else the last one, with its lease still open. Raises the last attempt's error."""
+        """Make attempts until one needs no retry or no more are allowed, and return the last result with its `Lease`.
+
+        The request counts as in flight until the caller closes the lease. If the last attempt raised an error, that is raised.
+        """
         while True:
             hedged = self._plan.idempotent and self._plan.hedge_after_s is not None
             attempt = await (self._hedge() if hedged else self._try())
@@ -298,7 +312,11 @@ class AsyncCall(Generic[T]):
         return attempt
 
     async def _hedge(self) -> CallAttempt[T]:
-        """Run an attempt, and a second one if it is slow. Return the first good one or else the better, and cancel the other."""
+        """Make an attempt, and a concurrent second one if the first is slow.
+
+        Return the first whose result needs no retry, and cancel the other. If neither has such a result, return the more useful
+        one.
+        """
         tasks: list[asyncio.Task[CallAttempt[T]]] = []
         best: CallAttempt[T] | None = None
         try:
@@ -325,7 +343,7 @@ class AsyncCall(Generic[T]):
         return self._pool.core.hedge_delay_s() if after_s == "auto" else after_s
 
     async def _drop(self, attempt: CallAttempt[T]) -> None:
-        """Discard the result of an attempt that is superseded, and close its lease."""
+        """Free the result of an attempt that a retry or a hedged request replaces, and report to the pool that it has ended."""
         try:
             if attempt.error is None and self._discard is not None:
                 await self._discard(attempt.outcome()[0])
@@ -334,7 +352,10 @@ class AsyncCall(Generic[T]):
 
 
 async def _first_good(tasks: list[asyncio.Task[CallAttempt[T]]]) -> CallAttempt[T]:
-    """Return the first good attempt or, if all end without one, the best."""
+    """Wait for concurrent attempts, and return the first whose result needs no retry.
+
+    If there is none, return the most useful one: a result rather than an error.
+    """
     running = list(tasks)
     while running:
         await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
@@ -353,7 +374,7 @@ def _ended(tasks: list[asyncio.Task[CallAttempt[T]]]) -> list[CallAttempt[T]]:
 
 
 def check_for_threads(name: str, plan: CallPlan) -> None:
-    """Raise ConfigError if `plan` uses a feature that needs asyncio."""
+    """Raise ConfigError if `plan` has hedging or a timeout per attempt, which need asyncio. `name` is the pool's name."""
     if plan.hedge_after_s is not None or plan.try_timeout_s is not None:
         raise ConfigError(
             f"pool {name}: a thread cannot be interrupted, so try_timeout_s and hedge_after_s need asyncio: "
@@ -368,7 +389,10 @@ def run_in_thread(
     classify: Classifier[T] | None = None,
     discard: Callable[[T], None] | None = None,
 ) -> tuple[T, Lease]:
-    """Run a call in the calling thread, like `AsyncCall.run` but without hedging or timeouts of single attempts."""
+    """Send one request through `pool` with retries, blocking the calling thread, and return the result with its `Lease`.
+
+    This is `AsyncCall.run` without hedging or timeouts of single attempts. The caller must close the lease.
+    """
     check_for_threads(pool.name, plan)
     retry_state = RetryState(pool, plan)
     while True:

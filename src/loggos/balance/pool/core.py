@@ -1,9 +1,9 @@
 """A pool's state and decisions, without I/O: a `Balancer` and per-endpoint counters under one briefly held lock.
 
-Every assignment is settled exactly once, whatever happens to its request, so the balancer sees `started` and `finished` in pairs.
-The clock and the randomness are passed in, so equal calls lead to equal decisions.
+The end of every request that was assigned to an endpoint is recorded exactly once, whatever happens to it, so the balancer sees
+`started` and `finished` in pairs. The clock and the randomness are passed in, so equal calls lead to equal decisions.
 
-Must not know: event loops, sockets, how endpoints are chosen.
+This module must not depend on event loops, on sockets or on how endpoints are chosen.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class EndpointStatus:
 
 
 class PoolCore:
-    """The thread-safe state of a pool. The balancer is only called under the lock."""
+    """The thread-safe state of a pool: its endpoints, their counters and the `Balancer` that picks among them, under one lock."""
 
     def __init__(self, name: str, balancer: Balancer, clock: Callable[[], float]) -> None:
         self.name = name
@@ -93,7 +93,11 @@ class PoolCore:
             return self._endpoints
 
     def record_check(self, name: str, reason: str | None, *, rise: int, fall: int) -> bool:
-        """Record a health check, which failed unless `reason` is None. Return whether the endpoint's health changed."""
+        """Record a health check of the endpoint `name`, and return whether that changed its health.
+
+        `reason` says why the check failed, or is None if it passed. It takes `fall` consecutive failures to become unhealthy, and
+        `rise` consecutive successes to become healthy.
+        """
         with self._lock:
             counters = self._counters.get(name)
             if counters is None:
@@ -132,17 +136,19 @@ class PoolCore:
             self._balancer.started(endpoint.name, now_s, is_repeat=is_repeat)
             counters = self._counters[endpoint.name]
             counters.in_flight += 1
-            return Assignment(
-                self._by_name[endpoint.name], now_s, counters
-            )  # the original, since a filter may have changed the weight
+            # Return the endpoint as it was configured, because slow start may have lowered the weight of the chosen copy.
+            return Assignment(self._by_name[endpoint.name], now_s, counters)
 
     def release(self, assignment: Assignment, ok: bool | None, report: Report | None) -> None:
-        """Settle an assignment as a success, as a failure, or with `ok` None as abandoned."""
+        """Record that a request has ended. `ok` is whether it succeeded, or None if it counts as neither success nor failure."""
         with self._lock:
             self._settle(assignment, self.clock(), ok, report)
 
     def keep_busy(self, assignment: Assignment, report: Report | None) -> Assignment:
-        """Settle an assignment as a success, and return another that keeps the endpoint busy, as a WebSocket does."""
+        """Record a request as a success, but keep counting it as in flight, as for an open WebSocket.
+
+        Return the assignment to release when the connection ends.
+        """
         with self._lock:
             now_s = self.clock()
             self._settle(assignment, now_s, True, report)
@@ -151,9 +157,9 @@ class PoolCore:
             return Assignment(assignment.endpoint, now_s, assignment.counters)
 
     def abandon(self, assignment: Assignment) -> None:
-        """Queue the assignment of a garbage-collected lease for the next `acquire` to settle.
+        """Note that a request's `Lease` was garbage-collected without being closed. The next `acquire` records it as ended.
 
-        It must not take the lock, because the collector may run while this thread holds it.
+        This must not take the pool's lock, because the garbage collector may run while this thread holds it.
         """
         self._abandoned.append(assignment)
 
@@ -172,19 +178,22 @@ class PoolCore:
             counters.failed += 1
 
     def probes_wanted(self) -> list[Endpoint]:
-        """Return the endpoints to probe. Call it once after each `acquire`."""
+        """Return the endpoints that the policy wants asked for their load. Call it once after each `acquire`."""
         with self._lock:
             return [self._by_name[name] for name in self._balancer.probes_wanted(self.clock()) if name in self._by_name]
 
     def probed(self, name: str, report: Report) -> None:
-        """Record the reply to a probe."""
+        """Record the load `report` that the endpoint `name` returned when it was asked for its load."""
         with self._lock:
             self._balancer.probed(name, self.clock(), report)
 
     # --- retries and hedging ----------------------------------------------------------------------------------------------------
 
     def may_retry(self, deadline: Deadline | None) -> bool | None:
-        """Take one retry from the budget and return whether that succeeded, or None if the deadline or the limit forbids it."""
+        """Return True if a failed request may be retried, and charge the retry budget.
+
+        Return False if the budget is exhausted, and None if the deadline or the concurrency limit forbids a retry.
+        """
         with self._lock:
             now_s = self.clock()
             if self._balancer.may_send(now_s, deadline) is not None:
@@ -197,12 +206,12 @@ class PoolCore:
             return any(name not in names for name in self._usable(self.clock()))
 
     def may_hedge(self, deadline: Deadline | None) -> bool:
-        """Take one hedge from the budget, and return whether that succeeded."""
+        """Return whether a second copy of a slow request may be sent, and if so charge the hedging budget."""
         with self._lock:
             return self._balancer.may_hedge(self.clock(), deadline)
 
     def hedge_delay_s(self) -> float | None:
-        """Return the automatic hedging delay in seconds, or None if there are too few samples."""
+        """Return the seconds to wait before hedging, a quantile of recent latencies, or None if too few are known."""
         with self._lock:
             return self._balancer.hedge_delay_s()
 

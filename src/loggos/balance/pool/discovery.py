@@ -60,7 +60,10 @@ def parse_endpoints(members: EndpointList) -> list[Endpoint]:
 
 
 async def poll_source(source: PollSource) -> Sequence[Endpoint]:
-    """Return the source's current endpoints. A plain function runs in a worker thread, because it may block on DNS or a file."""
+    """Call the user's discovery function `source`, and return the endpoints that it lists.
+
+    A function that is not async runs in a worker thread, because it may block on DNS or a file.
+    """
     if inspect.iscoroutinefunction(source) or inspect.iscoroutinefunction(type(source).__call__):
         result = source()
     else:

@@ -95,7 +95,9 @@ class HttpCheck(Check):
 
 
 class HttpProbe:
-    """A probe that reads an endpoint's load from the middleware's probe path. Pass it as `Pool(probe=HttpProbe())`.
+    """Asks an endpoint for its load, with a GET of the `path` that `ReportLoadASGI` and `ReportLoadWSGI` serve.
+
+    Pass it as `Pool(probe=HttpProbe())`.
 
     `timeout_s` is in seconds, and `tls` and `host` are as for `HttpCheck`. Calling it with an `Endpoint` returns the `Report`, or
     None if the response has none.

@@ -2,7 +2,7 @@
 
 Only the status and headers are returned. The body is read, up to PROBE_BODY_BYTES_MAX, and discarded.
 
-Must not know: pools, policies.
+This module must not depend on `Pool` or on policies.
 """
 
 from __future__ import annotations
@@ -55,7 +55,10 @@ class HttpGetter:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def get(self, name: str) -> ResponseHead:
-        """Request the path from the endpoint `name` ("host:port"). Raises OSError. A stale idle connection is replaced once."""
+        """Send the GET request to the endpoint `name` ("host:port"), and return the response's status and headers.
+
+        If the server has closed a kept-alive connection, the request is repeated once on a fresh one. Raises OSError on failure.
+        """
         if self._loop is not asyncio.get_running_loop():
             self._loop = asyncio.get_running_loop()
             self._idle = {}

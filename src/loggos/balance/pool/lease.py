@@ -78,7 +78,7 @@ class Lease:
     def stay(self) -> None:
         """Count the request as a success now, but keep it in flight until `close`, as for a WebSocket.
 
-        The remaining time does not count as latency, and the way that it ends does not count as an outcome.
+        The time until `close` does not count as latency, and a later error does not count as a failure.
         """
         assert self._assignment is not None and not self._assignment.is_settled
         self._assignment = self._pool.core.keep_busy(self._assignment, self._report)
@@ -86,7 +86,7 @@ class Lease:
         self._abandoned = True
 
     def reached(self) -> None:
-        """Record that the request reached the endpoint, so that a later connection error does not prove that it was unsent."""
+        """Record that the endpoint was connected to, so that a later error is not taken as proof that nothing was sent."""
         self.unsent = False
 
     @property

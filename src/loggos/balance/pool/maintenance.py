@@ -1,7 +1,7 @@
-"""A pool's background work: polling its source of endpoints, running health checks, and sending probes.
+"""A pool's background work: discovering endpoints, running health checks, and asking endpoints for their load (probes).
 
-Results go to the core. An exception from a source or a probe is logged and the work is retried later. The known endpoints stay,
-and requests continue.
+Results are recorded in `PoolCore`. An exception from the user's discovery function or from a probe is logged, and the work is
+retried later. The known endpoints stay, and requests continue.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ log = logging.getLogger("loggos.balance")
 
 
 class PoolMaintenance:
-    """The background work of one pool. Call `begin` before each request, `send_probes` after its pick, and `close` once."""
+    """Runs one pool's endpoint discovery, health checks and load probes in the background.
+
+    Call `begin` before each request, `send_probes` after its endpoint is picked, and `close` once.
+    """
 
     def __init__(
         self,
@@ -67,15 +70,15 @@ class PoolMaintenance:
 
     @property
     def members_known(self) -> bool:
-        """Whether requests no longer wait for the first endpoints."""
+        """Whether discovery has returned its first endpoints, or the pool was closed, so that requests need not wait."""
         return self._first_members.done()
 
     # --- before a request ----------------------------------------------------------------------------------------------
 
     async def begin(self) -> None:
-        """Start the background work in this loop unless it runs elsewhere, and wait for the first endpoints.
+        """Start discovery and health checks in the running event loop if necessary, and wait until endpoints are known.
 
-        Raises NoEndpointError if the source provides none in time.
+        Raises NoEndpointError if discovery finds none in time.
         """
         if self._core.closed:
             return  # the request will be rejected, so start nothing
@@ -89,7 +92,10 @@ class PoolMaintenance:
                 raise self._no_members() from None
 
     def begin_in_thread(self) -> None:
-        """Do the same as `begin` from a thread, with the background work in a thread of its own."""
+        """Start discovery and health checks in a background thread if necessary, and block until endpoints are known.
+
+        Raises NoEndpointError if discovery finds none in time.
+        """
         if self._core.closed:
             return
         if self._needs_background and self._background.start_in_thread():
@@ -107,7 +113,7 @@ class PoolMaintenance:
         )
 
     def _start(self) -> None:
-        """Spawn the long-running tasks in a loop that has just been started or adopted."""
+        """Start the tasks for endpoint discovery and health checks, once they have an event loop."""
         self._probes = 0
         if self._poll is not None:
             self._background.spawn(lambda: self._keep_asking())
@@ -119,14 +125,14 @@ class PoolMaintenance:
     # --- discovery --------------------------------------------------------------------------------------------------------------
 
     def set(self, endpoints: Sequence[Endpoint]) -> None:
-        """Replace the endpoints, and release the requests that wait for the first ones."""
+        """Replace the pool's endpoints. Unless the list is empty, wake the requests that were waiting for discovery."""
         self._core.replace(endpoints)
         self._source_error = "" if endpoints else "its list was empty"
         if endpoints:
             self._release_waiters()
 
     def _release_waiters(self) -> None:
-        """Release the requests that wait for the first endpoints."""
+        """Wake the requests that are waiting for discovery to return its first endpoints."""
         try:
             self._first_members.set_result(None)
         except InvalidStateError:
@@ -188,7 +194,10 @@ class PoolMaintenance:
     # --- probes --------------------------------------------------------------------------------------------------------
 
     def send_probes(self, *, in_loop: bool) -> None:
-        """Send the probes that the policy wants after a pick. `in_loop` says whether the caller is a coroutine."""
+        """Ask the endpoints that the policy selects for their load, in the background.
+
+        Call it after each pick of an endpoint. `in_loop` says whether the caller is a coroutine.
+        """
         if self._probe is not None and (wanted := self._core.probes_wanted()):
             if self._background.start_in_loop() if in_loop else self._background.start_in_thread():
                 self._start()
@@ -216,12 +225,12 @@ class PoolMaintenance:
     # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Stop the background work, and release waiting requests."""
+        """Stop discovery, health checks and load probes, and wake the requests that are waiting for endpoints."""
         self._release_waiters()
         self._background.close()
 
     async def aclose(self) -> None:
-        """Do the same as `close` from a coroutine."""
+        """Stop discovery, health checks and load probes as `close` does, without blocking the event loop."""
         self._release_waiters()
         await self._background.aclose()
 

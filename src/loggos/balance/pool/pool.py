@@ -1,9 +1,9 @@
 """`Pool`: client-side load balancing for asyncio and threads.
 
-Decisions are made in core.py under one lock. Background work (maintenance.py) runs only if the pool has a source, health checks
-or probes, and starts on first use.
+Decisions are made in core.py under one lock. Background work (maintenance.py) runs only if the pool has endpoint discovery,
+health checks or load probes, and starts on first use.
 
-Must not know: HTTP clients (see adapters/), how policies choose.
+This module must not depend on HTTP clients (see adapters/) or on how policies choose.
 """
 
 from __future__ import annotations
@@ -62,8 +62,8 @@ class Pool:
     - `name`: identifies the pool in errors and logs.
     - `seed` and `clock`: the random seed and the monotonic clock, for reproducible tests.
 
-    Close a pool that has a source, health checks or probes, or use it in `with` or `async with`. Create a new pool after a fork.
-    Raises `ConfigError` if an argument is invalid.
+    Close a pool that has a function or iterator as `endpoints`, health checks or probes, or use it in `with` or `async with`.
+    Create a new pool after a fork. Raises `ConfigError` if an argument is invalid.
     """
 
     def __init__(
@@ -208,7 +208,10 @@ class Pool:
 
 
 def check_probe(name: str, policy: str, options: Mapping[str, object], probe: Probe | None) -> None:
-    """Raise ConfigError if the policy needs probes but the pool has none. It would otherwise silently pick at random."""
+    """Raise ConfigError if the policy must ask endpoints for their load, but the pool `name` has no `probe` to do that.
+
+    The policy would otherwise silently pick at random.
+    """
     needed = not options.get("use_reports") if policy == "prequal" else bool(options.get("probe"))
     if needed and probe is None:
         instead = ", or options={'use_reports': True} to use the reports in responses" if policy == "prequal" else ""

@@ -9,5 +9,5 @@
 
 A run is a function of the scenario, the policy and the random streams, so two policies get the same requests.
 
-Must not know: real clocks, sockets, which policy it runs.
+This package must not depend on real clocks, sockets or any particular policy.
 """

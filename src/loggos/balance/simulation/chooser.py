@@ -34,7 +34,7 @@ class Chooser(Protocol):
 
 
 class PolicyChooser:
-    """A `Chooser` for a plain policy: every healthy endpoint is eligible, and there are no limits and no retries."""
+    """Lets the simulation use a bare policy as a balancer: every healthy endpoint is eligible, with no limits or retries."""
 
     __slots__ = ("_among", "_down", "_endpoints", "_policy", "probed", "probes_wanted")
 

@@ -1,4 +1,4 @@
-"""Simulates a scenario under a policy.
+"""A discrete-event simulation of a server farm whose clients balance their requests with a given policy.
 
 Each balancer is a separate object that knows nothing of the others. A request arrives at a random balancer, which picks a server,
 sends the request and the probes that its policy wants, and receives the response with a load report. After a failure it may retry
@@ -68,7 +68,7 @@ class _Attempt:
 
 
 class Farm:
-    """One run of a scenario. `meter` creates the load meter of each server."""
+    """One simulation of the servers, balancers and requests in a `FarmScenario`. `meter` creates each server's load meter."""
 
     def __init__(
         self, scenario: FarmScenario, make: ChooserFactory, streams: RandomStreams, *, meter: Callable[[], Meter] = SimulatedMeter
@@ -240,7 +240,10 @@ class Farm:
         self._schedule_detection(failure)
 
     def _schedule_detection(self, failure: ServerFailure) -> None:
-        """Schedule the health check that notices a change. A slow server still responds, so it is never marked unhealthy."""
+        """Schedule the moment at which balancers notice that a server has failed or recovered, as a health check would.
+
+        A server that is only slow still responds, so it is never marked unhealthy.
+        """
         if failure.kind is not FailureKind.SLOWS and self._scenario.noticed_after_s < math.inf:
             self._kernel.after(self._scenario.noticed_after_s, self._update_health, self._hosts[failure.server])
 

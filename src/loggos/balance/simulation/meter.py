@@ -34,7 +34,7 @@ class Meter(Protocol):
 
 
 class _Level:
-    """The latest latencies at one concurrency level, and their median."""
+    """The latest latencies of the requests that arrived while a given number of others were in flight, and their median."""
 
     __slots__ = ("in_order", "latest", "median_s")
 
@@ -54,7 +54,7 @@ class _Level:
 
 
 class SimulatedMeter:
-    """A `Meter` for simulated servers."""
+    """Measures a simulated server's requests in flight and expected latency, for its load reports."""
 
     __slots__ = ("_in_flight", "_levels")
 

@@ -52,7 +52,10 @@ class FarmResult:
         return batch_estimate(self._answered())
 
     def quantile(self, share: float) -> Estimate:
-        """Return a latency quantile with its confidence interval. High quantiles use fewer, longer sections."""
+        """Return the latency quantile `share`, such as 0.99, with its confidence interval.
+
+        The interval comes from splitting the run into consecutive batches, which are fewer and longer for high quantiles.
+        """
         values = self._answered()
         sections = max(2, min(SECTIONS, int(len(values) * (1.0 - share) / 10)))
         return batch_estimate(values, quantile_of(share), sections=sections)
@@ -62,7 +65,7 @@ class FarmResult:
         return self.latencies[bisect_left(self.arrived_s, from_s) : bisect_left(self.arrived_s, until_s)]
 
     def row(self) -> tuple[float, float, float, float]:
-        """Return the mean, p50, p99 and p99.9 without confidence intervals, as input for `summary`."""
+        """Return the latency's mean, p50, p99 and p99.9, in mean service times and without confidence intervals."""
         values = sorted(self._answered())
         return mean(values), quantile(values, 0.5), quantile(values, 0.99), quantile(values, 0.999)
 
@@ -86,7 +89,10 @@ class LatencySummary:
 
 
 def summary(results: Sequence[FarmResult], confidence: float = CONFIDENCE) -> LatencySummary:
-    """Combine runs with independent random streams. Raises InputError for fewer than two runs."""
+    """Return the latency's mean and percentiles with confidence intervals, from the `results` of independent runs.
+
+    Raises InputError for fewer than two runs.
+    """
     columns = zip(*(result.row() for result in results), strict=True)
     estimates = [replication_estimate(column, confidence) for column in columns]
     return LatencySummary(*estimates) if estimates else LatencySummary(*(replication_estimate(()),) * 4)
@@ -95,6 +101,9 @@ def summary(results: Sequence[FarmResult], confidence: float = CONFIDENCE) -> La
 def successful_requests(
     arrived_s: array[float], latencies_s: array[float], warm_up: int, unit_s: float
 ) -> tuple[array[float], array[float]]:
-    """Return the arrival times, and the latencies in units of `unit_s`, of the successful requests after the warm-up."""
+    """Return the arrival times and latencies of the successful requests, skipping the first `warm_up` requests.
+
+    Latencies are divided by `unit_s`. A failed request has NaN in `latencies_s`.
+    """
     kept = [index for index in range(warm_up, len(latencies_s)) if not math.isnan(latencies_s[index])]
     return array("d", [arrived_s[index] for index in kept]), array("d", [latencies_s[index] / unit_s for index in kept])

@@ -1,4 +1,4 @@
-"""The description of a simulation, validated on construction.
+"""The description of a simulated server farm, its load and its failures. Each object is validated on construction.
 
 Latencies are reported in mean service times, but seconds matter for policies with their own time constants, such as the age of
 probes. By default a request takes 0.1 s on average on a server with speed 1.
@@ -90,7 +90,10 @@ def zone_failure(
 
 @dataclass(frozen=True, slots=True)
 class Recording:
-    """Recorded arrival times and service times, in seconds. Without `works_s`, service times are drawn from the scenario."""
+    """The arrival times and service times (`works_s`) of real requests, in seconds, for a simulation to replay.
+
+    Without `works_s`, service times are drawn from the scenario's distribution.
+    """
 
     arrivals_s: tuple[float, ...]
     works_s: tuple[float, ...] = ()
@@ -115,7 +118,8 @@ class FarmScenario:
     - `work`: the distribution of service times.
     - `requests`: the number of arrivals. The first `warm_up` of them are not measured.
     - `recording`: recorded arrivals, which replace `load` and `requests`.
-    - `probe_delay_s`: the round-trip time of a probe. The server reads its load halfway through.
+    - `probe_delay_s`: the round-trip time of a probe, which asks a server for its load. The server reads its load halfway
+      through.
     - `probe_work_s`: the work that a probe adds to the server's queue.
     - `timeout_s`: when a balancer abandons an attempt. The server is not notified.
     - `noticed_after_s`: how long it takes to mark a dead or stalled server unhealthy, and a recovered one healthy.
@@ -174,7 +178,7 @@ class FarmScenario:
 
     @property
     def arrivals(self) -> int:
-        """The number of requests that arrive."""
+        """The total number of requests in the simulation, including the warm-up."""
         return self.requests if self.recording is None else len(self.recording.arrivals_s)
 
     @property
@@ -184,7 +188,7 @@ class FarmScenario:
 
     @property
     def rate_per_s(self) -> float:
-        """The arrival rate that produces `load`, in requests per second."""
+        """The arrival rate, in requests per second, that uses the fraction `load` of the servers' total capacity."""
         return self.load * self.capacity / self.work.mean_s
 
 

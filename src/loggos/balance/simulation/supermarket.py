@@ -25,14 +25,20 @@ SMALLEST_TERM = 1e-12
 
 
 def tail(load: float, d: int, at_least: int) -> float:
-    """Return the fraction of servers with `at_least` requests or more at the fixed point. Requires 0 < load < 1 and d ≥ 1."""
+    """Return the theoretical fraction of servers that have `at_least` requests or more in the steady state.
+
+    Each request joins the shortest of `d` random queues, and `load` is the utilization. Requires 0 < load < 1 and d ≥ 1.
+    """
     _check(load, d)
     exponent = at_least if d == 1 else (d**at_least - 1) // (d - 1)
     return math.exp(exponent * math.log(load)) if exponent < 1e9 else 0.0
 
 
 def theory(load: float, d: int) -> float:
-    """Return the theoretical mean latency in service times. Raises InputError unless 0 < load < 1 and d ≥ 1."""
+    """Return the theoretical mean latency, in mean service times, if each request joins the shortest of `d` random queues.
+
+    `load` is the utilization. Raises InputError unless 0 < load < 1 and d ≥ 1.
+    """
     _check(load, d)
     if d == 1:
         return 1.0 / (1.0 - load)
@@ -47,11 +53,14 @@ def theory(load: float, d: int) -> float:
 def supermarket(
     policy: Policy, *, servers: int, load: float, requests: int, arrivals: Dice, works: Dice, equilibrium: int = 0
 ) -> array[float]:
-    """Simulate the model, and return each request's latency in service times, in order of arrival.
+    """Simulate `policy` on equal FIFO servers with Poisson arrivals, and return the latencies in order of arrival.
+
+    Latencies are in mean service times, and `load` is the utilization.
 
     - `policy`: any policy that does not need load reports.
     - `arrivals` and `works`: the random streams for arrival times and service times.
-    - `equilibrium`: start at the fixed point for this many choices, or with empty queues if it is 0.
+    - `equilibrium`: if it is d > 0, start with the steady-state queue lengths of "power of d choices". With 0, queues start
+      empty.
     """
     _check(load, max(equilibrium, 1))
     if not 1 <= servers <= FARM_SERVERS_MAX or requests < 1:
@@ -91,7 +100,7 @@ def supermarket(
 
 
 def _fixed_point(servers: int, load: float, d: int) -> list[int]:
-    """Return each server's queue length at the fixed point, longest first, with `tail` rounded to whole servers."""
+    """Return a queue length for each server, longest first, as in the theoretical steady state of "power of d choices"."""
     queues = [0] * servers
     length = 1
     while (holders := round(tail(load, d, length) * servers)) > 0:
@@ -104,7 +113,10 @@ def _fixed_point(servers: int, load: float, d: int) -> list[int]:
 def _fill(
     policy: Policy, endpoints: tuple[Endpoint, ...], queues: list[int], works: Dice, free_at: list[float]
 ) -> list[tuple[float, int, float]]:
-    """Start the initial requests of every server at time 0, and return their completions as a heap."""
+    """Give each server its initial number of requests from `queues` at time 0, and set in `free_at` when it will be idle.
+
+    Return a heap with the (completion time, server index, latency) of these requests.
+    """
     ends = []
     for index, length in enumerate(queues):
         for _ in range(length):

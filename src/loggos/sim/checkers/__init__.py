@@ -1,7 +1,7 @@
 """History checkers in the style of Jepsen: pure functions from the clients' history and the log to a list of violations.
 
 - `history`: the values of a history: operations, log entries and watch events.
-- `matching`: matches log entries to client operations, if the recorder could not.
+- `matching`: matches log entries to client operations, by their content, for logs that do not say which request caused an entry.
 - `model`: a simple model of the znode tree, independent of the real one.
 - `witness`: checks every reply against the order of the log. It runs on every simulated seed.
 - `linearizable`: a black-box linearizability search per key, for short histories.

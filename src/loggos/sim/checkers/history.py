@@ -30,7 +30,7 @@ NOT_APPLIED = (-112, -118, -119, -124, -127)  # codes of operations that were re
 
 
 class Outcome(Enum):
-    """What the client knows about an operation."""
+    """What a client knows about one of its operations: it got a reply, the outcome is unknown, or it was never sent."""
 
     KNOWN = "known"  # a reply arrived, with success or with an error
     UNKNOWN = "unknown"  # indeterminate: no reply arrived, so it was applied once or not at all
@@ -57,7 +57,7 @@ class Request:
     kind: str  # one of WRITES, READS, ENDS, or "sync", "add_watch" (persistent), "remove_watches"
     path: str = ""
     data: bytes = b""
-    version: int = -1  # for a reap: the pzxid that its proposer saw
+    version: int = -1  # for REAP: the container's pzxid when the leader proposed to delete it
     ephemeral: bool = False
     sequential: bool = False
     container: bool = False
@@ -102,10 +102,10 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """One operation in the log.
+    """One operation as the cluster applied it from the replicated log, with its index (zxid) and ZooKeeper result code.
 
-    For a multi, `code` is that of the operation that failed. `sequence` is the client's sequence number, or 0 if the recorder
-    could not determine it (see matching.py).
+    For a multi, `code` is that of the operation that failed. `sequence` is the number of the client's request within its session,
+    or 0 if that is not known (see matching.py).
     """
 
     index: int
@@ -114,12 +114,12 @@ class Applied:
     code: int = OK
     sequence: int = 0
     applied_at: Time | None = None  # when the first node applied it
-    last_seen: int | None = None  # for an expire: the session's last index as its proposer saw it
+    last_seen: int | None = None  # for an expiry: the index of the session's last activity when it was proposed
 
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """A watch event as a client received it. `order` has the same meaning as in `Operation`."""
+    """A watch event as a client received it. `order` is its position among all replies and events of the connection."""
 
     process: int
     session: int
@@ -133,7 +133,10 @@ class WatchEvent:
 
 @dataclass(slots=True)
 class History:
-    """The history of one run. `operations` may be in any order, and `log` is ordered by index."""
+    """Everything that was recorded in one test run: the clients' operations and watch events, and the replicated log.
+
+    `operations` may be in any order, and `log` is ordered by index.
+    """
 
     operations: Sequence[Operation] = ()
     log: Sequence[Applied] = ()

@@ -4,8 +4,8 @@ Linearizability is local (Herlihy and Wing; P-compositionality in Horn and Kroen
 That gives many short searches in place of an intractable one. An indeterminate operation may take effect at any time after its
 invocation, or never. The search is bounded: after `steps_max` steps the verdict is UNDECIDED.
 
-It needs no log, but suits only short histories; the witness check handles any length. Sources: Wing and Gong (1993); Lowe,
-"Testing for linearizability" (2017).
+It needs no log, but suits only short histories; witness.py, which takes the order of the writes from the log, handles any length.
+Sources: Wing and Gong (1993); Lowe, "Testing for linearizability" (2017).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ STEPS_MAX = 1_000_000  # about 2 s; a legal history of a thousand operations of 
 
 
 class Verdict(Enum):
-    """Whether a history is linearizable (LEGAL), is not (ILLEGAL), or exceeded the search's bound (UNDECIDED)."""
+    """Whether a history is linearizable (LEGAL), is not (ILLEGAL), or needed too many search steps to tell (UNDECIDED)."""
 
     LEGAL = "legal"
     ILLEGAL = "illegal"
@@ -46,8 +46,9 @@ class Model(Protocol[S]):
     initial: S
 
     def step(self, state: S, call: Call, check: bool) -> tuple[S] | None:
-        """Return the state after `call` in a 1-tuple, or None if `check` is set and the call's result is
-        impossible in `state`.
+        """Apply `call` to `state`, and return the resulting state in a 1-tuple.
+
+        Return None if `check` is set and the call could not have returned its recorded result in `state`.
         """
 
 
@@ -82,7 +83,7 @@ class Count:
 
 
 class Finding(NamedTuple):
-    """The verdict on one key. `longest` is the most calls that the search could linearize."""
+    """The result of the linearizability search for one key. `longest` is the largest number of calls that it could order."""
 
     key: str
     verdict: Verdict
@@ -92,7 +93,10 @@ class Finding(NamedTuple):
 
 
 class _Event:
-    """An invocation or a return, in a doubly linked list. Lifting a call takes both of its events out."""
+    """The invocation or the return of a call, as a node of a doubly linked list in time order.
+
+    When the search linearizes a call, it unlinks both of the call's events.
+    """
 
     __slots__ = ("after", "before", "match", "number")
 
@@ -149,7 +153,10 @@ class _Search(Generic[S]):
 
 
 def _linked(calls: Sequence[Call]) -> _Event:
-    """Link the events in time order. Invocations come first at equal times, and indeterminate calls return last."""
+    """Build a linked list of the calls' invocations and returns in time order, and return its dummy head.
+
+    Invocations come first at equal times, and calls without a reply return last.
+    """
     marks: list[tuple[float, int, int, _Event]] = []
     for number, call in enumerate(calls):
         invoked, returned = _Event(number), _Event(number)
@@ -196,7 +203,10 @@ def without_unknown_reads(calls: Sequence[Call]) -> list[Call]:
 
 
 def check_linearizable(calls: Sequence[Call], model: Model[S], steps_max: int = STEPS_MAX) -> list[Finding]:
-    """Return one finding per key. The history is linearizable if every verdict is LEGAL."""
+    """Check the calls on each key for linearizability against `model`, and return one `Finding` per key.
+
+    The history is linearizable if every verdict is LEGAL. A key that needs more than `steps_max` search steps is UNDECIDED.
+    """
     findings = []
     for key, part in partition(without_unknown_reads(calls)).items():
         search = _Search(model, part, steps_max)

@@ -1,5 +1,7 @@
-"""Checkers for locks and counters: increasing fencing tokens, mutual exclusion, no stale writes, and no lost or duplicated
-increments.
+"""Checkers for locks and counters.
+
+They check that fencing tokens increase, that a lock has one holder at a time, that no stale write is accepted, and that no
+increment is lost or duplicated.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ class Grant:
 
 @dataclass(frozen=True, slots=True)
 class GuardedWrite:
-    """A write that is guarded by a fencing token, as the log has it. `code` is 0 if it was accepted."""
+    """A write in the replicated log that carried the fencing token of a lock. `code` is 0 if it was accepted."""
 
     index: int
     lock: str
@@ -32,9 +34,10 @@ class GuardedWrite:
 
 
 def check_grants(grants: Sequence[Grant], exclusive: bool = True) -> list[Violation]:
-    """Check that each lock's tokens are unique and increase in order of acquisition, and with `exclusive` that no holds overlap.
+    """Check that each lock's fencing tokens are unique and increase in order of acquisition, and return the violations.
 
-    For a hold without a recorded end, only the token is checked.
+    With `exclusive`, also check that no client acquired a lock while another held it. For an acquisition without a recorded end,
+    only the token is checked.
     """
     violations: list[Violation] = []
     by_lock: dict[str, list[Grant]] = {}
@@ -67,7 +70,7 @@ def check_grants(grants: Sequence[Grant], exclusive: bool = True) -> list[Violat
 
 
 def check_guarded_writes(writes: Sequence[GuardedWrite]) -> list[Violation]:
-    """Check that no write with a smaller token is accepted after one with a larger token, per lock and in log order."""
+    """Return a violation for each write that was accepted after a write with a larger fencing token of the same lock."""
     violations: list[Violation] = []
     highest: dict[str, GuardedWrite] = {}
     for write in sorted(writes, key=lambda write: write.index):
@@ -83,7 +86,10 @@ def check_guarded_writes(writes: Sequence[GuardedWrite]) -> list[Violation]:
 
 
 def check_counter(initial: int, acknowledged: Sequence[int], unknown: Sequence[int], final: int) -> list[Violation]:
-    """Check that `final` equals `initial` plus all acknowledged additions plus some subset of the indeterminate ones."""
+    """Check a counter's `final` value, and return a violation if an increment was lost or duplicated.
+
+    It must equal `initial`, plus all `acknowledged` increments, plus some subset of the increments whose outcome is `unknown`.
+    """
     base = initial + sum(acknowledged)
     possible = {base: None}
     for delta in unknown:

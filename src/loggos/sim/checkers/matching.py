@@ -1,8 +1,8 @@
-"""Matches log entries to client operations, for histories whose recorder could not number the entries.
+"""Matches log entries to client operations by content, for logs that do not say which request caused an entry.
 
 A session's operations reach the log in the order of sending. So its entries are a subsequence of its operations, from which only
 indeterminate or rejected operations may be missing. Entries are matched by content. If several assignments fit, one that omits no
-acknowledged operation is chosen. The cost is linear if requests differ, and otherwise grows with the length of a run of equal
+acknowledged operation is chosen. The cost is linear if requests differ, and otherwise grows with the number of consecutive equal
 requests.
 """
 
@@ -15,14 +15,14 @@ from loggos.sim.checkers.history import NOT_APPLIED, WRITES, Applied, Operation,
 
 
 def must_be_in_log(operation: Operation) -> bool:
-    """Return whether the operation got a reply that implies a log entry."""
+    """Return whether the reply to a write proves that it is in the replicated log, as a success or with an error."""
     return operation.outcome is Outcome.KNOWN and operation.reply is not None and operation.reply.code not in NOT_APPLIED
 
 
 def assign_sequences(operations: Sequence[Operation], log: Sequence[Applied]) -> list[Applied]:
-    """Return the log with each entry's `sequence` set from its operation.
+    """Return a copy of the log in which each write has the `sequence` number of the client operation that caused it.
 
-    An unmatched entry gets 0, which the witness reports.
+    Entries are matched to operations by their content. An unmatched entry gets 0, which `check_witness` reports as a violation.
     """
     sent: dict[int, list[Operation]] = {}
     for operation in operations:
@@ -41,7 +41,7 @@ def assign_sequences(operations: Sequence[Operation], log: Sequence[Applied]) ->
 
 
 def _fit(operations: list[Operation], entries: list[Applied]) -> list[int]:
-    """Return for each entry of one session the sequence of its operation, or 0."""
+    """Match one session's log entries to its operations. Return each entry's operation number, or 0 if none matches."""
     layers: list[dict[int, int]] = []  # per entry: candidate position of its operation -> position of the previous one
     reached: dict[int, int] = {-1: -1}
     for entry in entries:

@@ -29,7 +29,7 @@ MODELLED_CODES = (OK, NO_NODE, BAD_VERSION, NO_CHILDREN_FOR_EPHEMERALS, NODE_EXI
 
 
 class Node(NamedTuple):
-    """One state of a znode."""
+    """One state of a znode in the reference model: its data, its versions and the names of its children."""
 
     value: bytes
     version: int
@@ -43,14 +43,18 @@ class Node(NamedTuple):
 
     @property
     def stat(self) -> StatView:
-        """The Stat that a client should see."""
+        """The ZooKeeper Stat that a client should see for this znode."""
         cversion = 2 * self.creates - len(self.children)
         length = len(self.value)
         return StatView(self.version, self.czxid, self.mzxid, self.pzxid, cversion, self.owner, length, len(self.children))
 
 
 class Result(NamedTuple):
-    """The result of an operation. `path` is a created path with its suffix, and `codes` has one code per operation of a multi."""
+    """The result of an operation in the reference model.
+
+    `code` is ZooKeeper's error code, `path` is a created path with its sequence suffix, and `codes` has one code per operation of
+    a multi.
+    """
 
     code: int
     path: str | None = None
@@ -63,12 +67,12 @@ def parent_of(path: str) -> str:
 
 
 def name_of(path: str) -> str:
-    """Return the last name of a path."""
+    """Return the last component of a path."""
     return path.rsplit("/", 1)[1]
 
 
 class Tree:
-    """The model's state after the last applied index.
+    """A simple model of ZooKeeper's znode tree, through which the checkers replay the log to get the expected results.
 
     `changed` holds the paths that the last `apply` changed, and `events` its watch events as (kind, path), in order.
     """
@@ -81,13 +85,13 @@ class Tree:
         self._undo: list[tuple[str, Node | None]] | None = None
 
     def add(self, path: str) -> None:
-        """Add a persistent znode that existed before the history, with its parents."""
+        """Add a persistent znode, with its parents, that already existed when the recording of the history began."""
         if path not in self.nodes:
             self.add(parent_of(path))
             self._create(0, 0, Request("create", path))
 
     def apply(self, index: int, session: int, request: Request) -> Result:
-        """Apply one operation of a session at a log index."""
+        """Apply one request of a session as the log entry `index` (its zxid), and return the result that ZooKeeper would give."""
         self.changed, self.events = {}, []
         if request.kind in ("close", "expire"):
             return self._end(index, session)
@@ -150,7 +154,11 @@ class Tree:
         self.events += [("deleted", path), ("children", parent_path)]
 
     def _reap(self, index: int, session: int, request: Request) -> Result:
-        """Delete a container. That is valid only if it has had children, has none, and has had none since its proposer saw it."""
+        """Delete an empty container znode, as the leader's periodic cleanup does.
+
+        That fails unless the container once had children, has none, and still has the pzxid that the leader saw
+        (`request.version`).
+        """
         node = self.nodes.get(request.path)
         if node is None:
             return Result(NO_NODE)

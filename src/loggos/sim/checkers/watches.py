@@ -13,7 +13,7 @@ A `get` or `exists` watch matches created, changed and deleted. A `children` wat
 watch matches all four on its znode, and a recursive watch matches created, changed and deleted on its whole subtree. A connection
 gets one event per deletion, however many watches it had on the znode.
 
-A registration is checked only if its reply has a zxid. The zxids of events are checked if they are present.
+A watch is checked only if the reply to the request that set it has a zxid. The zxids of events are checked if they are present.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CHILD_KINDS = ("children", "deleted")
 
 
 class WatchChange(NamedTuple):
-    """A change that watches can match."""
+    """A change to a znode that can trigger watches: its zxid, the event type and the path."""
 
     zxid: int
     kind: str
@@ -38,7 +38,7 @@ class WatchChange(NamedTuple):
 
 
 class ChangeIndex:
-    """All changes that the log implies, indexed by path."""
+    """All znode changes that can trigger watches, found by replaying the log, and indexed by path."""
 
     def __init__(self, log: Sequence[Applied], existing: Sequence[str]) -> None:
         tree = Tree()
@@ -83,7 +83,7 @@ class PersistentWatch:
         self.delivered = 0
 
     def next(self) -> WatchChange | None:
-        """Return the next change to report, or None."""
+        """Return the next znode change for which this watch must deliver an event, or None if it has delivered all."""
         return self.due[self.delivered] if self.delivered < len(self.due) else None
 
     def covers(self, event: WatchEvent) -> bool:
@@ -94,7 +94,7 @@ class PersistentWatch:
 
 
 class ConnectionWatches:
-    """Replays what one connection received, and tracks its watches."""
+    """Checks the watch guarantees for one client connection, by replaying the replies and events that it received."""
 
     def __init__(self, name: tuple[int, int], changes: ChangeIndex, violations: list[Violation]) -> None:
         self.name = name
@@ -108,7 +108,7 @@ class ConnectionWatches:
         self.violations.append(Violation(rule, f"connection {self.name[1]} of session {self.name[0]}: {message}"))
 
     def replied(self, operation: Operation) -> None:
-        """Check a reply, and register or remove the watch that its request names."""
+        """Check that a reply did not overtake a watch event, and then add or remove the watch that its request asked for."""
         reply = operation.reply
         if reply is None or operation.outcome is not Outcome.KNOWN:
             return
@@ -131,13 +131,13 @@ class ConnectionWatches:
         return operation.reply.code == OK or (operation.request.kind == "exists" and operation.reply.code == NO_NODE)
 
     def due_changes(self) -> list[WatchChange]:
-        """Return the next change that each watch must report."""
+        """Return, for each active watch, the next znode change in the log that must trigger it."""
         due = [self.changes.first(path, kinds, index) for (path, kinds), index in self.one_shot.items()]
         due += [watch.next() for watch in self.persistent]
         return [change for change in due if change is not None]
 
     def check_not_late(self, operation: Operation, zxid: int) -> None:
-        """Report each change up to a reply's zxid whose event has not been received."""
+        """Record a violation for each watched change up to `zxid` whose event did not arrive before the reply to `operation`."""
         for change in self.due_changes():
             if change.zxid <= zxid:
                 description = f"{operation.request.kind} {operation.request.path} (operation {operation.sequence})"
@@ -145,7 +145,7 @@ class ConnectionWatches:
                 self._forget(change)
 
     def received(self, event: WatchEvent) -> None:
-        """Check an event against the watches that it matches."""
+        """Record a violation unless a watch was waiting for `event`, and `event` is the next change that it must report."""
         expected = self._take(event)
         if not expected:
             self.report("watch-unasked", f"no watch was waiting for {event.kind} {event.path} at zxid {event.zxid}")
@@ -160,7 +160,7 @@ class ConnectionWatches:
         return event.kind == change.kind and event.path == change.path and event.zxid in (0, change.zxid)
 
     def _take(self, event: WatchEvent) -> list[WatchChange | None]:
-        """Return the changes that the event's watches were waiting for, and consume the one-shot watches."""
+        """Return the change that each watch matching `event` had to report next, and remove the one-shot watches among them."""
         expected: list[WatchChange | None] = []
         for kinds in (DATA_KINDS, CHILD_KINDS):
             key = (event.path, kinds)
@@ -173,7 +173,7 @@ class ConnectionWatches:
         return expected
 
     def _forget(self, change: WatchChange) -> None:
-        """Skip a change that was reported as late, so that it causes no further violations."""
+        """Stop expecting the watch event for `change`, which was already reported as late, so that it is reported only once."""
         for key, index in list(self.one_shot.items()):
             if self.changes.first(*key, index) == change:
                 del self.one_shot[key]
@@ -182,7 +182,7 @@ class ConnectionWatches:
                 watch.delivered += 1
 
     def check_not_missed(self) -> None:
-        """Report each change whose event never arrived."""
+        """Record a violation for each watch whose znode changed but whose event never arrived."""
         for change in self.due_changes():
             self.report("watch-missed", f"never received {_describe(change)}")
 
@@ -190,9 +190,10 @@ class ConnectionWatches:
 def check_watches(
     history: History, alive: Sequence[tuple[int, int]] = (), existing: Sequence[str] = ("/zookeeper",)
 ) -> list[Violation]:
-    """Return the violations of the watch guarantees.
+    """Check the clients' watch events against the log, and return the violations of ZooKeeper's watch guarantees.
 
-    `alive` lists the (session, connection) pairs that were open, with nothing in flight, when the history ended.
+    `alive` lists the (session, connection) pairs that were open, with nothing in flight, when the history ended. Only these must
+    have received all their events. `existing` lists the znodes that existed before the history began.
     """
     violations: list[Violation] = []
     changes = ChangeIndex(history.log, existing)
@@ -215,9 +216,9 @@ def check_watches(
 
 
 def _receive_order(item: Operation | WatchEvent) -> tuple[int, float, bool]:
-    """Return the sort key of a reply or event: the recorded order, then time.
+    """Return a key that sorts replies and watch events in the order in which the client received them.
 
-    At equal times, the event is assumed to be first.
+    It compares the recorded position, and then the time. At equal times, the event is assumed to be first.
     """
     if isinstance(item, WatchEvent):
         return item.order, item.at, False

@@ -1,9 +1,11 @@
-"""The witness check: the log gives the order of all writes, and every reply must be consistent with it. It takes O(n log n).
+"""Checks every reply that clients received against the order of the writes in the replicated log.
+
+The log is the *witness* of that order, so no search is needed and the check takes O(n log n).
 
 A violation carries the name of one of these rules:
 
 - log-order: indices increase, and every write of a recorded session belongs to one of its operations.
-- log-result: replaying the log through the model gives the recorded result codes.
+- log-result: replaying the log through the reference model of the znode tree gives the recorded result codes.
 - acknowledged: an acknowledged write is in the log, with the acknowledged result, path and Stat.
 - at-most-once: no operation is in the log twice, and one that definitely failed is not in it at all.
 - session-order: a session's operations are in the log in the order of sending.
@@ -51,7 +53,7 @@ VIOLATIONS_MAX = 50  # enough to see what is wrong; later violations usually fol
 
 @dataclass(frozen=True, slots=True)
 class WitnessRules:
-    """The settings that depend on the server under test."""
+    """The options of `check_witness` that depend on the server under test, such as the znodes that it starts with."""
 
     existing: tuple[str, ...] = ("/zookeeper",)  # persistent znodes that existed before the history
     ignored_stats: tuple[str, ...] = ("/",)  # znodes whose Stat is affected by changes outside the history
@@ -60,7 +62,7 @@ class WitnessRules:
 
 
 class PathHistory:
-    """Every state that one path has had. `indices[i]` is the first index at which it had `states[i]`."""
+    """Every state that one znode has had. `indices[i]` is the log index (zxid) from which it had `states[i]`."""
 
     __slots__ = ("indices", "states")
 
@@ -70,7 +72,10 @@ class PathHistory:
 
 
 class Timeline:
-    """The log replayed through the model: the result of each entry, the states of each path, and the end of each session."""
+    """The expected outcome of the log, computed with the reference model of the znode tree.
+
+    It holds the result of each entry, every state of each znode, and the index at which each session ended.
+    """
 
     def __init__(self, log: Sequence[Applied], existing: Sequence[str]) -> None:
         tree = Tree()
@@ -100,7 +105,7 @@ class Timeline:
         return result
 
     def first_index(self, path: str, matches: _Matcher, low: int, high: int) -> int | None:
-        """Return the smallest index in [low, high] at which the path's state matches, or None."""
+        """Return the smallest log index in [low, high] at which the state of the znode `path` satisfies `matches`, or None."""
         history = self.paths.get(path)
         if history is None:
             return low if low <= high and matches.matches(None) else None
@@ -138,7 +143,10 @@ def stat_agrees(shown: StatView, node: Node) -> bool:
 
 
 class RealTimeBounds:
-    """The bounds that real time puts on the applied index, given when writes were invoked and acknowledged."""
+    """Computes how far the log must have been, and can have been, applied at a given time.
+
+    The bounds follow from when the clients sent their writes and received the replies.
+    """
 
     def __init__(self, pairs: Sequence[tuple[Operation, Applied]]) -> None:
         returned = sorted(
@@ -151,12 +159,15 @@ class RealTimeBounds:
         self._invoked_latest: list[Time] = _running_maximum([time for _, time in by_index])
 
     def floor(self, time: Time) -> int:
-        """Return the highest index that was acknowledged to any client before `time`."""
+        """Return the highest log index of any write that was acknowledged to a client before `time`, or 0."""
         count = bisect_left(self._return_times, time)
         return self._return_highest[count - 1] if count else 0
 
     def ceiling(self, time: Time, last: int) -> int:
-        """Return the highest index that can have been applied by `time`, because the next entry was invoked later."""
+        """Return the highest log index that can have been applied by `time`.
+
+        That is the index before the first write that its client sent after `time`, or `last` if there is no such write.
+        """
         position = bisect_right(self._invoked_latest, time)
         return self._indices[position] - 1 if position < len(self._indices) else last
 
@@ -169,7 +180,7 @@ def _running_maximum(values: list[T]) -> list[T]:
 
 
 class WitnessChecker:
-    """One run of the witness check. Each `check_` method appends to `violations`."""
+    """Checks one history's replies against the order of the writes in the log. Each `check_` method appends to `violations`."""
 
     def __init__(self, history: History, rules: WitnessRules) -> None:
         self.history = history
@@ -218,7 +229,7 @@ class WitnessChecker:
     # --- the log by itself -----------------------------------------------------------------------------------------------
 
     def check_log_order(self) -> None:
-        """Check the rule log-order."""
+        """Check that log indices increase, and that every write in the log matches a request that its client recorded."""
         last = 0
         sessions = {operation.session: None for operation in self.history.operations}
         for entry in self.history.log:
@@ -232,14 +243,14 @@ class WitnessChecker:
                 )
 
     def check_log_results(self) -> None:
-        """Check the rule log-result."""
+        """Check that each log entry has the result code that the reference model of the znode tree gives for it."""
         for entry, result in zip(self.history.log, self.timeline.results, strict=True):
             if result.code != entry.code:
                 asked = f"{entry.request.kind} {entry.request.path}"
                 self.report("log-result", f"{asked} at {entry.index} gave {entry.code}, but the model gives {result.code}")
 
     def check_real_time(self) -> None:
-        """Check the rule real-time."""
+        """Check that a write that was sent after another was acknowledged comes later in the log."""
         for operation, entry in self.pairs:
             floor = self.bounds.floor(operation.invoked_at)
             if floor >= entry.index:
@@ -249,7 +260,7 @@ class WitnessChecker:
                 )
 
     def check_after_end(self) -> None:
-        """Check that no session writes after its end."""
+        """Check that no write of a session succeeds after the session was closed or expired."""
         for entry in self.history.log:
             end = self.timeline.ends.get(entry.session)
             if end is not None and entry.index > end and entry.code == OK and entry.request.kind in WRITES:
@@ -258,7 +269,11 @@ class WitnessChecker:
                 )
 
     def check_expiries(self) -> None:
-        """Check that no session expires after newer activity, or within its timeout after a write."""
+        """Check that no session expired too early.
+
+        A session must not expire within its timeout after a write, nor if it wrote or reconnected after the leader proposed the
+        expiry.
+        """
         writes: dict[int, list[int]] = {}
         invoked: dict[int, Time] = {}
         by_entry = {entry.index: operation for operation, entry in self.pairs}
@@ -301,8 +316,8 @@ class WitnessChecker:
     # --- one session -----------------------------------------------------------------------------------------------------
 
     def check_session(self, session: int, operations: list[Operation]) -> None:
-        """Check the operations of one session, which must be sorted by sequence."""
-        seen = 0  # the lowest index that explains everything that this session has seen
+        """Check one session's writes, reads and reply zxids against the log. `operations` must be in the order of sending."""
+        seen = 0  # the session has observed the state at this index or a later one
         last_written = 0
         zxids: dict[int, int] = {}
         for operation in operations:
@@ -328,7 +343,10 @@ class WitnessChecker:
             self._check_zxid(operation, found, zxids)
 
     def sync_floor(self, operation: Operation, reply: Reply) -> int:
-        """Return the index that reads after a sync must include, and check that the server had applied it when it replied."""
+        """Return the lowest log index that reads after the ZooKeeper sync `operation` may show, or 0 if the sync failed.
+
+        That is the newest write that was acknowledged before the sync was sent. A reply with a lower zxid is a violation.
+        """
         if reply.code != OK:
             return 0
         floor = self.bounds.floor(operation.invoked_at)
@@ -349,7 +367,7 @@ class WitnessChecker:
         zxids[operation.connection] = max(last, reply.zxid)
 
     def check_write(self, operation: Operation, found: tuple[Applied, Result] | None) -> None:
-        """Check a write against its log entry, which is None if it has none."""
+        """Check a client's write against `found`, its log entry with the expected result, or None if it is not in the log."""
         if found is None:
             if must_be_in_log(operation):
                 self.report("acknowledged", f"{_describe(operation)} was answered, but is not in the log")
@@ -393,7 +411,11 @@ class WitnessChecker:
             )
 
     def check_read(self, operation: Operation, reply: Reply, seen: int) -> int:
-        """Check a read, and return the lowest index that explains everything that the session has seen including it."""
+        """Check that a read's reply shows the znode as it was at some log index that the read is allowed to see.
+
+        `seen` is the index that the session is known to have observed before, which the read must not go back from. Return that
+        index as updated by this read.
+        """
         assert operation.returned_at is not None, operation
         high = self.read_ceiling(operation, reply)
         low = seen
@@ -409,7 +431,7 @@ class WitnessChecker:
         return seen
 
     def read_ceiling(self, operation: Operation, reply: Reply) -> int:
-        """Return the highest index that a read can show, given real time, the reply's zxid and the end of the session."""
+        """Return the highest log index whose state a read may show, given its reply's time and zxid and its session's end."""
         assert operation.returned_at is not None
         high = self.bounds.ceiling(operation.returned_at, self.timeline.last)
         if reply.zxid > 0 and self.rules.zxids_are_positions:
@@ -443,7 +465,10 @@ class WitnessChecker:
 
 
 def check_witness(history: History, rules: WitnessRules | None = None) -> list[Violation]:
-    """Return at most VIOLATIONS_MAX violations. The log's entries must have sequences: see `matching.assign_sequences`."""
+    """Check every reply in `history` against the order of the writes in its log, and return up to 50 violations.
+
+    Each write in the log must have the `sequence` number of its client operation: see `assign_sequences`.
+    """
     return WitnessChecker(history, rules or WitnessRules()).run()
 
 

@@ -5,7 +5,7 @@
 - `network`, `transport`: links, partitions, listeners and TCP connections.
 - `disk`, `inodes`: a disk with faults, and the data that survives a power cut.
 - `trace`: the running hash of all events, counters, and random streams.
-- `nemesis`: fault schedules that can be replayed and shrunk.
+- `nemesis`: the fault injector, and its schedules of faults, which can be replayed and minimized.
 - `interposition`: simulated time and randomness for third-party clients.
 
 The same seed and the same program give the same trace hash. This package knows no service.

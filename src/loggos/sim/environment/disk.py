@@ -1,12 +1,12 @@
 """The simulated disk: `interfaces.Disk` on top of inodes.py, with latencies and faults.
 
-- A `DiskDevice` is one host's disk, and survives restarts. A `SimDisk` is one incarnation's access to it.
-- As on a real host, journal writes (`write_sync`) run in order on one lane, and all other operations on another.
+- A `DiskDevice` is one host's disk, and survives restarts. A `SimDisk` is one process's access to it.
+- As on a real host, journal writes (`write_sync`) run in order in one queue (a *lane*), and all other operations in a second one.
 - When a process dies, its queued operations are lost. The operation in progress, at random, either completes or does not happen.
   A journal write may also happen without its sync, so that a power cut can tear it.
-- After a failed write or sync, a file rejects all further writes and syncs of that incarnation.
+- After a failed write or sync, a file rejects all further writes and syncs until the process restarts.
 
-The nemesis sets faults on `device.faults`. Each fault that fires is counted in the trace.
+The fault injector (nemesis.py) sets faults on `device.faults`. Each fault that fires is counted in the trace.
 """
 
 from __future__ import annotations
@@ -85,12 +85,15 @@ class DiskDevice:
         self._recent: deque[tuple[FileNode, int, int]] = deque(maxlen=_RECENT_WRITES)
         self._lanes: tuple[deque[_Operation], deque[_Operation]] = (deque(), deque())
         self._timers: list[asyncio.TimerHandle | None] = [None, None]
-        self._due = [False, False]  # by lane: the first operation is due, but the disk hangs
+        self._due = [False, False]  # by lane: whether its first operation would have finished if the disk were not hung
 
     # --- operations ---
 
     def submit(self, lane: int, operation: _Operation) -> None:
-        """Queue an operation on a lane."""
+        """Queue a disk operation.
+
+        `lane` selects one of two FIFO queues: that for write-ahead log writes, or that for the rest.
+        """
         self._lanes[lane].append(operation)
         if len(self._lanes[lane]) == 1:
             self._start(lane)
@@ -130,7 +133,7 @@ class DiskDevice:
         self.fault("hung disk")
 
     def unhang(self) -> None:
-        """End a hang, and complete the operations that were due."""
+        """Let a hung disk continue, and complete the operations that should have finished meanwhile."""
         self.faults.is_hung = False
         for lane in (JOURNAL_LANE, OTHER_LANE):
             if self._due[lane]:
@@ -139,7 +142,7 @@ class DiskDevice:
 
     @property
     def journal_sectors(self) -> int:
-        """The number of sectors of the journal write in progress, or 0 if there is none."""
+        """The size in sectors of the write to the journal (the write-ahead log) that is in progress, or 0 if there is none."""
         lane = self._lanes[JOURNAL_LANE]
         return -(-lane[0].size_bytes // SECTOR_BYTES) if lane else 0
 
@@ -173,7 +176,11 @@ class DiskDevice:
             return
 
     def lose_power(self, survival: str | None = None) -> None:
-        """Keep, drop or tear the unsynced changes. `survival` is one of SURVIVALS, and is random by default."""
+        """Simulate a power cut, which keeps, drops or tears each unsynced write.
+
+        `survival` selects how: "all", "none", "prefix", "each" or "torn" (see `FileNode.lose_power`). By default it is chosen at
+        random.
+        """
         survival = survival or self.rng.choice(SURVIVALS)
         self.root.lose_power(self.rng, survival)
         self.trace.event(self.loop.time(), self.host, "unsynced writes", survival)
@@ -183,9 +190,10 @@ class DiskDevice:
         self.root = DirectoryNode()
 
     def rot(self, prefix: str = "", sectors: int = 1) -> str:
-        """Corrupt sectors of a random file whose path starts with `prefix`. Return the location, or "" if nothing was corrupted.
+        """Simulate bit rot: corrupt `sectors` sectors of a random file whose path starts with `prefix`.
 
-        The latest journal writes are spared, because damage there is indistinguishable from a torn tail (a double fault).
+        Return the location as "path:offset", or "" if nothing was corrupted. The latest writes to the write-ahead log are spared,
+        because a node cannot tell damage there from a write that a crash tore.
         """
         files = [(path, node) for path, node in all_files(self.root) if path.startswith(prefix) and node.data]
         for _ in range(_ROT_TRIES if files else 0):
@@ -199,12 +207,15 @@ class DiskDevice:
         return any(node is written and start < until and end > since for written, since, until in self._recent)
 
     def journal_written(self, node: FileNode, offset: int, size: int) -> None:
-        """Record a journal write, which `rot` then spares for a while."""
+        """Record a write to the write-ahead log file `node`, so that simulated bit rot avoids the most recently written bytes."""
         self.writes_since_tampering += 1
         self._recent.append((node, offset, offset + size))
 
     def rot_at(self, path: str, offset: int, sectors: int = 1) -> str:
-        """Flip bits in, or zero, `sectors` sectors of a file, starting with the one that holds `offset`. Return the location."""
+        """Corrupt `sectors` sectors of a file by flipping bits or zeroing them, starting with the one that holds `offset`.
+
+        Return the location as "path:offset".
+        """
         node = dict(all_files(self.root))[path]
         start = offset - offset % SECTOR_BYTES
         end = min(len(node.data), start + sectors * SECTOR_BYTES)
@@ -217,7 +228,7 @@ class DiskDevice:
         return f"{path}:{start}"
 
     def fault(self, kind: str, detail: str = "") -> None:
-        """Count a fault in the trace."""
+        """Record in the simulation's trace that a disk fault of this `kind` occurred."""
         self.trace.fault(self.loop.time(), self.host, kind, detail)
 
     # --- directories ------------------------------------------------------------------------------------------------------------
@@ -241,7 +252,7 @@ class DiskDevice:
         return node if isinstance(node, DirectoryNode) else None
 
     def parent(self, path: str) -> tuple[DirectoryNode, str]:
-        """Return the parent directory and the last name of a path. Raises FileNotFoundError if the directory is missing."""
+        """Return a path's parent directory and its last component. Raises FileNotFoundError if the directory is missing."""
         if any(part in ("", ".", "..") for part in path.split("/")):
             raise StorageError(f"{path!r} is not a path inside the data directory")
         parent_path, _, name = path.rpartition("/")
@@ -251,12 +262,12 @@ class DiskDevice:
         return directory, name
 
     def free_bytes(self) -> int:
-        """Return the space that is left under the quota."""
+        """Return the free space of the simulated disk: `faults.quota_bytes` minus the size of all files."""
         return max(0, self.faults.quota_bytes - total_bytes(self.root))
 
 
 class SimFile:
-    """The simulated `interfaces.File`."""
+    """An open file on a simulated disk. It implements `interfaces.File`, with the disk's latencies and faults."""
 
     def __init__(self, disk: SimDisk, path: str, node: FileNode) -> None:
         self.path = path
@@ -356,7 +367,7 @@ class SimFile:
 
 
 class SimDisk:
-    """The simulated `interfaces.Disk`: one incarnation's access to its device, or to the directory `root` on it."""
+    """One simulated process's access to its host's disk, or to the directory `root` on it. It implements `interfaces.Disk`."""
 
     def __init__(self, device: DiskDevice, incarnation: ProcessIncarnation, root: str = "") -> None:
         self.device = device
@@ -375,14 +386,19 @@ class SimDisk:
         first_half: Callable[[], Any] | None = None,
         size_bytes: int = 0,
     ) -> asyncio.Future[Any]:
-        """Queue `work` on a lane of the device. The future never completes if the process is dead."""
+        """Queue the function `work` as a disk operation, and return a future for its result.
+
+        `lane` selects the queue for write-ahead log writes or that for the rest, and `kind` describes the operation in the trace.
+        `first_half` does the write without its sync, for a crash between the two. The future never completes if the process is
+        dead.
+        """
         future = self.device.loop.create_future()
         if not self._incarnation.dead:
             self.device.submit(lane, _Operation(self._incarnation, kind, work, future, is_sync, first_half, size_bytes))
         return future
 
     async def run(self, kind: str, work: Callable[[], Any]) -> Any:
-        """Run `work` on the lane for operations other than journal writes."""
+        """Run `work` as a disk operation with simulated latency, and return its result. `kind` describes it in the trace."""
         return await self.submit(OTHER_LANE, kind, work)
 
     def _at(self, path: str) -> str:

@@ -6,7 +6,8 @@
         env.run(scenario())                  # the scenario runs outside all hosts
 
 All randomness comes from named streams of the seed. The scenario affects hosts only through `SimHost` and `SimNetwork`. As on a
-real node, a supervised task that raises stops its process. The error is kept in `env.failures`.
+real node, a task that was started through the environment's spawner and raises stops its process. The error is kept in
+`env.failures`.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ Main = Callable[[Environment], Coroutine[Any, Any, None]]
 
 
 class TaskFailure(NamedTuple):
-    """A supervised task that raised an error."""
+    """An uncaught exception that stopped a simulated process: the virtual time, the host, the task's name and the error."""
 
     at_s: float
     host: str
@@ -42,7 +43,7 @@ class TaskFailure(NamedTuple):
 
 
 class SimEntropy:
-    """The simulated `interfaces.Entropy`, drawn from the seed."""
+    """The source of random bytes and numbers for simulated processes (`interfaces.Entropy`). It is determined by the seed."""
 
     def __init__(self, rng: RandomStream) -> None:
         self._rng = rng
@@ -55,7 +56,10 @@ class SimEntropy:
 
 
 class SimProcessEnvironment:
-    """The `interfaces.Environment` of one incarnation. `root` is its directory on the host's disk."""
+    """The simulated clock, disk, network and randomness that one process gets (`interfaces.Environment`).
+
+    `root` is the process's directory on the host's disk.
+    """
 
     def __init__(self, host: SimHost, incarnation: ProcessIncarnation, root: str = "") -> None:
         self.clock: Clock = incarnation.clock
@@ -119,7 +123,10 @@ class _IncarnationSpawner:
 
 
 class SimChild:
-    """A simulated child process (`interfaces.ChildProcess`) with its own faults. Its network name is "HOST/DIRECTORY"."""
+    """A simulated child process (`interfaces.ChildProcess`), which can be killed or paused independently of its parent.
+
+    Its name on the simulated network is "HOST/DIRECTORY".
+    """
 
     def __init__(self, host: SimHost, parent: ProcessIncarnation, directory: str) -> None:
         env = host.env
@@ -166,7 +173,7 @@ class SimChild:
         self._host.env.loop.call_later(delay_s, self.end, how, context=self.incarnation.context())
 
     def end(self, how: str) -> None:
-        """End the process. `ended` then returns `how`."""
+        """Terminate the simulated process. `how` is the reason as text, which `wait` then returns."""
         if self.incarnation.dead:
             return
         self._host.end_incarnation(self.incarnation, silent=False)
@@ -191,7 +198,7 @@ class SimChild:
 
 
 class SimChildren:
-    """The `interfaces.ProcessLauncher` of one incarnation."""
+    """Starts simulated child processes for one parent process. It implements `interfaces.ProcessLauncher`."""
 
     def __init__(self, host: SimHost, parent: ProcessIncarnation, root: str) -> None:
         self._host = host
@@ -235,14 +242,17 @@ class SimHost:
         return self._incarnation is not None and self._incarnation.paused
 
     def process_env(self) -> Environment:
-        """Return the environment of the running main process."""
+        """Return the simulated clock, disk, network and randomness (the `Environment`) of the running main process."""
         assert self._process_env is not None, f"host {self.name} is not running"
         return self._process_env
 
     # --- start and crash --------------------------------------------------------------------------------------------------------
 
     def start(self, main: Main, name: str = "main") -> asyncio.Task[None]:
-        """Run `main(env)` as a supervised task, starting the main process if it is down. A restart keeps the disk."""
+        """Run `main(env)` as a task of the host's main process, starting that process if it is down.
+
+        If the task raises, the process stops. A restart keeps the disk.
+        """
         if self._incarnation is None:
             self._begin()
         assert self._process_env is not None
@@ -267,7 +277,10 @@ class SimHost:
             self.device.lose_power()
 
     def power_cut(self, survival: str | None = None) -> None:
-        """Power the host off until the next start. Unsynced writes are kept, dropped or torn, by `survival` (disk.SURVIVALS)."""
+        """Power the host off until the next `start`.
+
+        Unsynced writes are kept, dropped or torn, as `survival` (one of `disk.SURVIVALS`) selects, or else at random.
+        """
         self.env.trace.fault(self.env.loop.time(), self.name, "power cut")
         if self._incarnation is not None:
             self._end(silent=True)
@@ -295,7 +308,10 @@ class SimHost:
                 child.orphan()
 
     def end_incarnation(self, incarnation: ProcessIncarnation, silent: bool) -> None:
-        """Mark an incarnation dead, and drop its callbacks, disk operations and connections."""
+        """Mark the process `incarnation` as dead, and drop its callbacks, disk operations and connections.
+
+        With `silent`, its peers get no reset or EOF.
+        """
         incarnation.dead = True
         incarnation.held.clear()
         self.device.incarnation_ended(incarnation)
@@ -303,7 +319,7 @@ class SimHost:
         self.env.loop.retain_tasks(incarnation)
 
     def task_failed(self, task: str, error: BaseException) -> None:
-        """Record the error of a supervised task, and stop the main process."""
+        """Record that the task named `task` raised an uncaught `error`, and stop the host's main process."""
         if self._incarnation is None:
             return  # the host is already down, and errors of a dead incarnation do not count
         self.env.failures.append(TaskFailure(self.env.loop.time(), self.name, task, error))
@@ -342,9 +358,11 @@ class SimHost:
 
 
 class SimEnvironment:
-    """One simulation. Enter it with `with` before running it; a process can be in only one at a time.
+    """One deterministic simulation, with its hosts, network and virtual clock.
 
-    `record` keeps readable lines in `trace.lines`. `adopt` names third-party packages that import `time` functions directly.
+    Enter it with `with` before running it. Only one can be active in a Python process at a time. `record` keeps a readable line
+    for every event in `trace.lines`. `adopt` names third-party packages that use `from time import ...`, so that they get virtual
+    time too.
     """
 
     def __init__(self, seed: int, record: bool = False, adopt: Sequence[str] = ()) -> None:
@@ -377,7 +395,7 @@ class SimEnvironment:
             self._interposition.leave()
 
     def rng(self, name: str) -> RandomStream:
-        """Return an independent random stream. Drawing from it affects no other stream."""
+        """Return a random generator that depends only on the seed and `name`. Drawing from it affects no other generator."""
         return RandomStream(self.trace, self.seed, name)
 
     def host(self, name: str, address: str | None = None) -> SimHost:
@@ -388,18 +406,21 @@ class SimEnvironment:
         return self.hosts[name]
 
     def _callback_failed(self, incarnation: ProcessIncarnation, error: BaseException) -> None:
-        """Treat an error in a callback like the failure of a supervised task."""
+        """Stop the simulated process whose event loop callback raised `error`, unless its host is set to tolerate that."""
         host = self.hosts[incarnation.host]
         if host.stops_on_callback_error and not incarnation.dead:
             incarnation.failed("callback", error)
 
     def next_incarnation(self) -> int:
-        """Return the number of the next incarnation."""
+        """Return a unique number for a simulated process that is starting. Every restart gets another one."""
         self._incarnations += 1
         return self._incarnations
 
     def run(self, scenario: Coroutine[Any, Any, Result], limit_s: float = 3_600.0) -> Result:
-        """Run the scenario outside all hosts, and return its result. Raises SimDeadlockError or SimTimeoutError."""
+        """Run the coroutine `scenario`, which drives the test and belongs to no simulated host, and return its result.
+
+        Raises SimDeadlockError if nothing can run any more, and SimTimeoutError after `limit_s` seconds of virtual time.
+        """
         began = _real_seconds()
         self.loop.limit = self.loop.time() + limit_s
         task = self.loop.create_task(scenario, name="scenario", context=self.context.copy())
@@ -410,7 +431,7 @@ class SimEnvironment:
             self.wall_s += _real_seconds() - began
 
     def probe(self, name: str) -> None:
-        """Count a rare path that was reached."""
+        """Count that the rarely taken code path `name` was reached, for the coverage report of the simulation."""
         self.trace.probe(name)
 
     @property
@@ -419,7 +440,7 @@ class SimEnvironment:
         return self.loop.time() - START_S
 
     def digest(self) -> str:
-        """Return the hash of the trace so far."""
+        """Return a hash of all events of the simulation so far. Two runs of the same seed must have the same hash."""
         return self.trace.digest()
 
     def current_host(self) -> str | None:

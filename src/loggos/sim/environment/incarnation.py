@@ -1,8 +1,8 @@
-"""Incarnations of simulated processes, and the clocks of hosts. An incarnation lasts from a process's start to its end.
+"""Simulated processes, and the clocks of hosts. An *incarnation* is one run of a process, from its start to its end.
 
-Every callback carries its incarnation in its context. The callbacks of a dead incarnation never run, not even `finally` blocks.
-Those of a paused incarnation are held back, in order, until it resumes. Callbacks without an incarnation belong to the simulator
-(the network, the disks, the scenario) and always run.
+Every callback carries its incarnation in its `contextvars` context. The callbacks of a dead incarnation never run, not even
+`finally` blocks. Those of a paused incarnation are held back, in order, until it resumes. Callbacks without an incarnation belong
+to the simulator (the network, the disks, the scenario) and always run.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class HostClock:
-    """One host's `interfaces.Clock`.
+    """The wall clock and the monotonic clock of one simulated host. It implements `interfaces.Clock`.
 
     The wall clock may jump and both clocks may drift, but the monotonic clock never goes back.
     """
@@ -40,17 +40,17 @@ class HostClock:
         self._jumped_ms += milliseconds
 
     def drift(self, rate: float) -> None:
-        """Make both clocks run `rate` times as fast as true time from now on."""
+        """Make the host's wall clock and monotonic clock run `rate` times as fast as the simulation's time from now on."""
         assert rate > 0, rate
         self._base, self._since = self.monotonic(), self._now()
         self.rate = rate
 
 
 class ProcessIncarnation:
-    """One incarnation of a process.
+    """One run of a simulated process, from its start to its exit or crash. A restart creates another instance.
 
-    `number` is small and unique in the simulation, and is what the trace hashes. `process` is the process's name, which for a
-    host's main process is the host's name. `failed(task, error)` is called when a supervised task or a callback raises.
+    `number` identifies it within the simulation. `process` is the process's name, which for a host's main process is the host's
+    name. `failed(task, error)` is called when one of its tasks or callbacks raises.
     """
 
     __slots__ = ("clock", "dead", "failed", "held", "host", "number", "paused", "process")
@@ -68,7 +68,7 @@ class ProcessIncarnation:
         self.held: list[SimHandle] = []
 
     def context(self) -> Context:
-        """Return a fresh context that belongs to this incarnation."""
+        """Return a `contextvars.Context` that marks callbacks as this process's, so that they stop when it dies or is paused."""
         context = copy_context()
         context.run(current_incarnation.set, self)
         return context
@@ -78,7 +78,7 @@ current_incarnation: ContextVar[ProcessIncarnation | None] = ContextVar("current
 
 
 def environment_context() -> Context:
-    """Return a fresh context that belongs to no host."""
+    """Return a `contextvars.Context` for the simulator's own callbacks, which run even if hosts crash or are paused."""
     context = copy_context()
     context.run(current_incarnation.set, None)
     return context

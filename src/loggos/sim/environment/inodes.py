@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from loggos.sim.environment.trace import RandomStream
 
 SECTOR_BYTES: Final = 512
-_TEARS_MAX: Final = 16  # a torn write is torn into at most this many runs of sectors
+_TEARS_MAX: Final = 16  # a torn write is torn into at most this many ranges of sectors
 
 
 class Write(NamedTuple):
@@ -26,7 +26,7 @@ class Write(NamedTuple):
 
 
 class FileNode:
-    """The data of one file."""
+    """The inode of a simulated file: its bytes, and the writes that have not been synced yet."""
 
     def __init__(self) -> None:
         self.data = bytearray()
@@ -48,7 +48,7 @@ class FileNode:
         self.unsynced.clear()
 
     def revert(self) -> list[Write]:
-        """Revert to the durable bytes, and return the undone writes in their original order."""
+        """Undo all writes since the last sync, and return them in their original order."""
         undone, self.unsynced = self.unsynced, []
         for write in reversed(undone):
             self.data[write.offset : write.offset + len(write.old)] = write.old
@@ -56,8 +56,9 @@ class FileNode:
         return undone
 
     def lose_power(self, rng: RandomStream, survival: str) -> None:
-        """Apply a power cut. `survival` is "all", "none", "prefix", "each" (whole writes at random) or "torn" (sectors at
-        random).
+        """Simulate a power cut, in which `survival` decides which of the file's unsynced writes are kept.
+
+        It is "all", "none", "prefix" (those up to a random point), "each" (whole writes at random) or "torn" (sectors at random).
         """
         undone = self.revert()
         keep_until = rng.randrange(len(undone) + 1) if survival == "prefix" else 0
@@ -68,7 +69,7 @@ class FileNode:
                 self._store(write.offset, write.new)
 
     def _store_torn(self, write: Write, rng: RandomStream) -> None:
-        """Keep and drop alternating runs of whole sectors of one write."""
+        """Store only some randomly chosen ranges of sectors of one write, as a power cut in the middle of it would."""
         first = write.offset // SECTOR_BYTES
         last = (write.offset + len(write.new) - 1) // SECTOR_BYTES
         edges = sorted(rng.randint(first, last + 1) for _ in range(rng.randint(1, _TEARS_MAX)))
@@ -91,7 +92,7 @@ class NameChange(NamedTuple):
 
 @dataclass
 class DirectoryNode:
-    """The entries of one directory."""
+    """The inode of a simulated directory: its entries, and the changes to them that have not been synced yet."""
 
     entries: dict[str, FileNode | DirectoryNode] = field(default_factory=dict)
     unsynced: list[NameChange] = field(default_factory=list)
@@ -109,7 +110,7 @@ class DirectoryNode:
         self.unsynced.clear()
 
     def lose_power(self, rng: RandomStream, survival: str) -> None:
-        """Apply a power cut to the entries, and then to everything under the surviving entries."""
+        """Simulate a power cut in this directory and everything under it. `survival` decides which unsynced changes are kept."""
         self.entries = dict(self.durable)
         keep_until = rng.randrange(len(self.unsynced) + 1) if survival == "prefix" else 0
         for position, change in enumerate(self.unsynced):
@@ -121,7 +122,10 @@ class DirectoryNode:
 
 
 def _survives(rng: RandomStream, survival: str, position: int, keep_until: int) -> bool:
-    """Decide whether an unsynced change survives completely."""
+    """Return whether the unsynced change number `position` survives a power cut completely.
+
+    With the `survival` mode "prefix", the changes before `keep_until` survive. With "each" or "torn", half do, at random.
+    """
     if survival == "prefix":
         return position < keep_until
     return survival == "all" or (survival in ("each", "torn") and rng.chance(0.5))

@@ -26,8 +26,9 @@ _COLLECT_AT_GROWTH: Final = 1.25
 
 
 def ensure_hash_seed() -> None:
-    """Re-execute this program with PYTHONHASHSEED=0 unless that is set, so that sets of strings have the
-    same order in every run.
+    """Re-execute this program with PYTHONHASHSEED=0, unless it already has that setting.
+
+    Sets of strings then have the same order in every run.
     """
     if os.environ.get("PYTHONHASHSEED") != "0":
         sys.stdout.flush()
@@ -35,8 +36,9 @@ def ensure_hash_seed() -> None:
 
 
 class Interposition:
-    """Installs and removes the replacements. `adopt` names packages that import such functions directly (`from time import
-    time`).
+    """Patches the standard library's time and random functions with simulated ones, between `enter` and `leave`.
+
+    `adopt` names packages that import such functions directly (`from time import time`), and so must be patched too.
     """
 
     _collect_at_blocks = 0  # the number of allocated memory blocks at which the next full collection runs
@@ -55,7 +57,7 @@ class Interposition:
         setattr(owner, name, value)
 
     def enter(self) -> None:
-        """Install the replacements, and disable automatic garbage collection."""
+        """Patch `time`, `random`, `os.urandom` and `uuid` to be deterministic, and disable automatic garbage collection."""
         self._had_gc = gc.isenabled()
         gc.disable()
         gc.freeze()  # existing garbage must not be finalized in the middle of the run
@@ -75,7 +77,7 @@ class Interposition:
         self._replace_in_adopted()
 
     def _replace_in_adopted(self) -> None:
-        """Replace every reference that a module of an adopted package holds to an original function."""
+        """Patch the names that the packages listed in `adopt` imported directly, as with `from time import time`."""
         replaced = [(value, getattr(owner, name)) for owner, name, value in self._saved if callable(value)]
         prefixes = tuple(package + "." for package in self._adopt)
         for module_name in sorted(name for name in sys.modules if (name + ".").startswith(prefixes)):
@@ -86,7 +88,7 @@ class Interposition:
                         self._replace(module, name, replacement)
 
     def leave(self) -> None:
-        """Restore the originals and the garbage collector."""
+        """Restore the standard library's real time and random functions, and automatic garbage collection."""
         for owner, name, value in reversed(self._saved):
             setattr(owner, name, value)
         self._saved.clear()

@@ -2,8 +2,8 @@
 
 - Time stands still while callbacks run, and jumps to the next timer when nothing is ready. Timers with equal times run in the
   order of their creation.
-- Each callback belongs to the incarnation in its context (incarnation.py). It is dropped if that is dead, and held back while
-  that is paused.
+- Each callback belongs to the simulated process that its context names (incarnation.py). It is dropped if that process is dead,
+  and held back while the process is paused.
 - Tasks and futures are hashed by a per-loop counter, so sets of them have a fixed order. The garbage collector runs at fixed
   virtual times.
 - There are no threads, sockets or signals, and calls that need them raise an error. Connections use the simulated network.
@@ -47,7 +47,10 @@ class SimTimeoutError(SimError):
 
 
 class SimHandle(asyncio.TimerHandle):
-    """A callback with its incarnation and serial number. For speed, it sets asyncio's slots without calling the base class."""
+    """A scheduled callback, with a serial number and the simulated process that it belongs to.
+
+    For speed, it sets the attributes of asyncio's `TimerHandle` without calling its constructor.
+    """
 
     __slots__ = ("incarnation", "serial")
     _scheduled: bool  # whether it is in the timer heap
@@ -76,7 +79,7 @@ class SimHandle(asyncio.TimerHandle):
 
 
 class SimFuture(asyncio.Future[Any]):
-    """A future hashed by a counter."""
+    """A future whose hash is a serial number and not its address, so that sets of futures have the same order in every run."""
 
     def __init__(self, loop: SimLoop, serial: int) -> None:
         self.serial = serial
@@ -87,7 +90,10 @@ class SimFuture(asyncio.Future[Any]):
 
 
 class SimTask(asyncio.Task[Any]):
-    """A task that is hashed by a counter and knows its incarnation."""
+    """A task that knows which simulated process it belongs to.
+
+    Its hash is a serial number, so that sets of tasks have the same order in every run.
+    """
 
     def __init__(
         self, coroutine: Coroutine[Any, Any, Any], loop: SimLoop, serial: int, name: str | None, context: Context | None
@@ -101,7 +107,7 @@ class SimTask(asyncio.Task[Any]):
 
 
 class SimLoop(asyncio.BaseEventLoop):
-    """The event loop with virtual time. A run is aborted once the virtual time passes `limit`."""
+    """An asyncio event loop that runs on virtual time. It raises SimTimeoutError once that passes `limit`, in seconds."""
 
     def __init__(self, trace: Trace) -> None:
         super().__init__()
@@ -180,7 +186,7 @@ class SimLoop(asyncio.BaseEventLoop):
             self._cancelled = 0
 
     def _run_once(self) -> None:
-        """Run one turn: advance the clock if nothing is ready, and then run the ready callbacks."""
+        """Run one iteration of the loop: jump to the next timer if nothing is ready, and then run the ready callbacks."""
         ready = self._ready
         if not ready and not self._stopping:  # type: ignore[attr-defined]
             self._advance_to_next_timer()
@@ -225,7 +231,7 @@ class SimLoop(asyncio.BaseEventLoop):
             gc.collect()
 
     def release(self, incarnation: ProcessIncarnation) -> None:
-        """Resume a paused incarnation. Its held callbacks run first, in their order."""
+        """Resume a paused simulated process. The callbacks that became due during the pause run first, in their order."""
         incarnation.paused = False
         held, incarnation.held = incarnation.held, []
         self._ready.extendleft(reversed(held))
@@ -246,7 +252,10 @@ class SimLoop(asyncio.BaseEventLoop):
         return SimTask(coro, self, self.next_serial(), name, context)  # type: ignore[arg-type]
 
     def retain_tasks(self, incarnation: ProcessIncarnation | None) -> None:
-        """Keep a dead incarnation's suspended tasks from being finalized. With None, keep all remaining tasks."""
+        """Keep references to a dead process's suspended tasks, so that garbage collection does not run their `finally` blocks.
+
+        If `incarnation` is None, keep the remaining tasks of all processes.
+        """
         tasks = [
             task
             for task in asyncio.all_tasks(self)
@@ -269,8 +278,9 @@ class SimLoop(asyncio.BaseEventLoop):
         self.call_soon(self.create_task, agen.aclose(), context=context)
 
     def finish(self) -> None:
-        """End the simulation: drop all callbacks, close the suspended coroutines while ignoring their effects, and close the
-        loop.
+        """End the simulation: drop all callbacks, close the suspended coroutines, and close the loop.
+
+        Whatever the coroutines raise or schedule while closing is ignored.
         """
         self._finished = True
         self.retain_tasks(None)

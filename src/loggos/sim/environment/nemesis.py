@@ -1,7 +1,7 @@
-"""The nemesis: it draws a schedule of faults from a seed, injects them, and then heals everything.
+"""The fault injector, which Jepsen calls a nemesis: it draws a schedule of faults from a seed, injects them, and ends them.
 
 - A schedule is data: steps of (time, action, arguments), all drawn in advance, each with its own duration. So a step can be
-  dropped without affecting the others, and a failing schedule can be shrunk (`shrink`).
+  dropped without affecting the others, and a failing schedule can be minimized (`shrink`).
 - All faults are recoverable. Storage is damaged or wiped on at most a minority of the voters at a time, until
   `HostRecovery.is_recovered` reports them repaired. Crashes, power cuts, pauses and partitions may hit all voters.
 - A lost or misdirected write is recoverable only if the node writes more after it, because a missing last batch is
@@ -26,7 +26,7 @@ from loggos.sim.environment.trace import RandomStream
 
 Args = dict[str, Any]
 Arguments = Callable[[RandomStream, list[str], list[str]], Args]  # draws an action's arguments from the voters and other hosts
-_WRITE_ON_S: Final = 1.0
+_WRITE_ON_S: Final = 1.0  # how often to check whether enough writes have followed a lost or misdirected one
 _WRITES_BEHIND: Final = 10  # the journal writes that must follow a lost or misdirected one
 DAMAGING: Final = ("wipe", "rot", "misdirect", "lose_write")
 DEFAULT_WEIGHTS: Final[dict[str, float]] = {
@@ -38,7 +38,7 @@ DEFAULT_WEIGHTS: Final[dict[str, float]] = {
 
 
 class FaultStep(NamedTuple):
-    """One fault. `at_s` is relative to the start of the fault phase."""
+    """One fault to inject: its name (`action`), its arguments, and its time in seconds after fault injection begins."""
 
     at_s: float
     action: str
@@ -47,7 +47,7 @@ class FaultStep(NamedTuple):
 
 @dataclass(frozen=True)
 class FaultSchedule:
-    """The faults of one run, and the length of its fault phase in seconds."""
+    """The faults to inject in one simulation, and for how many seconds fault injection lasts (`chaos_s`)."""
 
     chaos_s: float
     steps: tuple[FaultStep, ...]
@@ -74,7 +74,7 @@ class FaultSchedule:
 
 
 class HostRecovery(Protocol):
-    """What the nemesis needs from the scenario."""
+    """The interface through which the fault injector restarts hosts and asks whether they have recovered from data loss."""
 
     def restart(self, host: SimHost) -> None:
         """Start the host's program again."""
@@ -95,10 +95,11 @@ def make_schedule(
     more: dict[str, Arguments] | None = None,
     lasting_s: float = math.inf,
 ) -> FaultSchedule:
-    """Draw a fault schedule.
+    """Generate a random schedule of faults for the cluster nodes `voters`, over `chaos_s` seconds.
 
-    `others` are hosts, such as clients, that network faults may affect too. `more` draws the arguments of a scenario's own
-    actions. All other faults are compressed to last less than `lasting_s`: short ones barely change, and long ones approach it.
+    Faults are `mean_gap_s` seconds apart on average, and `weights` gives the relative frequency of each kind. `others` are hosts,
+    such as clients, that network faults may affect too. `more` maps additional kinds of fault to functions that generate their
+    arguments. All other faults are shortened to less than `lasting_s`: short ones barely change, and long ones approach it.
     """
     arguments = _ARGUMENTS | (more or {})
     weights = DEFAULT_WEIGHTS if weights is None else weights
@@ -149,7 +150,7 @@ def _seconds(rng: RandomStream, low: float, high: float) -> float:
 
 
 def _one(low_s: float, high_s: float) -> Callable[[RandomStream, list[str], list[str]], Args]:
-    """Return a function that draws one voter and a duration."""
+    """Return a function that generates a fault's arguments: a random node, and a duration from `low_s` to `high_s`."""
     return lambda rng, voters, others: {"host": rng.choice(voters), "for_s": _seconds(rng, low_s, high_s)}
 
 
@@ -163,7 +164,10 @@ def _power_cut(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _power_cut_all(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Draw a power cut of all voters. Half of them follow a period of slow disks, so that many writes are in flight."""
+    """Generate the arguments of a power cut of all nodes.
+
+    Half of these cuts follow a period of slow disks, so that many writes are in flight.
+    """
     slow_s = rng.choice([0.0, _seconds(rng, 0.1, 1)])
     return {"hosts": voters, "for_s": [_seconds(rng, 0.2, 3) for _ in voters], "slow_s": slow_s}
 
@@ -189,7 +193,7 @@ def _halves(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _isolate(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Draw the isolation of one voter, from the other voters or from all hosts."""
+    """Generate the arguments of a partition that cuts one random node off from the other nodes, or from the clients too."""
     host = rng.choice(voters)
     rest = [name for name in voters + (others if rng.chance(0.5) else []) if name != host]
     return {"groups": [[host], rest], "for_s": _seconds(rng, 0.5, 12), "rejects": rng.chance(0.5)}
@@ -202,7 +206,7 @@ def _ring(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _pair(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Draw two hosts. Usually both are voters, because their links matter most."""
+    """Choose the two hosts for a network fault at random. Usually both are cluster nodes, because their links matter most."""
     one = rng.choice(voters)
     names = voters + (others if rng.chance(0.3) else [])
     return {"source": one, "target": rng.choice([name for name in names if name != one] or [one])}
@@ -216,7 +220,7 @@ def _one_way(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _swizzle(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Draw links that are cut one by one and restored in a different order."""
+    """Generate the arguments of a fault that cuts random network links one by one, and restores them in another order."""
     links = [[one, two] for one in voters for two in voters if one != two and rng.chance(0.6)]
     rng.shuffle(links)
     restore_order = list(range(len(links)))
@@ -246,7 +250,7 @@ _ARGUMENTS: Final[dict[str, Arguments]] = {
 
 
 class Nemesis:
-    """Injects the faults of a schedule. Await `chaos`, and then call `heal`.
+    """Injects the faults of a schedule into a simulation. Await `chaos` to inject them, and then call `heal` to end them.
 
     A host that stops by itself is restarted after `restart_after_s`, as a service manager would do.
     """
@@ -264,7 +268,7 @@ class Nemesis:
         self.schedule = schedule
         self.recovery = recovery
         self.restart_after_s = restart_after_s
-        self.damaged: dict[str, bool] = {}  # by damaged host: whether it has restarted since, and so could detect it
+        self.damaged: dict[str, bool] = {}  # by damaged host: whether it has restarted, and so could detect the damage
         self.spared: dict[str, None] = {}  # hosts that get no other fault while their disk loses or misdirects writes
         self.skipped = 0  # steps that were not recoverable, or whose host was down
         self._undoing: dict[int, tuple[Any, Callable[[], None]]] = {}
@@ -276,7 +280,7 @@ class Nemesis:
                 host.on_failure = self._stopped_by_itself(host)
 
     async def chaos(self) -> None:
-        """Inject each step at its time, and return at the end of the fault phase."""
+        """Inject each fault of the schedule at its time, and return when the schedule's duration (`chaos_s`) has passed."""
         loop = self.env.loop
         start = loop.time()
         for step in self.schedule.steps:
@@ -297,7 +301,7 @@ class Nemesis:
         return step.action not in DAMAGING or self.may_damage(host.name)
 
     def may_damage(self, name: str) -> bool:
-        """Return whether the cluster would still be recoverable if this voter lost data now."""
+        """Return whether a majority of the nodes would still have intact data if the node `name` lost its data now."""
         for other, knows in list(self.damaged.items()):
             if knows and self.env.hosts[other].is_running and self.recovery.is_recovered(self.env.hosts[other]):
                 del self.damaged[other]
@@ -323,7 +327,7 @@ class Nemesis:
     # --- helpers ---
 
     def _later(self, seconds: float, undo: Callable[[], None]) -> None:
-        """Call `undo` after a delay, or when everything is healed if that comes first."""
+        """Call `undo` after `seconds`, or when `heal` ends all faults if that comes first."""
         self._next += 1
         number = self._next
 
@@ -412,7 +416,10 @@ class Nemesis:
         self._later(self.restart_after_s, lambda: self._restart(host))
 
     def rot(self, host: SimHost, sectors: int) -> str:
-        """Corrupt the host's disk and return the location. A scenario overrides this to spare data that cannot be recovered."""
+        """Corrupt `sectors` sectors on the host's disk, and return their location as "path:offset", or "" if there is none.
+
+        A subclass overrides this to spare data that cannot be recovered.
+        """
         return host.device.rot(sectors=sectors)
 
     def _set_fault(self, args: Args, name: str, value: Any) -> None:
@@ -435,7 +442,10 @@ class Nemesis:
         self._later(args["for_s"] + _WRITE_ON_S, lambda: self._end_tampering(host))
 
     def _end_tampering(self, host: SimHost) -> None:
-        """Restart the host once enough writes have followed the bad ones. After healing, leave it running."""
+        """Restart a host whose disk lost or misdirected writes, so that it rereads its data and detects the damage.
+
+        This first waits until enough good writes have followed the bad ones. If `heal` was called, the host is left running.
+        """
         if not self._is_healed and host.is_running and host.device.writes_since_tampering < _WRITES_BEHIND:
             self._later(_WRITE_ON_S, lambda: self._end_tampering(host))
             return
@@ -477,8 +487,9 @@ class Nemesis:
         self._later(seconds, lambda: _allow_all(network, pairs))
 
     def _do_halves(self, args: Args) -> None:
-        """Partition two groups. Packets are dropped silently, or with `rejects` connections are reset and refused, as by a
-        firewall.
+        """Partition the network between two groups of hosts.
+
+        Packets are dropped silently or, if `args["rejects"]` is set, connections are reset and refused, as by a firewall.
         """
         one, two = args["groups"]
         if args.get("rejects"):

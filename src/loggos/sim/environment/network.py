@@ -31,7 +31,7 @@ _FIRST_FREE_PORT: Final = 30_000
 
 @dataclass
 class TcpModel:
-    """The TCP parameters of all connections."""
+    """The window, buffer size and timeouts of all simulated TCP connections."""
 
     window_bytes: int = 256 << 10  # the most bytes in flight or unread, per direction
     send_buffer_bytes: int = 64 << 10  # the bytes that the sender's kernel buffers before the application sees a backlog
@@ -45,7 +45,10 @@ class TcpModel:
 
 @dataclass
 class Link:
-    """One direction between two hosts. Probabilities are per segment."""
+    """The network path from one host to another, in one direction, with its delay and faults.
+
+    Probabilities are per TCP segment.
+    """
 
     source: str
     target: str
@@ -65,7 +68,7 @@ class Link:
         return self.source.partition("/")[0] == self.target.partition("/")[0]
 
     def clear_faults(self) -> None:
-        """Remove the link's loss, extra delay, cuts and firewalls."""
+        """Remove the link's injected faults: packet loss, extra delay, partitions and refusal of connections."""
         self.loss, self.extra_s, self.cuts, self.rejects = 0.0, 0.0, 0, 0
 
 
@@ -78,7 +81,7 @@ class LinkLatency(NamedTuple):
 
 @dataclass(eq=False)
 class SimServer(asyncio.AbstractServer):
-    """A listener. It implements both asyncio's server and `interfaces.Server`."""
+    """A listening socket on the simulated network. It implements both asyncio's server and `interfaces.Server`."""
 
     network: SimNetwork
     host: str
@@ -172,9 +175,9 @@ class SimNetwork:
         return list(self._address_of)
 
     def resolve(self, host: str | None, incarnation: ProcessIncarnation | None) -> str:
-        """Return the address of a host name or address.
+        """Return the IP address for `host`, a simulated host's name or address. Raises OSError if there is no such host.
 
-        Loopback resolves to the caller's host. Raises OSError if it is unknown.
+        A loopback address resolves to the host of the calling process, `incarnation`.
         """
         if host in _LOOPBACK or not host:
             return self._address_of[incarnation.host] if incarnation is not None else "127.0.0.1"
@@ -222,7 +225,7 @@ class SimNetwork:
         return link.cuts > 0 and link.source != link.target
 
     def draw_delay(self, link: Link, size_bytes: int) -> float:
-        """Draw the seconds until a segment that is sent now arrives, including queueing and retransmissions."""
+        """Return a random delay in seconds for a TCP segment that is sent over `link` now, with queueing and retransmissions."""
         delay = link.delay_s + link.extra_s + self.rng.random() * 2 * link.jitter_s
         if size_bytes:
             now = self.loop.time()
@@ -236,7 +239,7 @@ class SimNetwork:
         return delay
 
     def count_fault(self, kind: str, link: Link) -> None:
-        """Count a fault of a link in the trace."""
+        """Record in the simulation's trace that a network fault of this `kind` occurred on `link`."""
         self.trace.fault(self.loop.time(), link.source, kind, "to " + link.target)
 
     # --- partitions ---
@@ -247,14 +250,15 @@ class SimNetwork:
         self.trace.event(self.loop.time(), source, "cut", "to " + target)
 
     def restore_link(self, source: str, target: str) -> None:
-        """Undo one `cut`."""
+        """Undo one call of `cut`. Packets flow from `source` to `target` again once every cut of that link is undone."""
         link = self.link_between(source, target)
         link.cuts = max(0, link.cuts - 1)
         self.trace.event(self.loop.time(), source, "restored", "to " + target)
 
     def reject(self, name: str, other: str) -> None:
-        """Reset all connections between two hosts and refuse new ones, so that both sides notice. Each call needs its own
-        `allow`.
+        """Reset all connections between two hosts and refuse further ones, as a firewall would, so that both sides notice.
+
+        Each call must be undone by its own call of `allow`.
         """
         self.reset_connections(name, other)
         for source, target in ((name, other), (other, name)):
@@ -262,7 +266,7 @@ class SimNetwork:
         self.trace.event(self.loop.time(), name, "rejected", "with " + other)
 
     def allow(self, name: str, other: str) -> None:
-        """Undo one `reject`."""
+        """Undo one call of `reject`. The two hosts can connect again once every such call is undone."""
         for source, target in ((name, other), (other, name)):
             link = self.link_between(source, target)
             link.rejects = max(0, link.rejects - 1)
@@ -287,7 +291,10 @@ class SimNetwork:
             self.cut(source, target)
 
     def ring_links(self, names: Sequence[str]) -> list[tuple[str, str]]:
-        """Return the links to cut for a ring. Three hosts are all neighbours, so for them the first and last are separated."""
+        """Return the (source, target) links to cut so that each host in `names` reaches only its two neighbours in a ring.
+
+        Three hosts are all neighbours, so for them the first and the last are separated.
+        """
         near = (0, 1, len(names) - 1) if len(names) > 3 else (0, 1)
         return [(a, b) for i, a in enumerate(names) for j, b in enumerate(names) if abs(i - j) not in near]
 
@@ -347,7 +354,10 @@ class SimNetwork:
     async def connect(
         self, incarnation: ProcessIncarnation, host: str, port: int, factory: ProtocolFactory
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        """Connect from the host of `incarnation`. Raises ConnectionRefusedError, TimeoutError or another OSError."""
+        """Open a TCP connection from the simulated process `incarnation`, and return the transport and the protocol.
+
+        Raises ConnectionRefusedError, TimeoutError or another OSError.
+        """
         target = self._addresses[self.resolve(host, incarnation)]
         context = copy_context()
         context.run(_set_incarnation, incarnation)
@@ -362,7 +372,10 @@ class SimNetwork:
         return transport, protocol
 
     def make_pair(self, client: SimTransport, server: SimTransport, there: Link) -> None:
-        """Join two transports with a wire in each direction. `there` is the link from the client to the server."""
+        """Connect a client's and a server's transport to each other.
+
+        `there` is the network link from the client to the server.
+        """
         client.out = server.into = Wire(self, client, server, there)
         server.out = client.into = Wire(self, server, client, self.link_between(there.target, there.source))
         self._ends[client] = self._ends[server] = None
@@ -372,22 +385,22 @@ class SimNetwork:
         return self._listeners.get((name, port))
 
     def forget(self, end: SimTransport) -> None:
-        """Remove a closed endpoint."""
+        """Remove `end`, one side of a closed TCP connection, from the network's list of open connections."""
         self._ends.pop(end, None)
 
     def protocol_failed(self, end: SimTransport, method: str, error: Exception) -> None:
-        """Record that a protocol's callback raised an error."""
+        """Record that the callback `method` of the asyncio protocol on the transport `end` raised `error`."""
         self.failures.append((end.incarnation.host, method, error))
         self.trace.event(self.loop.time(), end.incarnation.host, "protocol failed", f"{method}: {error!r}")
 
     # --- connection faults ------------------------------------------------------------------------------------------------------
 
     def endpoints_of(self, name: str) -> list[SimTransport]:
-        """Return the open endpoints of a host, or of one process."""
+        """Return the transports of all open TCP connections of the host or process `name`."""
         return [end for end in self._ends if name in (end.incarnation.host, end.incarnation.process)]
 
     def incarnation_ended(self, incarnation: ProcessIncarnation, silent: bool) -> None:
-        """Close the listeners of a dead process. Its peers get a reset or an EOF, or with `silent` no response at all."""
+        """Close the listeners and connections of a dead process. Its peers get a reset or an EOF, or nothing if `silent`."""
         for key, server in list(self._listeners.items()):
             if server.incarnation is incarnation:
                 del self._listeners[key]
@@ -527,7 +540,7 @@ class _ConnectAttempt:
 
 
 def _accepted(listener: SimServer, transport: SimTransport) -> None:
-    """Hand a connection to a new protocol, or abort it if the listener has closed. Runs in the listener's context."""
+    """Start an asyncio protocol for an incoming connection, or abort the connection if the listener has closed meanwhile."""
     if transport.gone:
         return
     if not listener.is_open:

@@ -1,4 +1,6 @@
-"""The trace of a run (a running hash, counters and optional readable lines), and the random streams that feed into it.
+"""The trace of a simulation: a running hash of everything that happens, which shows whether two runs are identical.
+
+It also holds counters and optional readable lines. The random generators that feed into the hash are defined here too.
 
 Everything that could differ between two runs of a seed is hashed: each callback (virtual time, serial number, incarnation), each
 random draw, and the bytes of each delivery. Numbers are buffered before hashing, which keeps it cheap. `checkpoints` holds the
@@ -17,7 +19,10 @@ _FLUSH_NUMBERS: Final = 1 << 13
 
 
 class Trace:
-    """The trace of one run. With `record`, it also keeps readable lines, which is slow (for `--trace`)."""
+    """A running hash of all events of one simulation, with counts of its faults and of the rare code paths that it reached.
+
+    With `record`, it also keeps a readable line per event, which is slow (for `loggos sim --trace`).
+    """
 
     def __init__(self, record: bool = False) -> None:
         self.recording = record
@@ -31,50 +36,50 @@ class Trace:
         self._second = 0
 
     def step(self, now: float, serial: int, incarnation: int) -> None:
-        """Hash a callback that is about to run."""
+        """Add a callback that is about to run to the trace hash: the virtual time, its serial number and its process's number."""
         self.steps += 1
         self.numbers.extend((now, serial, incarnation))
         if len(self.numbers) > _FLUSH_NUMBERS:
             self.flush()
 
     def draw(self, value: float) -> float:
-        """Hash a random value and return it."""
+        """Add a randomly drawn value to the trace hash, and return the value."""
         self.numbers.append(value)
         return value
 
     def delivery(self, incarnation: int, data: bytes) -> None:
-        """Hash the size and checksum of delivered bytes."""
+        """Add the size and checksum of `data`, which the process number `incarnation` received, to the trace hash."""
         self.numbers.extend((incarnation, len(data), crc32(data)))
 
     def event(self, now: float, host: str, label: str, detail: str = "") -> None:
-        """Hash an event by its text, and keep it as a line when recording."""
+        """Add an event, such as a crash, to the trace hash, and keep it as a readable line if `recording` is set."""
         text = f"{host} {label} {detail}"
         self.numbers.extend((now, crc32(text.encode())))
         if self.recording:
             self.lines.append(f"{now:12.6f}  {text}")
 
     def line(self, now: float, host: str, label: str, detail: str) -> None:
-        """Keep a line without hashing it, for something that is hashed elsewhere. Call it only when `recording` is set."""
+        """Keep a readable line for an event that is already in the trace hash. Call it only when `recording` is set."""
         self.lines.append(f"{now:12.6f}  {host} {label} {detail}")
 
     def fault(self, now: float, host: str, kind: str, detail: str = "") -> None:
-        """Count a fault that fired, and trace it as an event."""
+        """Count an injected fault of this `kind`, and add it to the trace as an event."""
         self.faults[kind] = self.faults.get(kind, 0) + 1
         self.event(now, host, "fault " + kind, detail)
 
     def probe(self, name: str) -> None:
-        """Count a rare path that was reached."""
+        """Count that the rarely taken code path `name` was reached, for the coverage report of the simulation."""
         self.probes[name] = self.probes.get(name, 0) + 1
 
     def second(self, now: float) -> None:
-        """Take a checkpoint if the virtual time has entered a new second."""
+        """Save the current trace hash in `checkpoints` once per virtual second, to locate where two runs diverge."""
         if int(now) > self._second:
             self._second = int(now)
             self.flush()
             self.checkpoints.append((self._second, self._hash.hexdigest()))
 
     def flush(self) -> None:
-        """Hash the buffered numbers."""
+        """Feed the event values that were buffered for speed into the trace hash."""
         self._hash.update(self.numbers.tobytes())
         del self.numbers[:]
 
@@ -92,7 +97,7 @@ class Trace:
 
 
 class RandomStream(random.Random):
-    """A named random stream. It depends only on the seed and the name, and every draw is hashed into the trace."""
+    """A `random.Random` whose values depend only on the simulation's seed and a name. Every value is added to the trace hash."""
 
     def __init__(self, trace: Trace, seed: int, name: str) -> None:
         self._trace: Trace | None = None

@@ -1,4 +1,4 @@
-"""A simulated TCP connection: two transports, with a wire between them in each direction.
+"""A simulated TCP connection: two asyncio transports, with a byte stream (a `Wire`) between them in each direction.
 
 - Bytes arrive in order, in arbitrary pieces, or the connection breaks. Nothing is lost in the middle.
 - Over a cut link, bytes are queued and retried with back-off. After `break_after_s` without progress, the sender's side breaks.
@@ -7,7 +7,7 @@
 - Within one host, the kernel knows both endpoints. If one is gone, the other is notified as soon as no cut is between them.
 - A closed or forgotten endpoint answers data with a reset, if its host is up and the way back is open.
 
-Protocol callbacks run in the context of the incarnation that owns the endpoint, so they die or pause with it.
+Protocol callbacks run as part of the simulated process that owns the endpoint, so they die or pause with it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ _READ_BYTES: Final = 256 << 10  # the most bytes per data_received call, as in a
 
 
 class Wire:
-    """One direction of a connection. `unsent` is queued at the sender, and `flight` is in flight, with arrival times."""
+    """One direction of a simulated TCP connection.
+
+    `unsent` holds the data that waits at the sender, and `flight` the segments on their way, with their arrival times.
+    """
 
     def __init__(self, network: SimNetwork, source: SimTransport, target: SimTransport, link: Link) -> None:
         self.network = network
@@ -53,7 +56,7 @@ class Wire:
         return self.unsent_bytes + self.flight_bytes
 
     def send(self, item: bytes | None) -> None:
-        """Queue data, EOF or RESET, in order."""
+        """Queue `item` for sending after everything before it. It is data, `EOF` (empty bytes) or `RESET` (None)."""
         if self.broken:
             return
         self.unsent.append(item)
@@ -72,7 +75,10 @@ class Wire:
             self._depart(RESET)
 
     def _give_up(self) -> None:
-        """Break the wire of a sender that is gone and whose reset cannot get through."""
+        """Stop sending in this direction, because the sender has dropped the connection and its TCP reset cannot be delivered.
+
+        A peer on the same host still gets the reset once the link is restored.
+        """
         self.cut_off()
         if self.link.is_local:
             self._reset_when_restored()
@@ -84,7 +90,7 @@ class Wire:
             self.target.receive(RESET)
 
     def cut_off(self) -> None:
-        """Break the wire silently, so that nothing more is sent over it."""
+        """Break this direction of the connection without notifying the receiver. Unsent data is dropped."""
         self.broken = True
         self.unsent.clear()
         self.unsent_bytes = 0
@@ -174,7 +180,10 @@ class Wire:
         self.pump()
 
     def _refused(self) -> None:
-        """Answer data for an unknown connection with a reset. If the way back is cut, the sender retransmits instead."""
+        """Answer data for a connection that the receiver has closed with a TCP reset.
+
+        If the link back to the sender is cut, the sender retransmits instead.
+        """
         back = self.network.link_between(self.link.target, self.link.source)
         if self.network.is_cut(back):
             self._lose_flight()
@@ -188,7 +197,10 @@ class Wire:
 
 
 class SimTransport(asyncio.Transport):
-    """One endpoint of a connection. `gone` means that its host has dropped the connection after a close, abort or crash."""
+    """The asyncio transport at one end of a simulated TCP connection.
+
+    `gone` means that its host has dropped the connection after a close, abort or crash.
+    """
 
     def __init__(
         self, network: SimNetwork, incarnation: ProcessIncarnation, context: Context, local: Address, remote: Address
@@ -303,7 +315,7 @@ class SimTransport(asyncio.Transport):
         return not self.gone and not self._closing
 
     def receive(self, item: bytes | None) -> None:
-        """Accept data, EOF or RESET from the wire."""
+        """Accept data, an EOF or a reset that has arrived from the peer, and schedule its delivery to the asyncio protocol."""
         if self.gone:
             return
         if item is RESET:
@@ -316,7 +328,7 @@ class SimTransport(asyncio.Transport):
         self._schedule_delivery()
 
     def drained(self) -> None:
-        """Resume writing or finish closing, after some sent bytes have arrived."""
+        """React to sent bytes having reached the peer: resume a paused writer, or complete a `close` that waited for them."""
         if self._lost or self.incarnation.dead:
             return
         size = self.get_write_buffer_size()
@@ -344,7 +356,10 @@ class SimTransport(asyncio.Transport):
     # --- delivery, in the context of the owner ---
 
     def start(self, protocol: asyncio.BaseProtocol) -> None:
-        """Attach the protocol. Call it in the owner's context."""
+        """Attach the asyncio protocol and call its `connection_made`.
+
+        Call it from the simulated process that owns the connection.
+        """
         self._protocol = protocol
         protocol.connection_made(self)
         self._schedule_delivery()

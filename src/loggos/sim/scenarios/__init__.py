@@ -1,12 +1,12 @@
-"""Deterministic simulation of whole clusters: the workload, the nemesis, the invariants, and the explorer behind `loggos sim`.
+"""Deterministic simulation of whole clusters: client workloads, fault injection, invariants, and the command `loggos sim`.
 
 - `scenario`: one seed, in three phases: faults, healing and checks.
 - `cluster`: real nodes on simulated hosts.
 - `client`, `workload`: ZooKeeper clients that record their history.
-- `faults`: the nemesis, with faults that are aimed at the consensus protocol.
+- `faults`: the fault injector, with faults that are aimed at the consensus protocol.
 - `recorder`: the log as the nodes applied it, compared between nodes.
 - `acceptor_invariants`, `read_barrier_invariants`, `slow_disk_check`: checks that run during the simulation.
 - `probes`: counts of the rare paths that were reached.
-- `explorer`, `process_runner`, `shrinking`: many seeds in parallel, and the shrinking of failures.
+- `explorer`, `process_runner`, `shrinking`: many seeds in parallel, and the minimizing of fault schedules that fail.
 - `main`, `report`, `progress`: the command line.
 """

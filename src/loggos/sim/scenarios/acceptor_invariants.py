@@ -1,6 +1,7 @@
-"""Invariants of Paxos acceptors and leaders. They are checked as they apply, so a bug is found even if no client sees its effect.
+"""Checks the invariants of Paxos acceptors and leaders during a simulation, to find bugs even if no client sees an effect.
 
-The checker records every Promise and Accepted that a node may send, by node and incarnation.
+The checker records every Promise and Accepted that a node may send, by node and incarnation. An *incarnation* is the identity of
+a node's data directory: it survives restarts, and changes when the node loses its data.
 
 - A promise is durable before it is sent, and the node never votes at a lower ballot afterwards.
 - When an incarnation restarts from its disk, its promise and its entries are no lower than those that it sent. Otherwise it has
@@ -10,10 +11,10 @@ The checker records every Promise and Accepted that a node may send, by node and
 - If a leader considers a slot chosen, a quorum has voted at its ballot: its own disk has the entry, and the others have reported
   that theirs do. If a follower concludes it from its own vote and the leader's, these two have voted. A voter that lost its state
   counts with the incarnation that the cluster knows.
-- What a new leader proposes in an open slot is the value with the highest ballot among some quorum that promised its ballot. This
-  is Lamport's `SafeAt`, on which agreement rests.
-- Primary order (safety rule 1): no batch is applied if there is a hole before it in its leader's slots, counted from the opening
-  no-op. A leader never proposes a slot while it leaves an earlier one open.
+- What a new leader proposes in a slot that is not yet known to be chosen is the value with the highest ballot among some quorum
+  that promised its ballot. This is Lamport's `SafeAt`, on which agreement rests.
+- Primary order (safety rule 1): an entry is applied only if all that its leader proposed before it, from the no-op that began its
+  term, was chosen too. A leader never proposes a slot while it leaves an earlier one open.
 """
 
 from __future__ import annotations
@@ -51,17 +52,17 @@ class _AcceptorState:
 
 
 class AcceptorChecker:
-    """Checks the invariants for one run, and appends to `violations`."""
+    """Checks that the nodes of one simulation keep their Paxos promises and votes. It appends failures to `violations`."""
 
     def __init__(self, violations: list[Violation]) -> None:
         self._states: dict[tuple[NodeId, Incarnation], _AcceptorState] = {}
         self._violations = violations
         self._has_reported_choice = False
         self._values: dict[tuple[Slot, Ballot], Value] = {}  # every accepted value; a ballot has one leader, so it is unique
-        self._runs: dict[Slot, Ballot] = {}  # by slot: the ballot whose unbroken run of slots ends there, or 0 after a hole
+        self._runs: dict[Slot, Ballot] = {}  # by slot: its leader's ballot, or 0 if an earlier proposal of it was lost
 
     def started(self, node: NodeId, restored: RestoredState) -> None:
-        """Check that a starting node has restored everything that its incarnation has promised and accepted."""
+        """Check that a restarting node has `restored` from its disk every Paxos promise and vote that it sent before."""
         state = self._states.setdefault((node, restored.incarnation), _AcceptorState())
         held = {entry.slot: entry.ballot for entry in restored.entries}
         promised = max([restored.hard_state.promised, *held.values()])
@@ -83,7 +84,10 @@ class AcceptorChecker:
         state.accepted = {slot: ballot for slot, ballot in state.accepted.items() if slot > restored.snapshot_slot}
 
     def sent(self, node: NodeId, incarnation: Incarnation, messages: Iterable[Outgoing]) -> None:
-        """Check and record messages that the node is about to send."""
+        """Record the Paxos promises and votes that a node is about to send, and check that it may send them.
+
+        A promise must be on its disk, and a vote must not be below a ballot that it promised.
+        """
         state = self._states[node, incarnation]
         for _, message in messages:
             if isinstance(message, Accepted):
@@ -99,7 +103,7 @@ class AcceptorChecker:
                 state.promised = max(state.promised, message.ballot)
 
     def proposed(self, node: NodeId, incarnation: Incarnation, ballot: Ballot, slots: Iterable[Slot], chosen: Slot) -> None:
-        """Check that a leader proposes consecutive slots from its chosen prefix on.
+        """Check that a leader proposes `slots` without leaving a gap after its earlier proposals or the last `chosen` slot.
 
         This looks at proposals and not at messages, because a lagging follower receives some entries later.
         """
@@ -114,7 +118,7 @@ class AcceptorChecker:
         state.proposed = (ballot, upto)
 
     def submitted(self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry]) -> None:
-        """Record entries that are being written to the disk."""
+        """Record the log entries that a node has started to write to its disk, so that they are recognized after a restart."""
         submitted = self._states[node, incarnation].submitted
         for entry in entries:
             value = self._values[entry.slot, entry.ballot] = _value(entry)
@@ -123,7 +127,7 @@ class AcceptorChecker:
     def stored(
         self, node: NodeId, incarnation: Incarnation, entries: Iterable[Entry], hard_state: HardState | None = None
     ) -> None:
-        """Record entries and a promise that have become durable."""
+        """Record that log entries, and the promised ballot in `hard_state`, have been synced to a node's disk."""
         state = self._states[node, incarnation]
         for entry in entries:
             state.stored[entry.slot] = entry.ballot
@@ -139,7 +143,10 @@ class AcceptorChecker:
             self._report(f"node {by} considered slot {slot} chosen at {ballot}, but only {holders} have voted")
 
     def _has_voted(self, voter: VoterIncarnation, by: NodeId, slot: Slot, ballot: Ballot) -> bool:
-        """Return whether a voter has voted. For the counting node that means a durable entry, and for others a sent Accepted."""
+        """Return whether `voter` has voted for `slot` at `ballot` or higher, in a way that the node `by` may count.
+
+        The node's own vote counts once the entry is on its disk, and another's once that voter has sent an Accepted message.
+        """
         state = self._states.get(voter)
         if state is None:
             return False
@@ -147,7 +154,11 @@ class AcceptorChecker:
         return state.chosen >= slot or votes.get(slot, Ballot(0)) >= ballot
 
     def proposed_in_open_slot(self, by: NodeId, entry: Entry, voters: Iterable[VoterIncarnation], quorum: int) -> None:
-        """Check that the promises of some quorum of `voters` allow a new leader to propose `entry` in an open slot."""
+        """Check that the newly elected leader `by` may propose `entry` in a slot that earlier leaders left undecided.
+
+        As Paxos requires, some quorum of the `voters` that promised its ballot must have accepted either nothing in that slot, or
+        this value at their highest ballot.
+        """
         states = [(voter[0], self._states[voter]) for voter in voters if voter in self._states]
         bound = [state for node, state in states if node == by or state.promised >= entry.ballot]
         value = _value(entry)
@@ -160,7 +171,11 @@ class AcceptorChecker:
         self._violations.append(Violation("agreement", what))
 
     def delivered(self, node: NodeId, chosen: Entry, applied: Entry) -> None:
-        """Check primary order, given the entry that was chosen in a slot and the entry that the state machine receives for it."""
+        """Check that a node applies a leader's proposal only if all earlier proposals of that leader were chosen too.
+
+        This is ZAB's primary order. `chosen` is the entry that was chosen in a slot, and `applied` is what the state machine
+        receives for it, which must be a no-op if an earlier proposal was lost.
+        """
         slot, run = chosen.slot, self._runs.get(Slot(chosen.slot - 1), Ballot(0))
         if chosen.kind is EntryKind.NOOP:
             run = chosen.origin
@@ -185,7 +200,7 @@ def checked_engine(
     bounds: EngineLimits = EngineLimits(),
     on_settled: Callable[[NodeId], None] = lambda node: None,
 ) -> type[Any]:
-    """Return an engine subclass that reports to `checker`.
+    """Return a subclass of the Paxos implementation `base` that reports its promises, votes and proposals to `checker`.
 
     `on_settled` is called when a leader's first entry is chosen, before any client gets a reply from that leader.
     """

@@ -34,7 +34,7 @@ class Disconnected(Exception):
 
 
 class ClientHistory:
-    """The history that all clients of a run record."""
+    """The operations and watch events that all clients of one simulation record, for the checkers."""
 
     def __init__(self) -> None:
         self.operations: list[Operation] = []
@@ -44,7 +44,7 @@ class ClientHistory:
         self.order = 0
 
     def next_order(self) -> int:
-        """Return the next number in the order of all received replies and events."""
+        """Return the next value of a counter that numbers replies and watch events in the order in which they arrive."""
         self.order += 1
         return self.order
 
@@ -56,7 +56,7 @@ class _Pending:
 
 
 def encode(request: Request, xid: int) -> bytes:
-    """Return the frame of a request."""
+    """Encode a request in ZooKeeper's wire format, with its length prefix and `xid`."""
     return encode_request(xid, *_encode_body(request))
 
 
@@ -104,7 +104,7 @@ def _stat_view(body: bytes, at: int) -> StatView:
 
 
 def decode_reply(request: Request, zxid: int, code: int, body: bytes) -> Reply:
-    """Decode the body of a reply into the checkers' `Reply`."""
+    """Decode the body of the ZooKeeper reply to `request` into the `Reply` record that the history checkers use."""
     reader = Reader(body)
     if code != codec.OK or request.kind in ("delete", "sync", "close", "add_watch"):
         return Reply(code, zxid)
@@ -141,7 +141,10 @@ def _multi_codes(body: bytes, reader: Reader) -> tuple[int, ...]:
 
 
 class SimClient:
-    """One client process, with one session at a time. `now` is the clock that orders the whole history."""
+    """A simulated ZooKeeper client, with one session at a time, that records its requests and replies in `history`.
+
+    `now` returns the time for these records, and is the same clock for all clients.
+    """
 
     def __init__(
         self,
@@ -177,9 +180,9 @@ class SimClient:
         return self._writer is not None
 
     async def connect(self, server: int) -> None:
-        """Create or resume the session at a server.
+        """Connect to the server number `server`, and create or resume the ZooKeeper session.
 
-        Raises Disconnected, or SessionEnded, after which the next call creates a new session.
+        Raises Disconnected if that fails. Raises SessionEnded if the session has expired, and the next call then creates another.
         """
         self.disconnect()
         host, port = self.servers[server % len(self.servers)]
@@ -218,7 +221,7 @@ class SimClient:
         self.session, self._password, self._xid, self._seen_zxid = 0, bytes(16), 0, 0
 
     def disconnect(self) -> None:
-        """Drop the connection. Unanswered operations become indeterminate."""
+        """Drop the connection, and record every unanswered operation as having an unknown outcome."""
         writer, self._writer = self._writer, None
         if writer is not None:
             writer.transport.abort()

@@ -1,11 +1,11 @@
 """A cluster of real nodes on simulated hosts, which the scenario starts, stops and checks.
 
 A node that stops because of a disk fault, or because its state differs from the majority's, behaves correctly. Any other error
-that stops a node is a violation. So is damage that a node finds on a disk that the nemesis never damaged: either a write was not
+that stops a node is a violation. So is damage that a node finds on a disk that no injected fault damaged: either a write was not
 durable when the node assumed so, or the node mistakes valid data for damage.
 
-Segments, snapshots and log tails are small, so that a run of a minute cycles through all of them. Some sizes (the knobs) vary by
-seed, so that a bug that one size hides shows with another.
+Log segments, the interval between snapshots and the log kept in memory are small, so that even a short run rolls segments and
+takes and sends snapshots. Some sizes vary by seed, so that a bug that one size hides shows with another.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from loggos.sim.scenarios.read_barrier_invariants import ReadBarrierChecker, bar
 from loggos.sim.scenarios.recorder import LogRecorder, recording_registry
 
 SMALL: Final = StorageSizes(segment_bytes=8 << 10, snapshot_journal_bytes=16 << 10)
-SNAPSHOT_BYTES: Final = (16 << 10, 64 << 10)  # a knob: with rare snapshots, journal damage is not covered by one
-LOG_TAIL_BYTES: Final = (8 << 10, 8 << 10, 2 << 10)  # a knob: how far a follower may lag before it needs a snapshot
-# a knob: with a wide window, a hole rarely stops the leader
+SNAPSHOT_BYTES: Final = (16 << 10, 64 << 10)  # by seed: with rare snapshots, no snapshot hides damage to the journal
+LOG_TAIL_BYTES: Final = (8 << 10, 8 << 10, 2 << 10)  # by seed: how far a follower may lag before it needs a snapshot
+# by seed: with many slots in flight, one that is lost rarely blocks the leader
 IN_FLIGHT_SLOTS: Final = (IN_FLIGHT_SLOTS_MAX, 4 * IN_FLIGHT_SLOTS_MAX)
 DIGEST_EVERY_MS: Final = 1 << 11  # the full states are compared several times per run
 SLICE_ITEMS: Final = 10  # per snapshot slice, so that writes interleave with the snapshot of even a small state
@@ -46,7 +46,7 @@ CONTAINER_CHECK_MS: Final = 400  # short, so that containers are deleted while c
 
 
 def with_frequent_digests(base: type[Replica]) -> type[Replica]:
-    """Return a replica subclass that compares full digests more often."""
+    """Return a subclass of the replica class `base` that compares the hash of its whole state with its peers more often."""
 
     class FrequentDigests(base):  # type: ignore[valid-type,misc]
         def make_consistency_checker(self) -> ConsistencyChecker:
@@ -58,7 +58,7 @@ def with_frequent_digests(base: type[Replica]) -> type[Replica]:
 
 
 class SimCluster:
-    """The nodes n1, n2, … of one cluster. It implements the nemesis's `HostRecovery`."""
+    """A cluster of real nodes on the simulated hosts n1, n2 and so on. The fault injector restarts nodes through it."""
 
     def __init__(self, env: SimEnvironment, nodes: int, components: Components, recorder: LogRecorder) -> None:
         self.env = env
@@ -147,12 +147,12 @@ class SimCluster:
         return log
 
     def _is_promise(self, host: SimHost, leader: int, ballot: int, role: str) -> bool:
-        """Return whether the host has just promised another node's ballot."""
+        """Return whether a node's logged leader, ballot and role mean that it has just promised a candidate's Paxos ballot."""
         before, self._ballots[host.name] = self._ballots.get(host.name, 0), ballot
         return not leader and role == "follower" and ballot > before
 
     def _settled(self, node: int) -> None:
-        """Report that a leader's opening no-op is chosen, before it has announced that."""
+        """Emit the event "settled": the first entry of the just elected leader `node` is chosen, but no follower knows it."""
         self.on_event(self.hosts[node - 1], "settled")
 
     def _fatal(self, host: SimHost) -> Callable[[BaseException], None]:
@@ -164,7 +164,7 @@ class SimCluster:
     # --- checks -----------------------------------------------------------------------------------------------------------------
 
     def classify_stops(self) -> None:
-        """Classify the node failures: those that a disk fault explains go to `stops`, and all others to `violations`."""
+        """Sort the errors that stopped nodes: storage errors, which are expected, go to `stops`, and others to `violations`."""
         for failure in self.env.failures:
             text = f"{failure.host} at {failure.at_s:.3f} s: {type(failure.error).__name__}: {failure.error}"
             if isinstance(failure.error, StorageError | DamageError):
@@ -173,7 +173,7 @@ class SimCluster:
                 self.violations.append(Violation("node-stopped", f"{failure.task}: {text}"))
 
     def mark_tampered(self, name: str) -> None:
-        """Record that the nemesis damages the host's data, so that the node may report damage at any later time."""
+        """Record that an injected fault damages the data of the host `name`, so that its reports of damage are not violations."""
         self._tampered[name] = None
 
     def mark_suspect(self, name: str) -> None:
@@ -184,7 +184,7 @@ class SimCluster:
         self._suspects[name] = self._starts.get(name, 0)
 
     def is_recovered(self, host: SimHost) -> bool:
-        """Return whether a damaged or wiped host has recovered. The nemesis checks this before it damages another host."""
+        """Return whether a damaged or wiped host has recovered. The fault injector checks this before it damages another host."""
         return self._suspects.get(host.name) != self._starts.get(host.name) and self.is_caught_up(host)
 
     def is_caught_up(self, host: SimHost) -> bool:
@@ -208,7 +208,7 @@ class SimCluster:
         return host.is_running and host.name in self.nodes and self.nodes[host.name].is_leader
 
     def has_gap(self, excluding: str) -> bool:
-        """Return whether the hosts other than `excluding` hold a slot that comes after a slot which none of them has."""
+        """Return whether some log slot is missing on all nodes other than `excluding`, although one of them has a later slot."""
         replicas = [self.nodes[host.name].member.replica for host in self.hosts if host.is_running and host.name != excluding]
         engines = [replica.engine for replica in replicas if replica is not None]
         logs = [engine.log for engine in engines if isinstance(engine, Paxos)]

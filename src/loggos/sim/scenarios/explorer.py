@@ -1,8 +1,8 @@
-"""The explorer, which runs many seeds on all cores, several per process.
+"""Runs the simulations of many seeds in parallel processes, several per process, and checks that they are deterministic.
 
 To check determinism, the first seed of each process runs again in another process, after that process's own seeds. Both runs must
-have the same trace hash. If they do not, both are recorded and the first differing line is reported. The other seeds run once:
-nondeterminism rarely affects only one seed, and more seeds find more bugs. See safety rules 30 to 33.
+have the same hash of all their events. If they do not, both are recorded and the first differing line is reported. The other
+seeds run once: nondeterminism rarely affects only one seed, and more seeds find more bugs. See safety rules 30 to 33.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ RunKey = tuple[int, bool]  # the task's number, and whether this is its second r
 
 @dataclass(slots=True)
 class SeedResult:
-    """The result of one seed. `again` is its second run, if it had one."""
+    """The result of simulating one seed. `again` is the result of a second run, if one was made to check determinism."""
 
     task: SeedTask
     first: RunOutcome
@@ -41,12 +41,15 @@ class SeedResult:
 
     @property
     def report(self) -> RunReport | None:
-        """The report of the first run, or None if its process crashed."""
+        """The `RunReport` of the seed's first simulation, or None if the process that ran it crashed."""
         return self.first if isinstance(self.first, RunReport) else None
 
     @property
     def diverges(self) -> bool:
-        """Whether the two runs differ. Crashes have no hash, so they are compared by their message."""
+        """Whether the seed was simulated twice with different results, which means that the simulation is not deterministic.
+
+        Runs are compared by their event hash and violations, and crashes by their message.
+        """
         if self.again is None:
             return False
         one, two = self.first, self.again
@@ -73,7 +76,7 @@ class SeedResult:
 
 
 class Explorer:
-    """Runs tasks in `jobs` parallel processes. With `once`, no seed runs a second time."""
+    """Simulates many seeds in `jobs` parallel processes. Some seeds run twice to check determinism, unless `once` is set."""
 
     def __init__(self, processes: ProcessRunner, jobs: int, once: bool = False) -> None:
         assert jobs >= 1, jobs
@@ -83,7 +86,7 @@ class Explorer:
         self._source = source_fingerprint()  # detects changes of the source code during the exploration
 
     def findings(self, tasks: Sequence[SeedTask]) -> Iterator[SeedResult]:
-        """Yield the result of each task as soon as it is known, in no fixed order."""
+        """Simulate the seed of each task, and yield each result as soon as it is known, in no fixed order."""
         self._source = source_fingerprint()
         known: dict[RunKey, RunOutcome] = {}
         units = self._units(tasks)
@@ -104,9 +107,10 @@ class Explorer:
         return finding
 
     def _units(self, tasks: Sequence[SeedTask]) -> list[tuple[list[RunKey | None], list[SeedTask]]]:
-        """Distribute the tasks over processes, and return the run keys and the tasks of each process.
+        """Divide the simulations among worker processes, and add the second runs that check determinism.
 
-        If all tasks fit into one process, a second process does the second run, after an unrelated seed.
+        Return two parallel lists per process: the key (task number, is second run) of each run, and its task. If all tasks fit
+        into one process, another process does the second run, after an unrelated seed whose key is None.
         """
         size = max(1, min(SEEDS_PER_PROCESS, -(-len(tasks) // self.jobs)))
         firsts = range(0, len(tasks), size)
@@ -126,11 +130,11 @@ class Explorer:
         return units
 
     def _over_processes(self, units: Sequence[tuple[Any, list[SeedTask]]]) -> Iterator[tuple[Any, list[RunOutcome]]]:
-        """Run the units with at most `jobs` processes at a time."""
+        """Run each (keys, tasks) pair in its own process, `jobs` at a time, and yield (keys, results) as each finishes."""
         yield from map_in_threads(self.jobs, units, lambda unit: (unit[0], self._run(unit[1])), self.processes)
 
     def _run(self, tasks: Sequence[SeedTask]) -> list[RunOutcome]:
-        """Run tasks in one process. If a task crashes it, the remaining tasks run in a new one."""
+        """Run the simulations `tasks` in one child process. If one crashes it, the remaining ones run in another process."""
         results: list[RunOutcome] = []
         while len(results) < len(tasks):
             ran = self.processes.run([(run_task, (task,)) for task in tasks[len(results) :]])
@@ -141,8 +145,9 @@ class Explorer:
     # --- divergence ----------------------------------------------------------------------------------------------------------
 
     def explain_divergence(self, finding: SeedResult) -> list[str]:
-        """Describe where two runs of a seed diverge: the second from their checkpoints, and the line from
-        recording both again.
+        """Return lines of text that say where two runs of the same seed first differ.
+
+        They name the simulated second, and the first differing trace line of two further runs with tracing enabled.
         """
         first, again = finding.first, finding.again
         if source_fingerprint() != self._source:
@@ -159,7 +164,7 @@ class Explorer:
 
 
 def first_second_of_difference(one: RunReport, two: RunReport) -> str:
-    """Describe the first simulated second in which the checkpoints of two runs differ."""
+    """Return a sentence that names the first simulated second in which the event hashes of two runs of a seed differ."""
     for mine, theirs in zip_longest(one.checkpoints, two.checkpoints):
         if mine != theirs:
             second = (mine or theirs)[0]
@@ -182,7 +187,10 @@ def _end_of(run: RunOutcome | None) -> str:
 
 
 def map_in_threads(jobs: int, items: Sequence[Any], work: Callable[[Any], Any], processes: ProcessRunner) -> Iterator[Any]:
-    """Yield `work(item)` in order of completion, `jobs` at a time. If the caller stops early, the processes are killed."""
+    """Yield `work(item)` for each item in order of completion, using `jobs` threads.
+
+    If the caller stops early, the child processes of `processes` are killed.
+    """
     threads = ThreadPoolExecutor(jobs, "explorer")
     try:
         for future in as_completed([threads.submit(work, item) for item in items]):

@@ -1,17 +1,19 @@
-"""The nemesis for clusters. It adds faults aimed at the consensus protocol, and keeps all faults recoverable.
+"""The fault injector for whole clusters. It adds faults aimed at the consensus protocol, and keeps all faults recoverable.
 
-Silent damage (a lost or misdirected write) differs from a torn tail only if later batches follow it in the journal. A crash
-directly after it is a double fault, which the guarantees exclude. So a host with fresh silent damage is not crashed until it has
-written more. For the same reason, bit rot spares the last batch of a journal.
+Silent damage (a lost or misdirected write) can be told from a write that a crash tore only if later batches follow it in the
+journal (the write-ahead log). A crash directly after it is a double fault, which the guarantees exclude. So a host with fresh
+silent damage is not crashed until it has written more. For the same reason, bit rot spares the last batch of a journal.
 
 Many bugs need a fault within a short window, which random times rarely hit. These actions aim at such windows:
 
-- `ambush` waits for an event of a node (a leader change, a promise, a snapshot, a start) and faults that node at that moment.
-- `seesaw` partitions two halves, and connects one voter to each of them in turn, so that both may count its vote. Ambushes wait
-  for its promises.
-- `depose` faults the current leader, often while the other disks are slow. As `muzzle`, it partitions the leader just after a
-  reply to a client, before any other node knows that the write is chosen. As `stutter`, it drops some of the leader's messages,
-  and cuts its power once the others hold a slot after a gap. As `doze`, it pauses and partitions the leader.
+- `ambush` waits for an event of a node (a leader change, a promise, a snapshot, a start) and crashes, pauses or wipes that node
+  at that moment.
+- `seesaw` partitions two halves, and connects one voter to each of them in turn, so that both may count its vote. That voter is
+  often crashed just after it makes a Paxos promise.
+- `depose` crashes, partitions or otherwise disables the current leader, often while the other disks are slow. As `muzzle`, it
+  partitions the leader just after a reply to a client, before any other node knows that the write is chosen. As `stutter`, it
+  drops some of the leader's messages, and cuts its power once the others hold a slot after a gap. As `doze`, it pauses and
+  partitions the leader.
 - `usurp` deposes a leader that has unreplicated entries, partitions the next leader when its first entry is in flight or chosen,
   and lets the first one return with its entries in the same slots.
 - `trail` delays the leader's messages to one follower, and drives clients that have seen more to that follower.
@@ -20,7 +22,7 @@ Many bugs need a fault within a short window, which random times rarely hit. The
 - `slow_syncs` slows disks down, without other faults. The leader must stay if all disks are slow and must step down if only its
   own is, and writes must continue.
 - `echo` proposes a client's command again: as a duplicate, after a gap, or from the session's previous connection. No real node
-  does this, but safety rule 11 must hold anyway.
+  does this, but the state machine must reject such commands anyway (safety rule 11).
 - `leap` makes the wall clock of the leader, which timestamps the log, jump.
 - `sync_error` also crashes the node afterwards, whether or not it stopped by itself.
 """
@@ -46,14 +48,14 @@ BATCHES_AFTER: Final = 3  # journal batches after which silent damage no longer 
 DEPOSING: Final = {"stutter": 8, "muzzle": 6, "doze": 4, "crash": 4, "isolate": 2, "hang_disk": 1, "power_cut": 1}  # weights
 EVENTS: Final = ("leader", "leader", "promise", "promise", "promise", "snapshot", "snapshot installed", "serves")
 AMBUSHES_MAX: Final = 3  # pending at the same time
-ALONE_S: Final = 0.4  # how long a resumed leader stays partitioned
+ALONE_S: Final = 0.4  # how long a paused leader stays partitioned after it resumes
 GAP_POLL_S: Final = 0.002
 GAP_POLLS_MAX: Final = 100
 REPLACED_S: Final = 1.0  # the time that electing another leader takes
-USURPER_WAITS_S: Final = 3.0  # how long a usurp waits for the next leader
+USURPER_WAITS_S: Final = 3.0  # how long the fault `usurp` waits for the next leader to be elected
 TEAR_TRIES_MAX: Final = 30
 TORN_SECTORS_MIN: Final = 2
-ECHO_GAP: Final = 1_000  # the size of an echo's gap: far more operations than one connection sends
+ECHO_GAP: Final = 1_000  # how far the fault `echo` skips sequence numbers: far more than one connection sends
 SET_ASIDE: Final = "damaged-"  # the prefix of directories with damaged data that was set aside, which no node reads
 
 
@@ -133,12 +135,12 @@ def _echo(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 def _leap(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Draw a clock jump between a minute and a year."""
+    """Generate the arguments of a jump of the leader's wall clock, forward or back, by between a minute and a year."""
     return {"milliseconds": int(10 ** rng.uniform(4.8, 10.5)) * rng.choice([1, 1, -1])}
 
 
 def _slow_syncs(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Draw a period of slow syncs that is long enough for several writes and an election."""
+    """Generate the arguments of a period of slow disk syncs that is long enough for several writes and an election."""
     sync_s = round(0.3 + 1.7 * rng.random() ** 2, 3)
     return {"sync_s": sync_s, "for_s": round(3 + 8 * sync_s, 3), "alone": rng.chance(0.5)}
 
@@ -156,7 +158,10 @@ WEIGHTS: Final = {**DEFAULT_WEIGHTS, "ambush": 6, "seesaw": 2, "depose": 12, "us
 
 
 class ClusterNemesis(Nemesis):
-    """A nemesis that knows the cluster: it aims faults at protocol events, and skips steps that would be double faults."""
+    """A fault injector that times its faults by consensus events, such as an election or a Paxos promise.
+
+    It skips crashes that, together with recent disk damage, would lose data that no protocol could recover.
+    """
 
     def __init__(self, env: SimEnvironment, voters: Sequence[str], schedule: FaultSchedule, cluster: SimCluster) -> None:
         super().__init__(env, voters, schedule, cluster)
@@ -164,8 +169,8 @@ class ClusterNemesis(Nemesis):
         self._ambushes: list[Args] = []
         cluster.on_event = self._on_node_event
         cluster.recorder.on_answer = self._on_first_reply
-        self._muzzle: Args | None = None  # a pending muzzle, for the next leader that replies before others apply
-        self._usurpation: Args | None = None  # a pending usurp, which waits for the next leader
+        self._muzzle: Args | None = None  # a `muzzle` fault that waits for a leader to reply before its followers apply
+        self._usurpation: Args | None = None  # a `usurp` fault that waits for the next leader
         self._is_slow_disk_phase = False  # disks are slow, and a SlowDiskCheck is pending
         # By host with silent damage: its number of journal batches when the fault ended, or None while the fault lasts.
         self._silent: dict[str, int | None] = {}
@@ -204,7 +209,10 @@ class ClusterNemesis(Nemesis):
         self.env.loop.call_later(waiting["delay_s"], self._strike, strike, context=self.env.context)
 
     def _do_depose(self, args: Args) -> None:
-        """Fault the current leader. If it is isolated, it keeps its clients and acts as the leader until it notices."""
+        """Crash, partition or otherwise disable the current leader, as `args["how"]` says.
+
+        A partitioned leader keeps its clients, and acts as the leader until it notices.
+        """
         leader = self._cluster.leader()
         if leader is None:
             return
@@ -227,9 +235,10 @@ class ClusterNemesis(Nemesis):
         self._do_pause(args)
 
     def _do_stutter(self, args: Args) -> None:
-        """Break the leader's connections on its side only, let it reconnect, and cut its power, so that its messages have gaps.
+        """Make the leader lose some messages to its followers, and then cut its power, so that their logs have gaps.
 
-        With `young_s`, all peer connections are reset first. A node that has just seen a reset does not start an election when a
+        The leader's connections break on its side only, and it reconnects. If `args["young_s"]` is not 0, all connections between
+        nodes are reset that many seconds earlier, because a node that has just seen a reset does not start an election when a
         peer reconnects.
         """
         if not args["young_s"]:
@@ -246,7 +255,7 @@ class ClusterNemesis(Nemesis):
             self._stutter({**args, "host": leader.name})
 
     def _stutter(self, args: Args) -> None:
-        """Break the connections over which the leader sends to its peers, but not those over which it receives."""
+        """Break the connections over which the leader sends to its peers, and cut its power once their logs have a gap."""
         for end in self.env.network.endpoints_of(args["host"]):
             if end.remote[1] == PEER_PORT:
                 end.out.cut_off()
@@ -254,7 +263,7 @@ class ClusterNemesis(Nemesis):
         self._watch_gap(args, GAP_POLLS_MAX)
 
     def _watch_gap(self, args: Args, polls: int) -> None:
-        """Cut the leader's power as soon as the others hold a slot after a gap, or after a bounded number of polls."""
+        """Cut the leader's power as soon as its followers' logs have a gap, or after checking for one `polls` times."""
         if not polls or self._cluster.has_gap(excluding=args["host"]):
             self._strike(FaultStep(0.0, "power_cut", args))
         else:
@@ -264,9 +273,10 @@ class ClusterNemesis(Nemesis):
         self._muzzle = args
 
     def _on_first_reply(self, node: int) -> None:
-        """Run a pending muzzle: a leader has applied a command first and replies, while its commit message is still in flight.
+        """Partition the leader `node` just as it acknowledges a write that no follower knows to be committed.
 
-        If the other disks are slow, the next leader takes long to find out what was chosen.
+        This happens only if a fault of the kind "muzzle" is waiting for that moment. The fault may also slow the followers'
+        disks, so that the next leader takes long to find out what was committed.
         """
         args, name = self._muzzle, self.voters[node - 1]
         if args is None or self._is_healed or not self._cluster.leads(self.env.hosts[name]):
@@ -283,7 +293,11 @@ class ClusterNemesis(Nemesis):
         self._cut_for([link for other in others for link in ((name, other), (other, name))], seconds)
 
     def _do_usurp(self, args: Args) -> None:
-        """Silently partition the leader for a moment, so that its clients' writes become entries that only it has."""
+        """Start a fault in which two successive leaders have conflicting entries in the same log slots.
+
+        First the leader is briefly partitioned, so that its clients' writes become entries that only it has. Then it is kept away
+        until another leader is elected, and returns when that one is partitioned in turn.
+        """
         leader = self._cluster.leader()
         if leader is not None and self._usurpation is None:
             self._silence(leader.name, args["alone_s"])
@@ -299,7 +313,7 @@ class ClusterNemesis(Nemesis):
         self._later(USURPER_WAITS_S, lambda usurpation=self._usurpation: self._end_usurpation(usurpation))  # type: ignore[misc]
 
     def _silence_new_leader(self, host: SimHost, usurpation: Args) -> None:
-        """Partition the next leader, whose first entry is chosen or in flight, and let the previous leader return."""
+        """Partition the newly elected leader `host` right after its first proposal, and reconnect the previous leader."""
         if usurpation is self._usurpation and not self._is_healed:
             self._silence(host.name, usurpation["for_s"])
             self._end_usurpation(usurpation)
@@ -330,7 +344,10 @@ class ClusterNemesis(Nemesis):
                 self.env.network.allow(one, two)
 
     def _do_echo(self, args: Args) -> None:
-        """Propose a forged command at a node that does not serve its session, so that no client gets an unexpected reply."""
+        """Propose a recent client command again, as a duplicate or out of order, to test that the state machine rejects it.
+
+        It is proposed at a node that does not serve its session, so that no client gets an unexpected reply.
+        """
         recent = self._cluster.recorder.recent
         if not recent:
             return
@@ -343,13 +360,13 @@ class ClusterNemesis(Nemesis):
             self.env.hosts[self.voters[node.config.id - 1]].start(lambda host_env: _propose(node, forged), "echo")
 
     def _do_tear(self, args: Args) -> None:
-        """Slow the disk down so that a large journal write builds up, and then cut the power."""
+        """Cause a torn write: slow a host's disk so that a large write to the write-ahead log builds up, then cut the power."""
         for name, value in (("slow", 1.0), ("slow_s", 0.03), ("tears", True)):
             self._set_fault({"host": args["host"], "for_s": args["slow_s"]}, name, value)
         self._later(args["slow_s"] / 2, lambda: self._tear(args, TEAR_TRIES_MAX))
 
     def _tear(self, args: Args, tries: int) -> None:
-        """Cut the power if a write of several sectors is in progress. Otherwise retry, and cut it anyway after the last try."""
+        """Cut a host's power once it is writing several sectors to its write-ahead log, or after checking that `tries` times."""
         if self._host(args).device.journal_sectors >= TORN_SECTORS_MIN or not tries:
             self._strike(FaultStep(0.0, "power_cut", {"host": args["host"], "for_s": args["for_s"], "survival": "torn"}))
         else:
@@ -394,7 +411,10 @@ class ClusterNemesis(Nemesis):
         self._turn_seesaw(args, 0)
 
     def _turn_seesaw(self, args: Args, turn: int) -> None:
-        """Switch the middle voter over to the other side of the partition."""
+        """Connect one node to the other side of a network partition, and schedule its next switch of sides.
+
+        The node alternates between the two sides, so that both may count its vote. `turn` is the number of switches so far.
+        """
         if turn == len(args["turns_s"]):
             return
         between, seconds = args["between"], args["turns_s"][turn]
@@ -409,7 +429,10 @@ class ClusterNemesis(Nemesis):
             self.perform(step)
 
     def _has_fresh_damage(self, name: str) -> bool:
-        """Return whether a crash of the host could make its silent damage look like a torn tail."""
+        """Return whether the host's disk lost or misdirected a write so recently that the host must not be crashed.
+
+        After a crash, the node would mistake the damage for a torn last write, and drop acknowledged data.
+        """
         if name not in self._silent:
             return False
         ended_at = self._silent[name]
@@ -441,7 +464,11 @@ class ClusterNemesis(Nemesis):
         self._silent[name] = self._batches(name)
 
     def rot(self, host: SimHost, sectors: int) -> str:
-        """Corrupt a file other than the two newest journal segments, which hold the last batch. Half the time, hit the third."""
+        """Corrupt `sectors` sectors of a random file on the host, and return "path:offset", or "" if no file is suitable.
+
+        The two newest segments of the write-ahead log are spared, because damage there would look like a torn write. Half of the
+        time, the third newest is chosen.
+        """
         files = all_files(host.device.root)
         spared = [path for path, _ in files if path.startswith("journal/")][-2:]
         spared += [path for path, node in files if not node.data]
@@ -455,7 +482,11 @@ class ClusterNemesis(Nemesis):
 
 
 def _forge(command: bytes, how: str, session: Session | None) -> bytes:
-    """Return the command as a late duplicate, with a gap before it, or as coming from the session's previous connection."""
+    """Return a variant of a client's log command that the state machine must not apply.
+
+    If `how` is "gap", its sequence number skips ahead. If it is "former", the command seems to come from the session's previous
+    connection. Otherwise it is an exact duplicate.
+    """
     kind, name, generation, sequence, count = REQUESTS_HEADER.unpack_from(command)
     if how == "gap":
         sequence += ECHO_GAP

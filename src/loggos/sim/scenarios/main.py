@@ -1,4 +1,4 @@
-"""The command `loggos sim`: parses its options, runs the explorer, and prints the reports that report.py formats.
+"""The command `loggos sim`: parses its options, simulates the seeds, and prints the reports that report.py formats.
 
 The exit code is 0 if every seed passed, 1 if one failed, 2 for invalid options and 130 after an interrupt. Results go to standard
 output and progress to standard error. With --json, standard output holds only one JSON document.
@@ -58,7 +58,7 @@ def parse_seeds(text: str) -> list[int]:
 
 
 class SimOptions(NamedTuple):
-    """The options of `loggos sim` that control how its tasks are run and reported."""
+    """The options of `loggos sim` that control how the simulations are run and reported."""
 
     jobs: int
     once: bool
@@ -148,7 +148,7 @@ class _Command:
         self.shrunk: dict[int, tuple[ShrinkResult, str]] = {}
 
     def run(self) -> int:
-        """Run the tasks, and return the exit code."""
+        """Simulate the seeds and print the results. Return the exit code: 0 if all passed, and otherwise 1."""
         return self._trace() if self.options.trace else self._explore()
 
     def _print(self, lines: Sequence[str]) -> None:
@@ -192,7 +192,10 @@ class _Command:
                 self._print(report.shrunk_lines(finding, shrunk, file))
 
     def _save(self, finding: SeedResult, shrunk: ShrinkResult) -> str:
-        """Write a shrunk schedule to the --save directory and return its path. Raises ConfigError if that fails."""
+        """Write the minimized fault schedule of a failed seed to the --save directory, and return the file's path.
+
+        Raises ConfigError if that fails.
+        """
         file: Path = self.options.save / f"{finding.task.seed}-{finding.task.effective_scenario.name}.json"
         try:
             self.options.save.mkdir(parents=True, exist_ok=True)

@@ -1,8 +1,8 @@
 """Coverage probes: subclasses of production classes that count how often a rare path is taken.
 
 Production code contains no probes. Each decision that safety depends on is a small method, which a subclass can observe. The
-subclasses change no behaviour, and wrap any components, including planted bugs. A probe that no seed reaches marks an untested
-path (safety rule 32), and `loggos sim` lists those.
+subclasses change no behaviour, and wrap any components, including those with deliberately planted bugs. A probe that no seed
+reaches marks an untested path (safety rule 32), and `loggos sim` lists those.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ KNOWN: Final = (*ENGINE_PROBES, *STATE_MACHINE_PROBES, *REPLICA_PROBES, *SERVICE
 
 
 def with_probes(components: Components, probe: Probe) -> Components:
-    """Return the components with probes added."""
+    """Return a copy of `components`, the classes that a node is built from, that calls `probe(name)` on rare code paths."""
     engine = components.member.engine
     member = replace(components.member, replica=probing_replica(components.member.replica, probe))
     if isinstance(engine, type):
@@ -69,7 +69,7 @@ def with_probes(components: Components, probe: Probe) -> Components:
 
 
 def probing_engine(base: Any, probe: Probe) -> Any:
-    """Return a subclass of a consensus engine with probes."""
+    """Return a subclass of the Paxos implementation `base` that calls `probe(name)` on rare paths, such as filling a gap."""
 
     class ProbingEngine(base):  # type: ignore[misc]
         def gap_entry(self, lead: Any) -> Any:
@@ -104,7 +104,7 @@ def probing_engine(base: Any, probe: Probe) -> Any:
 
 
 def probing_machine(base: type[CoordinationStateMachine], probe: Probe) -> type[CoordinationStateMachine]:
-    """Return a subclass of the coordination state machine with probes."""
+    """Return a subclass of the coordination state machine that calls `probe(name)` on rare paths, such as a duplicate write."""
 
     class ProbingMachine(base):  # type: ignore[valid-type,misc]
         def may_expire(self, session: Any, last_seen: int) -> bool:
@@ -130,7 +130,7 @@ def probing_machine(base: type[CoordinationStateMachine], probe: Probe) -> type[
 
 
 def probing_service(base: type[CoordinationService], probe: Probe) -> type[CoordinationService]:
-    """Return a subclass of the coordination service with probes."""
+    """Return a subclass of the coordination service that calls `probe(name)` when a proposal's outcome becomes unknown."""
 
     class ProbingService(base):  # type: ignore[valid-type,misc]
         def interrupted(self) -> None:
@@ -141,7 +141,7 @@ def probing_service(base: type[CoordinationService], probe: Probe) -> type[Coord
 
 
 def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
-    """Return a subclass of the replica with probes."""
+    """Return a subclass of the replica that calls `probe(name)` on rare paths, such as a leader refusing a forwarded write."""
 
     class ProbingReplica(base):  # type: ignore[valid-type,misc]
         def _on_refused(self, *arguments: Any) -> None:
@@ -155,7 +155,7 @@ def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
 
 
 def probing_agreement(base: type[ConsistencyChecker], probe: Probe) -> type[ConsistencyChecker]:
-    """Return a subclass of the digest comparison with probes."""
+    """Return a subclass of the checker that compares state hashes between nodes, which calls `probe(name)` on its rare paths."""
 
     class ProbingAgreement(base):  # type: ignore[valid-type,misc]
         def compare(self, compared: Any, *arguments: Any) -> Verdict:

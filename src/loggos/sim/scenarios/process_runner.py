@@ -1,4 +1,4 @@
-"""Runs seeds in separate processes.
+"""Runs simulations in child processes.
 
 Every process is a fresh interpreter with PYTHONHASHSEED=0. So sets of strings have a fixed order, and only the process's own
 earlier calls can have left state behind. A process that dies or hangs yields a `ProcessCrash` result. Calls and results are
@@ -32,9 +32,10 @@ SOURCE: Final = Path(loggos.__file__).parents[1]
 
 @dataclass(frozen=True, slots=True)
 class SeedTask:
-    """One run to do.
+    """The description of one simulation to run: its seed, and optionally a scenario and a fixed schedule of faults.
 
-    `plant` is the "package.module:name" of `Components` with a planted bug, or of a function that returns them.
+    `plant` builds the nodes with a deliberate bug, to test that the simulation finds it. It is the "package.module:name" of a
+    `Components` object, or of a function that returns one.
     """
 
     seed: int
@@ -54,7 +55,7 @@ class SeedTask:
 
 
 class RecordedRun(NamedTuple):
-    """A run with its trace lines, and the (index, time) at which each operation of the log was first applied."""
+    """The result of a simulation that ran with tracing: its report, and the time at which each log index was first applied."""
 
     report: RunReport
     applied_at: list[tuple[int, float]]
@@ -62,7 +63,7 @@ class RecordedRun(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ProcessCrash:
-    """The result of a call whose process died or timed out. `text` is its standard error."""
+    """Stands in for the result of a function call whose child process died or timed out. `text` is its standard error."""
 
     message: str
     text: str = ""
@@ -72,7 +73,10 @@ class ProcessCrash:
 
 
 def load_components(plant: str) -> Components:
-    """Return the components that `plant` names, or the real ones for "". Raises ConfigError if the name is invalid."""
+    """Import the classes to build nodes from, which `plant` names as "package.module:name".
+
+    Tests use this to plant a deliberate bug. For "", return the production classes. Raises ConfigError if the name is invalid.
+    """
     if not plant:
         return Components()
     module_name, _, name = plant.partition(":")
@@ -91,24 +95,24 @@ def _run_of(task: SeedTask) -> ScenarioRun:
 
 
 def run_task(task: SeedTask) -> RunReport:
-    """Run a task in this process."""
+    """Run the simulation that `task` describes in this process, and return its report."""
     return _run_of(task).execute()
 
 
 def run_task_recorded(task: SeedTask) -> RecordedRun:
-    """Run a task in this process, and record every trace line."""
+    """Run the simulation that `task` describes in this process, keeping a readable trace line for every event."""
     run = _run_of(replace(task, record=True))
     report = run.execute()
     return RecordedRun(report, [(entry.index, entry.applied_at or 0.0) for entry in run.recorder.log])
 
 
 def schedule_of(task: SeedTask) -> FaultSchedule:
-    """Return the task's fault schedule without running it."""
+    """Return the schedule of faults that the simulation `task` would inject, without running it."""
     return _run_of(task).schedule
 
 
 def serve() -> None:
-    """Run a child process: read the calls from standard input, and write each result to standard output when it is ready."""
+    """Be the main function of a child process: run the pickled function calls from stdin, and pickle each result to stdout."""
     calls: list[Call] = pickle.load(sys.stdin.buffer)
     with os.fdopen(os.dup(1), "wb") as results:
         os.dup2(2, 1)  # keep printed text out of the stream of results
@@ -130,7 +134,7 @@ def source_fingerprint() -> int:
 
 
 class ProcessRunner:
-    """Starts child processes that run calls. It may be used from several threads."""
+    """Runs Python function calls in fresh child processes, and returns their results. It may be used from several threads."""
 
     def __init__(self, timeout_s: float = SIM_PROCESS_TIMEOUT_S) -> None:
         self.timeout_s = timeout_s
@@ -138,7 +142,10 @@ class ProcessRunner:
         self._stopping = False
 
     def run(self, calls: Sequence[Call]) -> list[Any]:
-        """Run all calls in order in one new process. From the first call without a result on, the results are `ProcessCrash`."""
+        """Run the (function, arguments) pairs in order in one fresh child process, and return their results.
+
+        If the process dies or times out, each call that did not finish gets a `ProcessCrash` as its result.
+        """
         process = subprocess.Popen(
             [sys.executable, "-m", "loggos.sim.scenarios.process_runner"],
             stdin=subprocess.PIPE,
@@ -163,7 +170,7 @@ class ProcessRunner:
         return results
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Run one call in its own process, and return its result or a `ProcessCrash`."""
+        """Call `function` in a fresh child process. Return its result, or a `ProcessCrash` if the process died or timed out."""
         return self.run([(function, arguments)])[0]
 
     def stop(self) -> None:
@@ -174,7 +181,7 @@ class ProcessRunner:
 
 
 def _environment() -> dict[str, str]:
-    """Return the children's environment: a fixed hash seed, and an import path with this source and the working directory."""
+    """Return the environment variables for child processes: a fixed hash seed, and a PYTHONPATH that finds this package."""
     paths = [str(SOURCE), str(Path.cwd()), *os.environ.get("PYTHONPATH", "").split(os.pathsep)]
     return {**os.environ, "PYTHONHASHSEED": "0", "PYTHONPATH": os.pathsep.join(path for path in dict.fromkeys(paths) if path)}
 

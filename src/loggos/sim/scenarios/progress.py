@@ -1,4 +1,4 @@
-"""The explorer's progress on stderr: a bar on a terminal, and otherwise one line per seed."""
+"""Shows the progress of `loggos sim` on stderr: a bar on a terminal, and otherwise one line per seed."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ class SeedProgress:
             self._bar.stop()
 
     def advance(self, line: str, failed: int) -> None:
-        """Report one more finished seed."""
+        """Count one more finished seed. A terminal shows the total that have `failed`; without one, `line` is printed."""
         if self._bar is not None:
             self._bar.update(self._task, advance=1, failed=failed)
         else:
             print(line, file=sys.stderr, flush=True)
 
     def interrupt(self, print_lines: Callable[[], None]) -> None:
-        """Call `print_lines` with the bar hidden, so that its output stays above the bar."""
+        """Call `print_lines` with the progress bar hidden, so that its output stays above the bar."""
         if self._bar is None:
             print_lines()
             return

@@ -1,4 +1,7 @@
-"""Invariants of read barriers (safety rule 8). They are checked as they apply, without waiting for a client to see a stale read.
+"""Checks the invariants of read barriers during a simulation, without waiting for a client to see a stale read.
+
+A read barrier is like Raft's ReadIndex: the leader confirms its leadership with a quorum and *grants* a log slot. Once a node has
+applied that slot, a local read is linearizable (safety rule 8).
 
 - A barrier is granted only after a quorum, including the leader, has confirmed the leadership since the request.
 - A leader grants no barrier before its first own entry is chosen.
@@ -19,7 +22,7 @@ from loggos.sim.checkers.history import Violation
 
 
 class ReadBarrierChecker:
-    """Checks the invariants for one run, and appends to `violations`."""
+    """Checks that no read barrier (as Raft's ReadIndex) could allow a stale read. It appends failures to `violations`."""
 
     def __init__(self, violations: list[Violation]) -> None:
         self._violations = violations
@@ -30,21 +33,25 @@ class ReadBarrierChecker:
         self._requests: dict[tuple[NodeId, int], tuple[Slot, int]] = {}
 
     def delivered(self, slot: Slot) -> None:
-        """Record that a slot was delivered to a node, which may then reply to clients."""
+        """Record that some node has learned that `slot` is committed, so later linearizable reads must include it."""
         self._delivered = max(self._delivered, slot)
 
     def sent(self, node: NodeId, messages: Iterable[Outgoing]) -> None:
-        """Record messages that a node sends."""
+        """Record whether `messages` include a heartbeat reply, with which `node` confirms the leader for linearizable reads."""
         if any(isinstance(message, HeartbeatReply) for _, message in messages):
             self._answers += 1
             self._answered[node] = self._answers
 
     def requested(self, node: NodeId, context: int) -> None:
-        """Record that a node requests a barrier."""
+        """Record that a node asks for a read barrier (as Raft's ReadIndex). `context` identifies the request."""
         self._requests[node, context] = self._delivered, self._answers
 
     def granted(self, node: NodeId, reads: Iterable[tuple[int, Slot]], quorum: int) -> None:
-        """Check the barriers that were granted to a node. A slot below 0 means that the barrier failed."""
+        """Check the answers to a node's read barriers (as Raft's ReadIndex), given as (request id, slot) pairs in `reads`.
+
+        Each slot must cover all that was committed before the request, and a quorum must have confirmed the leader since. A slot
+        below 0 means that the barrier failed.
+        """
         for context, slot in reads:
             known, answers = self._requests.pop((node, context))
             confirmations = 1 + sum(1 for last in self._answered.values() if last > answers)
@@ -54,17 +61,20 @@ class ReadBarrierChecker:
                 self._report(f"node {node} was granted a read at slot {slot} by {confirmations} node, a quorum is {quorum}")
 
     def granted_by(self, leader: NodeId, first: Slot, slots: Iterable[int]) -> None:
-        """Check that a leader's grants cover its first own entry, whose slot is `first` (0 if it has none yet).
+        """Check that a leader allows linearizable reads only at `slots` that include the first entry of its own term.
 
-        Until that entry is chosen, the leader may not know all slots that were chosen before.
+        `first` is the slot of that entry, or 0 if there is none yet. Until it is chosen, the leader may not know all slots that
+        were chosen before.
         """
         for slot in slots:
             if 0 <= slot < first or (slot >= 0 and not first):
                 self._report(f"node {leader} granted a read at slot {slot} before its first own entry was chosen")
 
     def completed(self, node: NodeId, index: Index | None, known: Index) -> None:
-        """Check a barrier that completed at `index` (None if it failed) against `known`, the highest applied index at its
-        request.
+        """Check that a node's read barrier (as Raft's ReadIndex) did not complete at a stale log index.
+
+        `index` is what the node had applied on completion, or None if the barrier failed. It must be at least `known`, the
+        highest index that any node had applied when the barrier was requested.
         """
         if index is not None and index < known:
             self._report(f"node {node} answered a barrier at index {index}, though {known} was known before it was asked")
@@ -74,7 +84,10 @@ class ReadBarrierChecker:
 
 
 def barrier_checked_replica(base: type[Replica], checker: ReadBarrierChecker, last: Callable[[], Index]) -> type[Replica]:
-    """Return a replica subclass that reports completed barriers. `last` returns the highest index that any node has applied."""
+    """Return a replica subclass that reports each completed read barrier (as Raft's ReadIndex) to `checker`.
+
+    `last` returns the highest log index that any node has applied.
+    """
 
     class BarrierCheckedReplica(base):  # type: ignore[valid-type,misc]
         def read_barrier(self, done: Callable[[Index | None], None]) -> None:
@@ -90,7 +103,7 @@ def barrier_checked_replica(base: type[Replica], checker: ReadBarrierChecker, la
 
 
 def barrier_checked_engine(base: type[Any], checker: ReadBarrierChecker) -> type[Any]:
-    """Return an engine subclass that reports its barriers to `checker`."""
+    """Return a subclass of the Paxos implementation `base` that reports its read barriers (as Raft's ReadIndex) to `checker`."""
 
     class BarrierCheckedEngine(base):  # type: ignore[misc]
         def read_barrier(self, context: int) -> None:

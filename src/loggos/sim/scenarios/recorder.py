@@ -1,8 +1,8 @@
-"""Records the log as the nodes apply it. The first node to apply a command defines the entry, and the others are compared with
-it.
+"""Records the replicated log as the simulated nodes apply it, and checks that they all apply the same.
 
-Commands are decoded here, independently of the state machine, into the checkers' values. A client's xid numbers its operation, so
-entries are matched exactly. Any difference between nodes at the same index is a violation.
+The first node to apply a command defines the entry. Any difference at another node is a violation. Commands are decoded here,
+independently of the state machine, into the records that the history checkers use. A client's xid numbers its operation, so
+entries are matched to operations exactly.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ RECENT_MAX = 48  # the number of recent client commands that the `echo` fault ch
 
 
 def decode_request(opcode: int, reader: Reader) -> Request:
-    """Decode a write's body into the checkers' `Request`. Opcodes that the workload does not send get the kind "other"."""
+    """Decode the body of a ZooKeeper write request into the `Request` record that the history checkers use.
+
+    Opcodes that simulated clients never send get the kind "other".
+    """
     if opcode in (codec.OP_CREATE, codec.OP_CREATE2, codec.OP_CREATE_CONTAINER):
         path, data = reader.buffer().decode(), reader.buffer()
         reader.acl()
@@ -55,20 +58,26 @@ def _decode_parts(reader: Reader) -> list[Request]:
 
 
 class LogRecorder:
-    """The log of one run. `on_answer` is called if the first node to apply a command also replies to its client."""
+    """Records the replicated log of one simulation as nodes apply it, and notes where they differ.
+
+    `on_answer(node)` is called if the first node to apply a command is also the one that replies to its client.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self.on_answer: Callable[[int], None] = lambda node: None
         self.log: list[Applied] = []
         self.differences: list[Violation] = []
-        self._first: dict[int, tuple[bytes, tuple[int, ...]]] = {}  # by first index
+        self._first: dict[int, tuple[bytes, tuple[int, ...]]] = {}  # (command, result codes) by the command's first index
         self._newest = (0, Index(0))  # the newest index, with the node that applied it first
         self.last = 0
         self.recent: deque[bytes] = deque(maxlen=RECENT_MAX)  # clients' commands
 
     def applied(self, node: int, first: Index, command: bytes, outcome: Any, machine: int = commands.MACHINE_ID) -> None:
-        """Record a command that a node has applied, or compare it with the recorded one."""
+        """Record a command that `node` applied, or compare it with the record if another node applied it earlier.
+
+        `first` is the log index of its first operation, and `machine` the id of its state machine.
+        """
         if not outcome.codes:
             return
         seen = self._first.get(first)
@@ -90,7 +99,10 @@ class LogRecorder:
             self.on_answer(node)
 
     def reply_due(self, node: int, index: Index) -> None:
-        """Record that a node replies to the command that it applied at `index` on the fast path."""
+        """Call `on_answer` if `node`, which is about to reply to the write at log `index`, was the first to apply that write.
+
+        This is for writes that take the state machine's optimized path; `applied` does the same for the others.
+        """
         if self._newest == (node, index):
             self.on_answer(node)
 
@@ -107,7 +119,7 @@ class LogRecorder:
 
     def _request_entries(self, first: Index, command: bytes, outcome: Outcome) -> list[Applied]:
         _, session, _, first_sequence, count = commands.REQUESTS_HEADER.unpack_from(command)
-        skipped = outcome.first_sequence - first_sequence  # duplicates
+        skipped = outcome.first_sequence - first_sequence  # the duplicates, which were not applied
         assert count - skipped == len(outcome.codes), (count, skipped, outcome)
         entries, at = [], commands.REQUESTS_HEADER.size
         for number in range(count):
@@ -125,7 +137,10 @@ class LogRecorder:
         return entries
 
     def _expire_entries(self, first: Index, command: bytes, outcome: Outcome) -> list[Applied]:
-        """Return one entry per expired session. A session that had been active meanwhile took no index."""
+        """Convert a command that expires sessions into one log record per expired session, numbered from the index `first`.
+
+        A session that was active after the command was proposed does not expire, and gets no record.
+        """
         _, count = commands.EXPIRE_HEADER.unpack_from(command)
         at, size = commands.EXPIRE_HEADER.size, commands.EXPIRE_ITEM.size
         items = [commands.EXPIRE_ITEM.unpack_from(command, at + number * size) for number in range(count)]
@@ -137,7 +152,7 @@ class LogRecorder:
         ]
 
     def _reap_entries(self, first: Index, command: bytes, outcome: Outcome) -> list[Applied]:
-        """Return one entry per deleted container, as the outcome's events list them."""
+        """Convert a command that deletes empty container znodes into one log record per deleted znode, from the index `first`."""
         pzxids = dict(commands.decode_reap(command))
         deleted = [event.path for event in outcome.events]
         return [
@@ -147,13 +162,16 @@ class LogRecorder:
 
 
 def fast_path_outcome(batch: bytes, at: int) -> Outcome:
-    """Return the outcome of a command that was applied on the fast path."""
+    """Build the `Outcome` of the successful write at offset `at` of the log entry `batch`.
+
+    The state machine's optimized path for common writes does not build one itself.
+    """
     _, session, generation, first_sequence, _ = commands.REQUESTS_HEADER.unpack_from(batch, at)
     return Outcome([OK], session, generation, first_sequence)
 
 
 def recording_registry(base: type[StateMachineRegistry], node: int, recorder: LogRecorder) -> type[StateMachineRegistry]:
-    """Return a registry subclass that reports to the recorder what `node` applies."""
+    """Return a subclass of `base`, which passes commands to the state machines, that reports each command to `recorder`."""
 
     class RecordingRegistry(base):  # type: ignore[valid-type,misc]
         def notify_outcome(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:

@@ -1,7 +1,7 @@
 """The output of `loggos sim`, as lines of text. Nothing here prints.
 
-Every failure comes with the command that replays it. Probes that no seed reached are listed, because their paths are untested
-(safety rule 32).
+Every failure comes with the command that replays it. The rare code paths (probes.py) that no seed reached are listed, because
+they are untested (safety rule 32).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MESSAGE_MAX: Final = 600
 
 @dataclass(slots=True)
 class Totals:
-    """The totals over all seeds."""
+    """The sums over all seeds of one `loggos sim` command: failures, simulated time, operations, faults and rare paths."""
 
     seeds: int = 0
     twice: int = 0
@@ -63,7 +63,7 @@ class Totals:
 
     @property
     def never_reached(self) -> list[str]:
-        """The probes that no seed has reached."""
+        """The names of the instrumented rare code paths that no simulated seed has reached."""
         return [name for name in KNOWN if name not in self.probes]
 
     def as_json(self, wall_s: float) -> dict[str, Any]:
@@ -95,7 +95,7 @@ def _add(sums: dict[str, int], more: Mapping[str, int]) -> None:
 
 
 def command_for(task: SeedTask, schedule_file: str = "") -> str:
-    """Return the command that replays a run with a trace."""
+    """Return the `loggos sim` command line that replays the simulation `task` with `--trace`."""
     words = ["loggos sim", f"--seeds {task.seed}..{task.seed}", f"--scenario {task.effective_scenario.name}"]
     if task.plant:
         words.append(f"--plant {task.plant}")
@@ -132,7 +132,7 @@ def failure_lines(finding: SeedResult) -> list[str]:
 
 
 def shrunk_lines(finding: SeedResult, shrunk: ShrinkResult, file: str) -> list[str]:
-    """Return a shrunk schedule, and the command that replays it from `file`."""
+    """Return lines of text that list a failed seed's minimized fault schedule, and the command that replays it from `file`."""
     count = len(shrunk.schedule.steps)
     return [
         f"seed {finding.task.seed}: {shrunk.rule} with {count} of {shrunk.steps_before} steps (in {shrunk.runs} runs)",
@@ -178,7 +178,10 @@ def _counts(counts: Mapping[str, int]) -> str:
 
 
 def violation_time(recorded: RecordedRun) -> float | None:
-    """Estimate the time of the first violation, from a time or a log index in its message. Return None if it has neither."""
+    """Estimate the simulated time in seconds of a run's first violation, from a time or a log index in its message.
+
+    Return None if no violation mentions either.
+    """
     applied_at = dict(recorded.applied_at)
     end_s = START_S + recorded.report.simulated_s
     for violation in recorded.report.violations:
@@ -199,9 +202,10 @@ def is_detail(line: str) -> bool:
 
 
 def chosen_lines(lines: Sequence[str], around: float | None, lines_max: int) -> Iterator[str]:
-    """Select about `lines_max` trace lines, and replace each omitted range by its length.
+    """Yield about `lines_max` of a simulation's trace lines, with a line count in place of each omitted range.
 
-    Up to half are the node and link events nearest to the time `around`. The rest are all lines just before and after it.
+    Up to half are the major events, such as crashes and elections, that are nearest to the simulated time `around`. The rest are
+    all lines just before and after that time.
     """
     if len(lines) <= lines_max:
         yield from lines
@@ -224,7 +228,7 @@ def chosen_lines(lines: Sequence[str], around: float | None, lines_max: int) -> 
 
 
 def trace_lines(recorded: RecordedRun, lines_max: int) -> Iterable[str]:
-    """Yield the trace of one run: its schedule, its events and its verdict."""
+    """Yield the lines that `loggos sim --trace` prints: the fault schedule, about `lines_max` events, and any violations."""
     report = recorded.report
     around = violation_time(recorded)
     yield f"seed {report.seed} ({report.scenario}), simulated seconds from {START_S:.0f}; hash {report.digest}"

@@ -5,7 +5,7 @@
 3. Checks: the nodes' logs and states are equal, the log explains every reply, the watch guarantees held, and the run did enough
    work under enough faults (safety rule 32).
 
-The seed, the scenario, the components and the schedule determine the run completely.
+The seed, the scenario, the classes that nodes are built from and the fault schedule determine the run completely.
 """
 
 from __future__ import annotations
@@ -39,11 +39,12 @@ SETTLE_S: Final = 1.0  # the time for watch events in flight to arrive
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """A family of runs.
+    """The parameters of a kind of simulation: the numbers of nodes and clients, the workload and the mix of faults.
 
-    `weights` are the relative frequencies of the faults (see nemesis.py and faults.py). With `regions`, each node is in its own
-    region, 40 to 120 ms from the others. No fault lasts longer than `lasting_s`. Runs are short, because most bugs depend on how
-    closely faults follow each other, and not on the time between them.
+    Faults are injected for `chaos_s` seconds, on average `gap_s` apart, and `weights` are their relative frequencies. Those of
+    nemesis.py last less than `lasting_s`; those of faults.py set their own durations. With `regions`, each node is in its own
+    region, 40 to 120 ms from the others. Runs are short, because most bugs depend on how closely faults follow each other, and
+    not on the time between them.
     """
 
     name: str
@@ -65,7 +66,7 @@ def _only(**weights: float) -> dict[str, float]:
 
 
 def _with_echoes(**weights: float) -> dict[str, float]:
-    """Add the faults `echo` and `leap`, which do not interfere with other faults, on top of the given weights."""
+    """Return the fault `weights` plus two that disturb no others: replayed commands (`echo`) and leader clock jumps (`leap`)."""
     share = sum(weights.values())
     return {**weights, "echo": 0.12 * share, "leap": 0.06 * share}
 
@@ -108,13 +109,13 @@ DEFAULT_ROTATION: Final = (
 
 
 def scenario_for(seed: int) -> Scenario:
-    """Return the default scenario of a seed."""
+    """Return the scenario that a seed simulates if none is given. Consecutive seeds rotate through a fixed list."""
     return SCENARIOS[DEFAULT_ROTATION[seed % len(DEFAULT_ROTATION)]]
 
 
 @dataclass(slots=True)
 class RunReport:
-    """The result of one run. It passed if `violations` is empty."""
+    """The result of one simulation, with its statistics. It passed if `violations` is empty."""
 
     seed: int
     scenario: str
@@ -164,7 +165,7 @@ class ScenarioRun:
         self._faults = 0  # the number of faults that fired before healing
 
     def execute(self) -> RunReport:
-        """Run all phases and checks, and return the report."""
+        """Simulate the cluster under faults, let it recover, check the recorded history, and return the report."""
         with self.env:
             self.env.run(self._run_phases(), limit_s=self.scenario.chaos_s + 600)
         self._run_checks()
@@ -201,7 +202,10 @@ class ScenarioRun:
         self.cluster.start(last)
 
     def _is_quiet_for(self, number: int) -> bool:
-        """Return whether a client should only ping. One keeps writing, because cluster time advances only with the log."""
+        """Return whether the client `number` should send only pings, as most do in the idle phase at the end of a run.
+
+        One client keeps writing, because the clock that expires sessions advances only with log entries.
+        """
         return self._is_quiet and number != WRITER
 
     async def _quiet(self) -> None:
@@ -262,12 +266,15 @@ class ScenarioRun:
         self.violations = found
 
     def _true_timeouts(self) -> dict[int, float]:
-        """Return each session's timeout in real time. A leader's clock, and so cluster time, may run fast (safety rule 14)."""
+        """Return each session's timeout in seconds, shortened by the fastest clock drift in the fault schedule.
+
+        A leader whose clock runs fast may expire a session that much earlier (safety rule 14).
+        """
         rate = max((step.args["rate"] for step in self.schedule.steps if step.action == "clock_drift"), default=1.0)
         return {session: timeout / max(1.0, rate) for session, timeout in self.history.session_timeouts.items()}
 
     def _did_real_work(self) -> list[Violation]:
-        """Report a run with too few operations or faults to be meaningful (safety rule 32)."""
+        """Return a violation if the run had too few operations or faults to be a meaningful test (safety rule 32)."""
         operations, faults = len(self.history.operations), self._faults
         if operations < self.scenario.operations_min or faults < self.scenario.faults_min:
             return [Violation("real-work", f"only {operations} operations under {faults} faults")]
@@ -307,6 +314,6 @@ def run_seed(
 
 
 def shortened(scenario: Scenario, chaos_s: float) -> Scenario:
-    """Return the scenario with a shorter fault phase, for smoke tests."""
+    """Return a copy of the scenario that injects faults for only `chaos_s` seconds, for smoke tests."""
     operations_min = int(scenario.operations_min * chaos_s / scenario.chaos_s)
     return replace(scenario, chaos_s=chaos_s, operations_min=operations_min, faults_min=0)

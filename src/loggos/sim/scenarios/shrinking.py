@@ -1,4 +1,4 @@
-"""Shrinks a failing fault schedule: first its end is cut off, and then steps are dropped, as long as the same rule is violated.
+"""Minimizes a failing fault schedule: cuts off its end and then drops faults, as long as the same check still fails.
 
 Each attempt runs in its own process, so schedules that cause a crash or a hang can be shrunk too. Failures are compared by rule
 and not by message, because a smaller run violates the rule at another time.
@@ -21,7 +21,10 @@ UNSHRINKABLE_RULES: Final = ("real-work", "determinism")
 
 @dataclass(frozen=True, slots=True)
 class ShrinkResult:
-    """A shrunk schedule. `steps_before` is its original number of steps, and `runs` is the number of attempts."""
+    """A minimized fault schedule that still violates `rule`.
+
+    `steps_before` is its original number of faults, and `runs` is the number of simulations that minimizing took.
+    """
 
     rule: str
     schedule: FaultSchedule
@@ -30,14 +33,17 @@ class ShrinkResult:
 
 
 class Shrinker:
-    """Shrinks the schedules of failed seeds, with about `runs_max` attempts each."""
+    """Minimizes the fault schedules of failed seeds, by rerunning each up to about `runs_max` times with fewer faults."""
 
     def __init__(self, processes: ProcessRunner, runs_max: int = SIM_SHRINK_RUNS_MAX) -> None:
         self.processes = processes
         self.runs_max = runs_max
 
     def shrink(self, finding: SeedResult) -> ShrinkResult | None:
-        """Return the smallest failing schedule found, or None if the seed has no schedule or no violation that can be shrunk."""
+        """Search for a smaller fault schedule with which a failed seed still violates the same rule, and return the smallest.
+
+        Return None if the schedule is not available, or if the failure does not depend on it, as with nondeterminism.
+        """
         rules = [violation.rule for violation in finding.violations if violation.rule not in UNSHRINKABLE_RULES]
         schedule = finding.report.schedule if finding.report else self.processes.call(schedule_of, finding.task)
         if not rules or not isinstance(schedule, FaultSchedule):

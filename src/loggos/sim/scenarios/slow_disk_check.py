@@ -1,5 +1,6 @@
-"""Checks a cluster whose only fault is slow disks. Writes may slow down, and leadership must move to a faster disk if there is
-one.
+"""Checks a cluster whose only fault is slow disks.
+
+Writes must continue, and leadership must move to a node with a faster disk if there is one.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class SlowDiskCheck:
-    """The cluster's state when its disks became slow. `alone` means that only the leader's disk did."""
+    """Checks how a cluster copes with slow disks, from its leader, ballot and last log index when they became slow.
+
+    `alone` means that only the leader's disk did.
+    """
 
     leader: SimHost
     ballot: int
@@ -24,7 +28,10 @@ class SlowDiskCheck:
     alone: bool
 
     def violations(self, cluster: SimCluster) -> list[Violation]:
-        """Return what the cluster did wrong. Call it after enough time for several writes."""
+        """Return violations if writes stopped, a leader with the only slow disk stayed, or equally slow disks caused an election.
+
+        Call it after the disks have been slow for long enough for several writes.
+        """
         found, now = [], cluster.leader()
         if cluster.recorder.last == self.index:
             found.append("nothing was written while disks were slow")

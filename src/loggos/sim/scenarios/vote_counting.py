@@ -1,4 +1,4 @@
-"""Reports the moment at which an engine counts votes and considers a slot chosen.
+"""Reports the moment at which a Paxos node has counted enough votes to consider a slot chosen.
 
 A checker can then verify the count at once, without waiting for a wrong count to result in two different values.
 """
@@ -18,7 +18,7 @@ OnChosen = Callable[[Paxos, Slot, Ballot, list[VoterIncarnation]], None]
 
 
 def vote_reporting_engine(base: type[Any], on_chosen: OnChosen) -> type[Any]:
-    """Return an engine subclass that calls `on_chosen` for each slot that it considers chosen because of votes."""
+    """Return a subclass of the Paxos implementation `base` that calls `on_chosen` whenever it counts a quorum for a slot."""
 
     class VoteReportingEngine(base):  # type: ignore[misc]
         def advance(self, lead: Leadership) -> None:

@@ -2,7 +2,7 @@
 
 A client keeps its session for as long as it can. It pipelines a few requests, moves between servers, sometimes goes silent or
 closes its session, and starts a new session after an expiry. Some clients only read, and one always acts just as its session is
-about to expire. Nothing is retried, so an unanswered operation stays indeterminate. Each client has its own random stream.
+about to expire. Nothing is retried, so an unanswered operation keeps an unknown outcome. Each client has its own random stream.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ QUEUE: Final = "/w/q"
 GROUP: Final = "/w/g"
 CONTAINERS: Final = tuple(f"/w/r{i}" for i in range(4))
 NEAR_EXPIRY_TIMEOUT_MS: Final = 800
-NEAR_EXPIRY_OFFSET_S: Final = (-0.02, 0.21)  # relative to the session timeout; leases end in steps, after a relayed heartbeat
+NEAR_EXPIRY_OFFSET_S: Final = (-0.02, 0.21)  # added to the session timeout; heartbeat relays and ticks delay an expiry
 
 
 @dataclass(frozen=True, slots=True)
 class WorkloadMix:
-    """The parameters of the workload. Times are in seconds unless their name has another unit."""
+    """How simulated clients behave: think time, pipelining depth, timeouts, and how often they go silent or reconnect."""
 
     think_s: float = 0.08
     depth: int = 4  # the most requests to pipeline
@@ -40,7 +40,10 @@ class WorkloadMix:
 
 
 class WorkloadClient:
-    """One client process. The methods under "requests" each generate the requests of one kind of action."""
+    """A simulated ZooKeeper client that sends a random mix of requests.
+
+    Methods such as `set` and `multi` each return the requests of one kind of action, without sending them.
+    """
 
     def __init__(
         self,
@@ -63,7 +66,7 @@ class WorkloadClient:
         self._mine: list[str] = []
 
     async def run(self) -> None:
-        """Run sessions until the scenario stops."""
+        """Send random requests until the simulation ends, reconnecting and opening another session whenever necessary."""
         while not self._stopping():
             try:
                 await self._session()
@@ -75,7 +78,7 @@ class WorkloadClient:
         self.client.disconnect()
 
     def _reconnect_delay_s(self) -> float:
-        """Return the delay before reconnecting."""
+        """Return a random number of seconds to wait before reconnecting."""
         return self._rng.uniform(0.01, 0.3)
 
     async def _session(self) -> None:
@@ -146,7 +149,7 @@ class WorkloadClient:
     # --- requests ------------------------------------------------------------------------------------------------------------
 
     def _requests(self) -> list[Request]:
-        """Return the requests to pipeline in one round."""
+        """Return the requests of a few randomly chosen actions, which the client sends together without waiting for replies."""
         rng = self._rng
         requests: list[Request] = []
         kinds, shares = list(self._shares), list(self._shares.values())
@@ -162,64 +165,65 @@ class WorkloadClient:
         return self._rng.choice(KEYS)
 
     def set(self) -> list[Request]:
-        """Set a key unconditionally."""
+        """Return a request that sets the data of a random shared znode, whatever its version."""
         return [Request("set", self._key(), self._value())]
 
     def compare_and_set(self) -> list[Request]:
-        """Set a key if it has the version that this client saw last."""
+        """Return a request that sets the data of a random shared znode if it has the version that this client saw last."""
         path = self._key()
         return [Request("set", path, self._value(), version=self._versions.get(path, 0))]
 
     def get(self) -> list[Request]:
-        """Read a key, sometimes with a watch."""
+        """Return a request that reads a random shared znode, sometimes with a watch."""
         return [Request("get", self._key(), watch=self._rng.chance(0.3))]
 
     def exists(self) -> list[Request]:
-        """Check whether a key exists, sometimes with a watch."""
+        """Return a request that checks whether a random shared znode exists, sometimes with a watch."""
         return [Request("exists", self._key(), watch=self._rng.chance(0.3))]
 
     def fresh_get(self) -> list[Request]:
-        """Read linearizably, with a sync and gets. Several keys are read, because a stale server often lacks only the newest
-        write.
+        """Return the requests of a linearizable read: a sync, and then reads of several znodes.
+
+        One would not be enough, because a stale server often lacks only the newest write.
         """
         paths = self._rng.sample(KEYS, FRESH_KEYS)
         return [Request("sync", paths[0]), *(Request("get", path) for path in paths)]
 
     def create(self) -> list[Request]:
-        """Create a key."""
+        """Return a request that creates one of the znodes that all clients share, chosen at random."""
         return [Request("create", self._key(), self._value())]
 
     def delete(self) -> list[Request]:
-        """Delete a key."""
+        """Return a request that deletes one of the znodes that all clients share, chosen at random."""
         return [Request("delete", self._key())]
 
     def enqueue(self) -> list[Request]:
-        """Create a sequential znode."""
+        """Return a request that creates a sequential znode, as a queue's producer does."""
         return [Request("create", QUEUE + "/n-", self._value(), sequential=True)]
 
     def join(self) -> list[Request]:
-        """Create an ephemeral sequential znode."""
+        """Return a request that creates an ephemeral sequential znode, as a member that joins a group does."""
         return [Request("create", f"{GROUP}/{self.client.process}-", self._value(), ephemeral=True, sequential=True)]
 
     def use_container(self) -> list[Request]:
-        """Create a container if it is missing, and a child in it, which is usually deleted again at once."""
+        """Return requests that create a container znode and a child in it, and usually delete the child again at once."""
         container = self._rng.choice(CONTAINERS)
         path = f"{container}/{self.client.process}"
         use_container = [Request("create", container, container=True), Request("create", path, self._value(), ephemeral=True)]
         return use_container if self._rng.chance(0.2) else [*use_container, Request("delete", path)]
 
     def remove(self) -> list[Request]:
-        """Delete a znode that this client has created."""
+        """Return a request that deletes a znode that this client has created, or that creates one if there is none."""
         if not self._mine:
             return self.enqueue()
         return [Request("delete", self._mine.pop(self._rng.randrange(len(self._mine))))]
 
     def children(self) -> list[Request]:
-        """List children, sometimes with a watch."""
+        """Return a request that lists the children of a znode, sometimes with a watch."""
         return [Request("children", self._rng.choice([QUEUE, GROUP, ROOT]), watch=self._rng.chance(0.3))]
 
     def multi(self) -> list[Request]:
-        """Send a multi with mixed operations in random order, so that a failing operation often has others to roll back."""
+        """Return a multi request with mixed operations in random order, so that a failing one often has others to roll back."""
         one, two = self._key(), self._key()
         guard = Request("check", one, version=self._versions.get(one, 0))
         other = self._rng.choice([self.create, self.delete, self.enqueue, self.join, self.set])()
@@ -228,7 +232,7 @@ class WorkloadClient:
         return [Request("multi", parts=tuple(parts))]
 
     def add_watch(self) -> list[Request]:
-        """Add a persistent or recursive watch."""
+        """Return a request that adds a persistent or recursive watch."""
         path = self._rng.choice([ROOT, GROUP, self._key()])
         return [Request("add_watch", path, recursive=self._rng.chance(0.5))]
 
