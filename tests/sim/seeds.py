@@ -14,7 +14,7 @@ CORES = os.cpu_count() or 1
 
 def explored(tasks: Sequence[SeedTask], once: bool = False) -> list[SeedResult]:
     """Every task; `once`: none a second time."""
-    return list(Explorer(ProcessRunner(), CORES, once).findings(tasks))
+    return list(Explorer(ProcessRunner(), CORES, once).results(tasks))
 
 
 def complaints(findings: Sequence[SeedResult]) -> list[str]:

@@ -53,7 +53,7 @@ def test_the_first_seed_of_each_process_runs_again_behind_those_of_another() -> 
             played.append([task.seed for task in tasks])
             return [passing(task.with_schedule(FaultSchedule(12.0, ()))) for task in tasks]
 
-    findings = list(Explorer(Noting(), 1).findings([SeedTask(seed) for seed in range(20)]))
+    findings = list(Explorer(Noting(), 1).results([SeedTask(seed) for seed in range(20)]))
     assert sorted(played) == [[*range(8), 16], [*range(8, 16), 0], [*range(16, 20), 8]]
     assert sorted(finding.task.seed for finding in findings) == list(range(20))
     assert sorted(finding.task.seed for finding in findings if finding.again is not None) == [0, 8, 16]
@@ -70,7 +70,7 @@ def test_a_seed_that_ends_its_process_costs_no_other_seed() -> None:
                 )
             return results
 
-    findings = list(Explorer(Dying(), 1, once=True).findings([SeedTask(seed) for seed in range(6)]))
+    findings = list(Explorer(Dying(), 1, once=True).results([SeedTask(seed) for seed in range(6)]))
     assert [finding.task.seed for finding in findings if not finding.passed] == [2] and len(findings) == 6
 
 
@@ -241,7 +241,7 @@ def test_a_long_trace_keeps_events_and_the_details_before_the_violation() -> Non
     details = [f"{1000 + at / 100:12.6f}  n1 received 40 bytes from n2:30001 to port 2185" for at in range(5_000)]
     events = [f"{1000 + at:12.6f}  n1 fault crash " for at in range(50)]
     lines = sorted(details + events)
-    chosen = list(report.chosen_lines(lines, 1020.0, 100))
+    chosen = list(report.select_trace_lines(lines, 1020.0, 100))
     kept = [line for line in chosen if "…" not in line]
     assert len(kept) <= 100 and kept == [line for line in lines if line in kept]
     assert sum("fault" in line for line in kept) >= 45
@@ -273,6 +273,6 @@ def test_the_explorer_never_runs_more_processes_than_jobs() -> None:
             Counting.now -= 1
             return results
 
-    findings = list(Explorer(Counting(), 2).findings([SeedTask(seed) for seed in range(20)]))
+    findings = list(Explorer(Counting(), 2).results([SeedTask(seed) for seed in range(20)]))
     assert sorted(finding.task.seed for finding in findings) == list(range(20))
     assert all(finding.passed for finding in findings) and 1 <= Counting.most <= 2 and CORES >= 1

@@ -18,7 +18,7 @@ WATCHED = [
     (probes.probing_machine, CoordinationStateMachine),
     (probes.probing_service, CoordinationService),
     (probes.probing_replica, Replica),
-    (probes.probing_agreement, ConsistencyChecker),
+    (probes.probing_consistency_checker, ConsistencyChecker),
 ]
 
 

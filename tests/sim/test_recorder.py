@@ -18,7 +18,7 @@ def recorded(
 ) -> tuple[LogRecorder, list[int], StateMachineRegistry]:
     recorder = LogRecorder(lambda: 1.0)
     owing: list[int] = []
-    recorder.on_answer = owing.append
+    recorder.on_first_reply = owing.append
     registry, session = registry_with(Told(), recording_registry(kind, WITNESS, recorder))
     owing.clear()
     registry.apply(Slot(3), sets(session, *origins))
@@ -37,7 +37,7 @@ def test_the_log_and_who_owes_an_answer_are_those_of_the_general_way() -> None:
 def test_only_the_node_that_applies_first_owes_an_answer() -> None:
     recorder = LogRecorder(lambda: 1.0)
     owing: list[int] = []
-    recorder.on_answer = owing.append
+    recorder.on_first_reply = owing.append
     (first, session), (second, _) = [
         registry_with(Told(), recording_registry(StateMachineRegistry, node, recorder)) for node in (1, 2)
     ]

@@ -21,7 +21,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/balance/pool/calls.py", "_try_in_thread"): "the same, in a thread",
     (
         "src/loggos/balance/pool/maintenance.py",
-        "PoolMaintenance._keep_asking",
+        "PoolMaintenance._keep_polling",
     ): "the user's source: whatever it raises, known members stay",
     ("src/loggos/balance/pool/maintenance.py", "PoolMaintenance._keep_watching"): "the same, for a source that is watched",
     (

@@ -108,9 +108,9 @@ class GradientLimit(ConcurrencyLimit):
         self._samples: list[float] = []
         self._window_ends_s = inf
         self._baseline_s = 0.0  # the latency without queueing; 0 until it is measured
-        self._measures_at_s = inf
+        self._next_baseline_at_s = inf
         self._measuring_since_s = -inf  # inf while not measuring
-        self._resumes_at = float(initial)
+        self._limit_to_restore = float(initial)
         self._limit = float(least)
 
     def finished(self, now_s: float, latency_s: float, ok: bool, in_flight: int) -> None:
@@ -118,8 +118,8 @@ class GradientLimit(ConcurrencyLimit):
             return  # a fast failure says nothing about queueing, unlike a timeout
         if self._measuring_since_s < inf:
             self._measure_baseline(now_s, latency_s)
-        elif now_s >= self._measures_at_s:
-            self._resumes_at, self._limit = self._limit, float(self._least)
+        elif now_s >= self._next_baseline_at_s:
+            self._limit_to_restore, self._limit = self._limit, float(self._least)
             self._measuring_since_s = now_s
             self._samples.clear()
         else:
@@ -136,9 +136,9 @@ class GradientLimit(ConcurrencyLimit):
         if len(self._samples) >= self._quiet_samples:
             self._baseline_s = max(_median(self._samples), 1e-9)
             self._samples.clear()
-            self._limit = self._resumes_at
+            self._limit = self._limit_to_restore
             self._measuring_since_s = inf
-            self._measures_at_s = now_s + self._every_s
+            self._next_baseline_at_s = now_s + self._every_s
             self._window_ends_s = now_s + self._window_s
 
     def _adjust_limit(self, now_s: float, latency_s: float, in_flight: int) -> None:
@@ -146,13 +146,13 @@ class GradientLimit(ConcurrencyLimit):
             self._samples.append(latency_s)
         if now_s < self._window_ends_s or len(self._samples) < self._samples_min:
             return
-        present_s = max(_median(self._samples), 1e-9)
+        current_s = max(_median(self._samples), 1e-9)
         self._samples.clear()
         self._window_ends_s = now_s + self._window_s
-        followed = self._limit * max(0.5, min(2.0, self._baseline_s * (1 + self._buffer) / present_s))
-        followed += sqrt(followed)
-        if followed < self._limit or in_flight * 2 >= self._limit:
-            self._set(followed)
+        proposed = self._limit * max(0.5, min(2.0, self._baseline_s * (1 + self._buffer) / current_s))
+        proposed += sqrt(proposed)
+        if proposed < self._limit or in_flight * 2 >= self._limit:
+            self._set(proposed)
 
 
 def _median(values: list[float]) -> float:

@@ -120,12 +120,12 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
         self._reported = load == "reported"
         self._probe = probe and self._reported
         self._fade_s = fade_s
-        self._last: Sequence[Endpoint] = ()
-        self._ahead: Sequence[int] = ()
+        self._last_among: Sequence[Endpoint] = ()
+        self._probed_indexes: Sequence[int] = ()
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         super().update(endpoints, now_s)
-        self._last = self._ahead = ()
+        self._last_among = self._probed_indexes = ()
 
     def started(self, name: str, now_s: float) -> None:
         self._loads.started(name).sent_since += 1
@@ -137,10 +137,10 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
             load.record_report(report, now_s)
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
-        if not (self._probe and self._last):
+        if not (self._probe and self._last_among):
             return ()
-        self._ahead = draw_some(self._rng, len(self._last), self._d, self._views.of(self._last)[1])
-        return [self._last[index].name for index in self._ahead]
+        self._probed_indexes = draw_some(self._rng, len(self._last_among), self._d, self._views.of(self._last_among)[1])
+        return [self._last_among[index].name for index in self._probed_indexes]
 
     def probed(self, name: str, now_s: float, report: Report) -> None:
         if name in self._loads:
@@ -152,9 +152,9 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
     def _draw(self, among: Sequence[Endpoint], cumulative: list[float] | None) -> Sequence[int]:
         if not self._probe:
             return super()._draw(among, cumulative)
-        ahead = self._ahead if among is self._last else ()
-        self._last = among
-        self._ahead = ()
+        ahead = self._probed_indexes if among is self._last_among else ()
+        self._last_among = among
+        self._probed_indexes = ()
         return ahead or super()._draw(among, cumulative)
 
 

@@ -5,8 +5,8 @@ request waits for a probe. The selection rule is hot-cold lexicographic. A probe
 `q_rif` quantile of recent reports. The cold probe with the lowest latency wins or, if all are hot, the one with the fewest
 requests in flight.
 
-- If probes arrive more slowly than they are consumed, a chosen probe stays in the pool with one more request in flight (`_reuse`,
-  the paper's b_reuse).
+- If probes arrive more slowly than they are consumed, a chosen probe stays in the pool with one more request in flight
+  (`_uses_per_probe`, the paper's b_reuse).
 - Each pick removes `remove` probes, alternately the worst and the oldest. Otherwise the pool would fill with the endpoints that
   are never chosen.
 - A newer reply from an endpoint replaces its older one.
@@ -92,7 +92,7 @@ class Prequal(Policy):
         self._endpoints: Sequence[Endpoint] = ()
         self._names: dict[str, None] = {}
         self._pool: list[_Probe] = []  # oldest first
-        self._seen = WindowQuantile(limits.PROBE_REPORTS_KEPT)
+        self._reported_in_flight = WindowQuantile(limits.PROBE_REPORTS_KEPT)
         self._by_name = ViewCache(lambda among: {endpoint.name: endpoint for endpoint in among})
         self._probes_due = self._removals_due = 0.0
         self._worst_next = True
@@ -103,7 +103,7 @@ class Prequal(Policy):
         self._names = dict.fromkeys(endpoint.name for endpoint in endpoints)
         self._pool = [probe for probe in self._pool if probe.name in self._names]
         self._by_name.clear()
-        self._uses = self._reuse(len(endpoints))
+        self._uses = self._uses_per_probe(len(endpoints))
 
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
         if not among:
@@ -141,7 +141,7 @@ class Prequal(Policy):
     def probed(self, name: str, now_s: float, report: Report) -> None:
         if name not in self._names:
             return
-        self._seen.add(report.in_flight)
+        self._reported_in_flight.add(report.in_flight)
         for index, probe in enumerate(self._pool):
             if probe.name == name:
                 del self._pool[index]
@@ -174,7 +174,7 @@ class Prequal(Policy):
             return inf
         if self._q_rif <= 0:
             return -1.0
-        return self._seen.quantile(self._q_rif) if self._seen else inf
+        return self._reported_in_flight.quantile(self._q_rif) if self._reported_in_flight else inf
 
     def _expire(self, now_s: float) -> None:
         pool = self._pool
@@ -196,7 +196,7 @@ class Prequal(Policy):
             key=lambda probe: (True, float(probe.in_flight)) if probe.in_flight > hot_above else (False, probe.latency_s),
         )
 
-    def _reuse(self, replicas: int) -> float:
+    def _uses_per_probe(self, replicas: int) -> float:
         """Return for how many picks each load report may be used, so that reports are consumed as fast as they arrive.
 
         `replicas` is the number of endpoints, and the result is between 1 and USES_MAX. A reply adds to the stored reports only

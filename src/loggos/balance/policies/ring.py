@@ -21,7 +21,7 @@ from loggos.balance.types import Dice, Endpoint
 from loggos.base import limits
 from loggos.base.errors import ConfigError
 
-EIGHT: Final = Struct(">8Q")
+EIGHT_POINTS: Final = Struct(">8Q")
 
 
 class RingHash(HashingPolicy):
@@ -62,5 +62,5 @@ def points_of(name: bytes, count: int) -> list[int]:
     points: list[int] = []
     for number in range(0, count, 8):
         digest = hashlib.blake2b(b"%d " % number + name, digest_size=64).digest()
-        points += EIGHT.unpack(digest)
+        points += EIGHT_POINTS.unpack(digest)
     return points[:count]

@@ -37,7 +37,7 @@ class RoundRobin(Policy):
         self._ranks: dict[str, int] = {}
         self._last = ""  # the name of the last chosen endpoint
         self._rank = -1  # the position to continue from if that endpoint was removed
-        self._turns = ViewCache(self._turn)
+        self._cursors = ViewCache(self._new_cursor)
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         if self._ranks:
@@ -45,19 +45,19 @@ class RoundRobin(Policy):
         elif endpoints:
             self._rank = self._rng.randrange(len(endpoints))
         self._ranks = {endpoint.name: rank for rank, endpoint in enumerate(endpoints)}
-        self._turns.clear()
+        self._cursors.clear()
 
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
         if not among:
             return None
-        turn = self._turns.of(among)
-        index = turn.next
+        cursor = self._cursors.of(among)
+        index = cursor.next
         endpoint = among[index]
-        turn.next = index + 1 if index + 1 < len(among) else 0
+        cursor.next = index + 1 if index + 1 < len(among) else 0
         self._last = endpoint.name
         return endpoint
 
-    def _turn(self, among: Sequence[Endpoint]) -> _Cursor:
+    def _new_cursor(self, among: Sequence[Endpoint]) -> _Cursor:
         last = self._ranks.get(self._last, self._rank)
         return _Cursor(bisect_right([self._ranks[endpoint.name] for endpoint in among], last) % len(among))
 

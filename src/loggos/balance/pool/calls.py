@@ -197,7 +197,7 @@ class RetryState:
         slow.__cause__ = error
         return slow
 
-    def pause_s(self, attempt: CallAttempt[Any]) -> float | None:
+    def backoff_s(self, attempt: CallAttempt[Any]) -> float | None:
         """Decide whether to retry after a failed attempt. Return the backoff in seconds, or None if the call should end.
 
         Raises BudgetExhaustedError if the attempt raised an error and only the retry budget prevents a retry.
@@ -206,10 +206,10 @@ class RetryState:
         if attempt.rejected or self._tries >= self._plan.tries or not self._may_repeat(attempt):
             return None
         longest_s = min(CALL_BACKOFF_S * 2 ** (self._tries - 1), CALL_BACKOFF_S_MAX)
-        pause_s: float = max(longest_s * self._pool.jitter.random(), self._retry_after_s())
-        if pause_s > CALL_BACKOFF_S_MAX:
+        backoff_s: float = max(longest_s * self._pool.jitter.random(), self._retry_after_s())
+        if backoff_s > CALL_BACKOFF_S_MAX:
             return None
-        if self._deadline is not None and not self._deadline.has_time_for(pause_s, self._pool.core.clock()):
+        if self._deadline is not None and not self._deadline.has_time_for(backoff_s, self._pool.core.clock()):
             return None
         granted = self._pool.core.may_retry(self._deadline)
         if granted is None or (not granted and attempt.error is None):
@@ -219,7 +219,7 @@ class RetryState:
                 f"pool {self._pool.name}: an attempt at {self.tried[-1]} failed ({attempt.error!r}) and is not retried: "
                 "the retry budget is exhausted; find out why the endpoints fail, or raise the budget"
             ) from attempt.error
-        return pause_s
+        return backoff_s
 
     def may_hedge(self) -> bool:
         """Return whether a second copy of this slow request may be sent, and if so charge the pool's hedging budget."""
@@ -273,13 +273,13 @@ class AsyncCall(Generic[T]):
         while True:
             hedged = self._plan.idempotent and self._plan.hedge_after_s is not None
             attempt = await (self._hedge() if hedged else self._try())
-            pause_s = None if attempt.good else self._retry_state.pause_s(attempt)
-            if pause_s is None:
+            backoff_s = None if attempt.good else self._retry_state.backoff_s(attempt)
+            if backoff_s is None:
                 if attempt.error is not None:
                     raise self._retry_state.annotate(attempt.error)
                 return attempt.outcome()
             await self._drop(attempt)
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(backoff_s)
 
     async def _try(self) -> CallAttempt[T]:
         attempt: CallAttempt[T] = CallAttempt(self._retry_state.lease())
@@ -398,8 +398,8 @@ def run_in_thread(
     while True:
         retry_state.left_s()
         attempt = _try_in_thread(retry_state, send, classify)
-        pause_s = None if attempt.good else retry_state.pause_s(attempt)
-        if pause_s is None:
+        backoff_s = None if attempt.good else retry_state.backoff_s(attempt)
+        if backoff_s is None:
             if attempt.error is not None:
                 raise retry_state.annotate(attempt.error)
             return attempt.outcome()
@@ -408,7 +408,7 @@ def run_in_thread(
                 discard(attempt.outcome()[0])
         finally:
             attempt.lease.close()
-        time.sleep(pause_s)
+        time.sleep(backoff_s)
 
 
 def _try_in_thread(retry_state: RetryState, send: Callable[[Lease], T], classify: Classifier[T] | None) -> CallAttempt[T]:

@@ -56,7 +56,7 @@ class PoolMaintenance:
         self._jitter = jitter
         self._probes = 0
         self._source_error = ""  # why the source last returned no endpoints
-        self._first_members: Future[None] = Future()
+        self._first_endpoints: Future[None] = Future()
         self._poll: PollSource | None = None
         self._watch: AsyncIterable[object] | None = None
         if isinstance(source, AsyncIterable):
@@ -65,13 +65,13 @@ class PoolMaintenance:
             self._poll = source
         else:
             self.set(parse_endpoints(source))
-        self._needs_background = check is not None or not self._first_members.done()
+        self._needs_background = check is not None or not self._first_endpoints.done()
         self.idle = not self._needs_background  # if True, `begin` has nothing to do
 
     @property
     def members_known(self) -> bool:
         """Whether discovery has returned its first endpoints, or the pool was closed, so that requests need not wait."""
-        return self._first_members.done()
+        return self._first_endpoints.done()
 
     # --- before a request ----------------------------------------------------------------------------------------------
 
@@ -84,12 +84,12 @@ class PoolMaintenance:
             return  # the request will be rejected, so start nothing
         if self._needs_background and self._background.start_in_loop():
             self._start()
-        if not self._first_members.done():
-            known = asyncio.shield(asyncio.wrap_future(self._first_members))
+        if not self._first_endpoints.done():
+            known = asyncio.shield(asyncio.wrap_future(self._first_endpoints))
             try:
                 await asyncio.wait_for(known, self._first_timeout_s)
             except TimeoutError:
-                raise self._no_members() from None
+                raise self._no_endpoints_error() from None
 
     def begin_in_thread(self) -> None:
         """Start discovery and health checks in a background thread if necessary, and block until endpoints are known.
@@ -100,13 +100,13 @@ class PoolMaintenance:
             return
         if self._needs_background and self._background.start_in_thread():
             self._start()
-        if not self._first_members.done():
+        if not self._first_endpoints.done():
             try:
-                self._first_members.result(self._first_timeout_s)
+                self._first_endpoints.result(self._first_timeout_s)
             except FutureTimeoutError:
-                raise self._no_members() from None
+                raise self._no_endpoints_error() from None
 
-    def _no_members(self) -> NoEndpointError:
+    def _no_endpoints_error(self) -> NoEndpointError:
         reason = self._source_error or "it has not responded"
         return NoEndpointError(
             f"pool {self._core.name} has no endpoints: its source returned none within {self._first_timeout_s:g} s: {reason}"
@@ -116,7 +116,7 @@ class PoolMaintenance:
         """Start the tasks for endpoint discovery and health checks, once they have an event loop."""
         self._probes = 0
         if self._poll is not None:
-            self._background.spawn(lambda: self._keep_asking())
+            self._background.spawn(lambda: self._keep_polling())
         if self._watch is not None:
             self._background.spawn(lambda: self._keep_watching())
         if self._check is not None:
@@ -134,18 +134,18 @@ class PoolMaintenance:
     def _release_waiters(self) -> None:
         """Wake the requests that are waiting for discovery to return its first endpoints."""
         try:
-            self._first_members.set_result(None)
+            self._first_endpoints.set_result(None)
         except InvalidStateError:
             return  # already released
 
-    async def _keep_asking(self) -> None:
+    async def _keep_polling(self) -> None:
         assert self._poll is not None
         while True:
             try:
                 self.set(await poll_source(self._poll))
             except Exception as error:  # from the user's source: the known endpoints stay
                 self._record_source_error(error)
-            pause_s = self._refresh_s if self._first_members.done() else min(self._refresh_s, POOL_FIRST_RETRY_S)
+            pause_s = self._refresh_s if self._first_endpoints.done() else min(self._refresh_s, POOL_FIRST_RETRY_S)
             await asyncio.sleep(pause_s * self._jitter.uniform(0.9, 1.1))
 
     async def _keep_watching(self) -> None:
@@ -154,7 +154,7 @@ class PoolMaintenance:
             try:
                 async for members in self._watch:
                     self.set(parse_endpoints(members))  # type: ignore[arg-type]  # `parse_endpoints` validates the type
-            except Exception as error:  # as in `_keep_asking`
+            except Exception as error:  # as in `_keep_polling`
                 self._record_source_error(error)
             await asyncio.sleep(self._refresh_s * self._jitter.uniform(0.9, 1.1))
 

@@ -64,7 +64,7 @@ class _Operation(NamedTuple):
     work: Callable[[], Any]
     future: asyncio.Future[Any]
     is_sync: bool
-    first_half: Callable[[], Any] | None = None  # for a combined write and sync: the write alone
+    write_without_sync: Callable[[], Any] | None = None  # for a combined write and sync: the write alone
     size_bytes: int = 0  # the size of a journal write
 
 
@@ -162,8 +162,8 @@ class DiskDevice:
             queue.clear()
             queue.extend(left)
             if head is not None:
-                is_torn = self.faults.tears and head.first_half is not None
-                unreported = head.first_half if is_torn else self.rng.choice([None, head.first_half, head.work])
+                is_torn = self.faults.tears and head.write_without_sync is not None
+                unreported = head.write_without_sync if is_torn else self.rng.choice([None, head.write_without_sync, head.work])
                 if unreported is not None:
                     self._run_unreported(unreported)
                 if queue:
@@ -292,8 +292,10 @@ class SimFile:
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
         data = b"".join(chunks)
         kind = f"write_sync {len(data)} bytes at {offset} of {self.path}"
-        both, first_half = (lambda: self._write_and_sync(offset, data)), (lambda: self._write_journal(offset, data))
-        return self._disk.submit(JOURNAL_LANE, kind, both, is_sync=True, first_half=first_half, size_bytes=len(data))
+        both, write_without_sync = (lambda: self._write_and_sync(offset, data)), (lambda: self._write_journal(offset, data))
+        return self._disk.submit(
+            JOURNAL_LANE, kind, both, is_sync=True, write_without_sync=write_without_sync, size_bytes=len(data)
+        )
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
         data = b"".join(chunks)
@@ -383,18 +385,18 @@ class SimDisk:
         kind: str,
         work: Callable[[], Any],
         is_sync: bool = False,
-        first_half: Callable[[], Any] | None = None,
+        write_without_sync: Callable[[], Any] | None = None,
         size_bytes: int = 0,
     ) -> asyncio.Future[Any]:
         """Queue the function `work` as a disk operation, and return a future for its result.
 
         `lane` selects the queue for write-ahead log writes or that for the rest, and `kind` describes the operation in the trace.
-        `first_half` does the write without its sync, for a crash between the two. The future never completes if the process is
-        dead.
+        `write_without_sync` does the write without its sync, for a crash between the two. The future never completes if the
+        process is dead.
         """
         future = self.device.loop.create_future()
         if not self._incarnation.dead:
-            self.device.submit(lane, _Operation(self._incarnation, kind, work, future, is_sync, first_half, size_bytes))
+            self.device.submit(lane, _Operation(self._incarnation, kind, work, future, is_sync, write_without_sync, size_bytes))
         return future
 
     async def run(self, kind: str, work: Callable[[], Any]) -> Any:

@@ -261,7 +261,7 @@ class SimHost:
     def _begin(self) -> None:
         self._incarnation = ProcessIncarnation(self.name, self.name, self.env.next_incarnation(), self.clock, self.task_failed)
         self._process_env = SimProcessEnvironment(self, self._incarnation)
-        self.env.network.set_up(self.name, True)
+        self.env.network.set_powered(self.name, True)
         self._trace_event("started", f"incarnation {self._incarnation.number}")
 
     def crash(self, lose_unsynced: bool = False, silent: bool = False) -> None:
@@ -286,7 +286,7 @@ class SimHost:
             self._end(silent=True)
         for child in list(self.children.values()):
             child.end("power cut")
-        self.env.network.set_up(self.name, False)
+        self.env.network.set_powered(self.name, False)
         self.device.lose_power(survival)
 
     def wipe(self) -> None:

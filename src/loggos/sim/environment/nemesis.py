@@ -26,8 +26,8 @@ from loggos.sim.environment.trace import RandomStream
 
 Args = dict[str, Any]
 Arguments = Callable[[RandomStream, list[str], list[str]], Args]  # draws an action's arguments from the voters and other hosts
-_WRITE_ON_S: Final = 1.0  # how often to check whether enough writes have followed a lost or misdirected one
-_WRITES_BEHIND: Final = 10  # the journal writes that must follow a lost or misdirected one
+_DAMAGE_POLL_S: Final = 1.0  # how often to check whether enough writes have followed a lost or misdirected one
+_WRITES_AFTER_DAMAGE_MIN: Final = 10  # the journal writes that must follow a lost or misdirected one
 DAMAGING: Final = ("wipe", "rot", "misdirect", "lose_write")
 DEFAULT_WEIGHTS: Final[dict[str, float]] = {
     "crash": 3, "power_cut": 3, "power_cut_all": 1, "wipe": 0.5, "pause": 3, "stall": 3,
@@ -110,7 +110,7 @@ def make_schedule(
         action = rng.choices(actions, shares)[0]
         args = arguments[action](rng, list(voters), list(others))
         if action not in (more or {}) and "for_s" in args:
-            args["for_s"] = _within(args["for_s"], lasting_s)
+            args["for_s"] = _shorten(args["for_s"], lasting_s)
         steps.append(FaultStep(round(at, 6), action, args))
         at += rng.expovariate(1 / mean_gap_s)
     return FaultSchedule(chaos_s, tuple(steps))
@@ -135,7 +135,7 @@ def shrink(schedule: FaultSchedule, still_fails: Callable[[FaultSchedule], bool]
     return schedule
 
 
-def _within(seconds: float | list[float], limit_s: float) -> float | list[float]:
+def _shorten(seconds: float | list[float], limit_s: float) -> float | list[float]:
     if isinstance(seconds, list):
         return [round(each / (1 + each / limit_s), 3) for each in seconds]
     return round(seconds / (1 + seconds / limit_s), 3)
@@ -149,7 +149,7 @@ def _seconds(rng: RandomStream, low: float, high: float) -> float:
     return round(low + (high - low) * rng.random() ** 2, 3)
 
 
-def _one(low_s: float, high_s: float) -> Callable[[RandomStream, list[str], list[str]], Args]:
+def _host_and_duration(low_s: float, high_s: float) -> Callable[[RandomStream, list[str], list[str]], Args]:
     """Return a function that generates a fault's arguments: a random node, and a duration from `low_s` to `high_s`."""
     return lambda rng, voters, others: {"host": rng.choice(voters), "for_s": _seconds(rng, low_s, high_s)}
 
@@ -237,13 +237,32 @@ def _slow_link(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
 
 
 _ARGUMENTS: Final[dict[str, Arguments]] = {
-    "crash": _crash, "power_cut": _power_cut, "power_cut_all": _power_cut_all, "wipe": _one(0.2, 5), "pause": _one(0.1, 12),
-    "stall": _one(0.01, 0.5), "clock_jump": _clock_jump, "clock_drift": _clock_drift, "rot": _rot,
-    "misdirect": _one(0.01, 0.3), "lose_write": _one(0.1, 0.4), "sync_error": _one(0.01, 1), "write_error": _one(0.01, 1),
-    "slow_disk": _one(1, 15), "hang_disk": _one(0.1, 10), "full_disk": _one(0.5, 8), "isolate": _isolate, "halves": _halves,
-    "ring": _ring, "one_way": _one_way, "swizzle": _swizzle, "lossy_link": _lossy_link, "slow_link": _slow_link,
-    "half_open": _pair, "reset": _pair,
-}  # fmt: skip
+    "crash": _crash,
+    "power_cut": _power_cut,
+    "power_cut_all": _power_cut_all,
+    "wipe": _host_and_duration(0.2, 5),
+    "pause": _host_and_duration(0.1, 12),
+    "stall": _host_and_duration(0.01, 0.5),
+    "clock_jump": _clock_jump,
+    "clock_drift": _clock_drift,
+    "rot": _rot,
+    "misdirect": _host_and_duration(0.01, 0.3),
+    "lose_write": _host_and_duration(0.1, 0.4),
+    "sync_error": _host_and_duration(0.01, 1),
+    "write_error": _host_and_duration(0.01, 1),
+    "slow_disk": _host_and_duration(1, 15),
+    "hang_disk": _host_and_duration(0.1, 10),
+    "full_disk": _host_and_duration(0.5, 8),
+    "isolate": _isolate,
+    "halves": _halves,
+    "ring": _ring,
+    "one_way": _one_way,
+    "swizzle": _swizzle,
+    "lossy_link": _lossy_link,
+    "slow_link": _slow_link,
+    "half_open": _pair,
+    "reset": _pair,
+}
 
 
 # --- injecting the faults -------------------------------------------------------------------------------------------------------
@@ -271,7 +290,7 @@ class Nemesis:
         self.damaged: dict[str, bool] = {}  # by damaged host: whether it has restarted, and so could detect the damage
         self.spared: dict[str, None] = {}  # hosts that get no other fault while their disk loses or misdirects writes
         self.skipped = 0  # steps that were not recoverable, or whose host was down
-        self._undoing: dict[int, tuple[Any, Callable[[], None]]] = {}
+        self._pending_undos: dict[int, tuple[Any, Callable[[], None]]] = {}
         self._next = 0
         self._is_healed = False
         for name in self.voters:
@@ -302,15 +321,15 @@ class Nemesis:
 
     def may_damage(self, name: str) -> bool:
         """Return whether a majority of the nodes would still have intact data if the node `name` lost its data now."""
-        for other, knows in list(self.damaged.items()):
-            if knows and self.env.hosts[other].is_running and self.recovery.is_recovered(self.env.hosts[other]):
+        for other, has_restarted in list(self.damaged.items()):
+            if has_restarted and self.env.hosts[other].is_running and self.recovery.is_recovered(self.env.hosts[other]):
                 del self.damaged[other]
         return len(dict.fromkeys([*self.damaged, name])) <= (len(self.voters) - 1) // 2
 
     def heal(self) -> None:
         """End all faults: restore links, clocks and disks, resume paused hosts, and restart hosts that are down."""
         self._is_healed = True
-        pending, self._undoing = self._undoing, {}
+        pending, self._pending_undos = self._pending_undos, {}
         for timer, undo in pending.values():
             timer.cancel()
             undo()
@@ -332,11 +351,11 @@ class Nemesis:
         number = self._next
 
         def due() -> None:
-            del self._undoing[number]
+            del self._pending_undos[number]
             undo()
 
         timer = self.env.loop.call_later(seconds, due, context=self.env.context)
-        self._undoing[number] = (timer, undo)
+        self._pending_undos[number] = (timer, undo)
 
     def _restart(self, host: SimHost) -> None:
         if not host.is_running:
@@ -439,15 +458,15 @@ class Nemesis:
         self.damaged[host.name] = False
         self.spared[host.name] = None
         self._set_fault(args, fault, 0.3)
-        self._later(args["for_s"] + _WRITE_ON_S, lambda: self._end_tampering(host))
+        self._later(args["for_s"] + _DAMAGE_POLL_S, lambda: self._end_tampering(host))
 
     def _end_tampering(self, host: SimHost) -> None:
         """Restart a host whose disk lost or misdirected writes, so that it rereads its data and detects the damage.
 
         This first waits until enough good writes have followed the bad ones. If `heal` was called, the host is left running.
         """
-        if not self._is_healed and host.is_running and host.device.writes_since_tampering < _WRITES_BEHIND:
-            self._later(_WRITE_ON_S, lambda: self._end_tampering(host))
+        if not self._is_healed and host.is_running and host.device.writes_since_tampering < _WRITES_AFTER_DAMAGE_MIN:
+            self._later(_DAMAGE_POLL_S, lambda: self._end_tampering(host))
             return
         del self.spared[host.name]
         if not self._is_healed and host.is_running:

@@ -185,7 +185,7 @@ class SimNetwork:
             return self._address_of[self._addresses[host]]
         raise OSError(errno.ENOENT, f"simulated network: no host {host!r}")
 
-    def set_up(self, name: str, is_up: bool) -> None:
+    def set_powered(self, name: str, is_up: bool) -> None:
         """Power a host on or off."""
         self._is_up[name] = is_up
 

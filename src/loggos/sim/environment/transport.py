@@ -125,7 +125,7 @@ class Wire:
     def _arrive(self) -> None:
         """Deliver the segments that are due, or lose them if the link was cut or the receiver's host went down meanwhile."""
         self._arrival = None
-        if self.network.is_cut(self.link) or not self.target.machine_is_up():
+        if self.network.is_cut(self.link) or not self.target.host_is_up():
             self._lose_flight()
             return
         now = self.network.loop.time()
@@ -154,7 +154,7 @@ class Wire:
         self.unsent_bytes += self.flight_bytes
         self.flight_bytes = 0
         self.unsent.extendleft(reversed(lost))
-        if was_reset or not self.source.machine_is_up():
+        if was_reset or not self.source.host_is_up():
             self._give_up()
         else:
             self._stall()
@@ -305,7 +305,7 @@ class SimTransport(asyncio.Transport):
 
     # --- used by the wires ---
 
-    def machine_is_up(self) -> bool:
+    def host_is_up(self) -> bool:
         """Return whether the endpoint's host is powered on."""
         return self.network.is_up(self.incarnation.host)
 

@@ -59,7 +59,9 @@ class AcceptorChecker:
         self._violations = violations
         self._has_reported_choice = False
         self._values: dict[tuple[Slot, Ballot], Value] = {}  # every accepted value; a ballot has one leader, so it is unique
-        self._runs: dict[Slot, Ballot] = {}  # by slot: its leader's ballot, or 0 if an earlier proposal of it was lost
+        self._unbroken_ballots: dict[
+            Slot, Ballot
+        ] = {}  # by slot: its leader's ballot, or 0 if an earlier proposal of it was lost
 
     def started(self, node: NodeId, restored: RestoredState) -> None:
         """Check that a restarting node has `restored` from its disk every Paxos promise and vote that it sent before."""
@@ -176,15 +178,15 @@ class AcceptorChecker:
         This is ZAB's primary order. `chosen` is the entry that was chosen in a slot, and `applied` is what the state machine
         receives for it, which must be a no-op if an earlier proposal was lost.
         """
-        slot, run = chosen.slot, self._runs.get(Slot(chosen.slot - 1), Ballot(0))
+        slot, run = chosen.slot, self._unbroken_ballots.get(Slot(chosen.slot - 1), Ballot(0))
         if chosen.kind is EntryKind.NOOP:
             run = chosen.origin
         elif chosen.origin != run:
             run = Ballot(0)
-            if applied.kind is not EntryKind.NOOP and self._runs.get(slot) is None:
+            if applied.kind is not EntryKind.NOOP and self._unbroken_ballots.get(slot) is None:
                 what = f"slot {slot}, proposed at {chosen.origin}, though what that leader proposed before it is lost"
                 self._violations.append(Violation("primary-order", f"node {node} applied {what}"))
-        self._runs[slot] = run
+        self._unbroken_ballots[slot] = run
 
     def _report(self, message: str) -> None:
         self._violations.append(Violation("durability", message))

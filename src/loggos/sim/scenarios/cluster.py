@@ -50,9 +50,9 @@ def with_frequent_digests(base: type[Replica]) -> type[Replica]:
 
     class FrequentDigests(base):  # type: ignore[valid-type,misc]
         def make_consistency_checker(self) -> ConsistencyChecker:
-            agreement: ConsistencyChecker = super().make_consistency_checker()
-            agreement.every_ms = DIGEST_EVERY_MS
-            return agreement
+            checker: ConsistencyChecker = super().make_consistency_checker()
+            checker.every_ms = DIGEST_EVERY_MS
+            return checker
 
     return FrequentDigests
 
@@ -81,9 +81,9 @@ class SimCluster:
             components, machine=machine, member=replace(components.member, engine=engine, sizes=sizes, replica=replica)
         )
         self.hosts: list[SimHost] = [env.host(f"n{i}") for i in range(1, nodes + 1)]
-        copies = knobs.choice((False, True))
+        is_copy_on_write = knobs.choice((False, True))
         for host in self.hosts:
-            host.device.is_copy_on_write = copies
+            host.device.is_copy_on_write = is_copy_on_write
         self.nodes: dict[str, Node] = {}
         self.stops: list[str] = []
         self.on_event: Callable[[SimHost, str], None] = lambda host, event: None
@@ -228,8 +228,12 @@ class SimCluster:
         replicas = [node.member.replica for node in nodes]
         if any(replica is None for replica in replicas):
             return False
-        places = [(r.leader, r.registry.slot, r.registry.index) for r in replicas if r is not None]
-        return places[0][0] != 0 and all(place == places[0] for place in places) and all(self.is_caught_up(h) for h in self.hosts)
+        positions = [(r.leader, r.registry.slot, r.registry.index) for r in replicas if r is not None]
+        return (
+            positions[0][0] != 0
+            and all(position == positions[0] for position in positions)
+            and all(self.is_caught_up(h) for h in self.hosts)
+        )
 
     def compare_states(self) -> None:
         """Report a violation unless all nodes have the same state. Call it after convergence."""

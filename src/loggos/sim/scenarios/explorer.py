@@ -85,28 +85,28 @@ class Explorer:
         self.once = once
         self._source = source_fingerprint()  # detects changes of the source code during the exploration
 
-    def findings(self, tasks: Sequence[SeedTask]) -> Iterator[SeedResult]:
+    def results(self, tasks: Sequence[SeedTask]) -> Iterator[SeedResult]:
         """Simulate the seed of each task, and yield each result as soon as it is known, in no fixed order."""
         self._source = source_fingerprint()
         known: dict[RunKey, RunOutcome] = {}
-        units = self._units(tasks)
-        twice = {place[0] for places, _ in units for place in places if place is not None and place[1]}
-        for places, results in self._over_processes(units):
-            for place, result in zip(places, results, strict=True):
-                if place is not None:
-                    known[place] = result
-            for number in dict.fromkeys(place[0] for place in places if place is not None):
+        units = self._assign_to_processes(tasks)
+        twice = {key[0] for run_keys, _ in units for key in run_keys if key is not None and key[1]}
+        for run_keys, results in self._run_in_processes(units):
+            for key, result in zip(run_keys, results, strict=True):
+                if key is not None:
+                    known[key] = result
+            for number in dict.fromkeys(key[0] for key in run_keys if key is not None):
                 first, again = known.get((number, False)), known.get((number, True))
                 if first is not None and (again is not None or number not in twice):
-                    yield self._finding(tasks[number], first, again)
+                    yield self._seed_result(tasks[number], first, again)
 
-    def _finding(self, task: SeedTask, first: RunOutcome, again: RunOutcome | None) -> SeedResult:
-        finding = SeedResult(task, first, again)
-        if finding.diverges:
-            finding.divergence = self.explain_divergence(finding)
-        return finding
+    def _seed_result(self, task: SeedTask, first: RunOutcome, again: RunOutcome | None) -> SeedResult:
+        seed_result = SeedResult(task, first, again)
+        if seed_result.diverges:
+            seed_result.divergence = self.explain_divergence(seed_result)
+        return seed_result
 
-    def _units(self, tasks: Sequence[SeedTask]) -> list[tuple[list[RunKey | None], list[SeedTask]]]:
+    def _assign_to_processes(self, tasks: Sequence[SeedTask]) -> list[tuple[list[RunKey | None], list[SeedTask]]]:
         """Divide the simulations among worker processes, and add the second runs that check determinism.
 
         Return two parallel lists per process: the key (task number, is second run) of each run, and its task. If all tasks fit
@@ -123,13 +123,13 @@ class Explorer:
         if len(units) == 1:
             other = replace(tasks[0], seed=tasks[0].seed + 1, schedule=None)
             return [*units, ([None, (0, True)], [other, tasks[0]])]
-        for position, (places, played) in enumerate(units):
+        for position, (run_keys, unit_tasks) in enumerate(units):
             again = firsts[position - 1]
-            places.append((again, True))
-            played.append(tasks[again])
+            run_keys.append((again, True))
+            unit_tasks.append(tasks[again])
         return units
 
-    def _over_processes(self, units: Sequence[tuple[Any, list[SeedTask]]]) -> Iterator[tuple[Any, list[RunOutcome]]]:
+    def _run_in_processes(self, units: Sequence[tuple[Any, list[SeedTask]]]) -> Iterator[tuple[Any, list[RunOutcome]]]:
         """Run each (keys, tasks) pair in its own process, `jobs` at a time, and yield (keys, results) as each finishes."""
         yield from map_in_threads(self.jobs, units, lambda unit: (unit[0], self._run(unit[1])), self.processes)
 
@@ -144,20 +144,20 @@ class Explorer:
 
     # --- divergence ----------------------------------------------------------------------------------------------------------
 
-    def explain_divergence(self, finding: SeedResult) -> list[str]:
+    def explain_divergence(self, seed_result: SeedResult) -> list[str]:
         """Return lines of text that say where two runs of the same seed first differ.
 
         They name the simulated second, and the first differing trace line of two further runs with tracing enabled.
         """
-        first, again = finding.first, finding.again
+        first, again = seed_result.first, seed_result.again
         if source_fingerprint() != self._source:
             return ["its two runs differ, but the source was changed meanwhile; run it again"]
         if not (isinstance(first, RunReport) and isinstance(again, RunReport)):
             return [f"one run ended with {_end_of(first)}, the other with {_end_of(again)}"]
         lines = [f"its two runs have the hashes {first.digest} and {again.digest}", first_second_of_difference(first, again)]
-        other = replace(finding.task, seed=finding.task.seed + 1, schedule=None)
-        fresh = self.processes.call(run_task_recorded, finding.task)
-        later = self.processes.run([(run_task, (other,)), (run_task_recorded, (finding.task,))])[1]
+        other = replace(seed_result.task, seed=seed_result.task.seed + 1, schedule=None)
+        fresh = self.processes.call(run_task_recorded, seed_result.task)
+        later = self.processes.run([(run_task, (other,)), (run_task_recorded, (seed_result.task,))])[1]
         if isinstance(fresh, RecordedRun) and isinstance(later, RecordedRun):
             lines.append(first_line_of_difference(fresh.report.lines, later.report.lines))
         return lines

@@ -168,7 +168,7 @@ class ClusterNemesis(Nemesis):
         self._cluster = cluster
         self._ambushes: list[Args] = []
         cluster.on_event = self._on_node_event
-        cluster.recorder.on_answer = self._on_first_reply
+        cluster.recorder.on_first_reply = self._on_first_reply
         self._muzzle: Args | None = None  # a `muzzle` fault that waits for a leader to reply before its followers apply
         self._usurpation: Args | None = None  # a `usurp` fault that waits for the next leader
         self._is_slow_disk_phase = False  # disks are slow, and a SlowDiskCheck is pending
@@ -206,7 +206,7 @@ class ClusterNemesis(Nemesis):
         strike = FaultStep(
             0.0, waiting["action"], {"host": host.name, "for_s": waiting["for_s"], "silent": False, "survival": None}
         )
-        self.env.loop.call_later(waiting["delay_s"], self._strike, strike, context=self.env.context)
+        self.env.loop.call_later(waiting["delay_s"], self._inject_unless_healed, strike, context=self.env.context)
 
     def _do_depose(self, args: Args) -> None:
         """Crash, partition or otherwise disable the current leader, as `args["how"]` says.
@@ -223,7 +223,7 @@ class ClusterNemesis(Nemesis):
             self.perform(strike)
             return
         self._slow_disks(others[-1:] if args["one_slow"] else others, args["slow_s"])
-        self.env.loop.call_later(args["after_s"], self._strike, strike, context=self.env.context)
+        self.env.loop.call_later(args["after_s"], self._inject_unless_healed, strike, context=self.env.context)
 
     def _slow_disks(self, names: list[str], seconds: float) -> None:
         for name in names:
@@ -231,7 +231,7 @@ class ClusterNemesis(Nemesis):
 
     def _do_doze(self, args: Args) -> None:
         """Pause the leader and partition it for longer, so that it resumes without knowing that it was replaced."""
-        self._silence(args["host"], args["for_s"] + ALONE_S)
+        self._isolate_silently(args["host"], args["for_s"] + ALONE_S)
         self._do_pause(args)
 
     def _do_stutter(self, args: Args) -> None:
@@ -247,9 +247,9 @@ class ClusterNemesis(Nemesis):
         for position, one in enumerate(self.voters):
             for two in self.voters[position + 1 :]:
                 self.env.network.reset_connections(one, two)
-        self.env.loop.call_later(args["young_s"], self._stutter_young, args, context=self.env.context)
+        self.env.loop.call_later(args["young_s"], self._stutter_current_leader, args, context=self.env.context)
 
-    def _stutter_young(self, args: Args) -> None:
+    def _stutter_current_leader(self, args: Args) -> None:
         leader = self._cluster.leader()
         if leader is not None and not self._is_healed:
             self._stutter({**args, "host": leader.name})
@@ -260,14 +260,14 @@ class ClusterNemesis(Nemesis):
             if end.remote[1] == PEER_PORT:
                 end.out.cut_off()
                 end.fail(ConnectionResetError(errno.ECONNRESET, "connection lost (one side only)"))
-        self._watch_gap(args, GAP_POLLS_MAX)
+        self._cut_power_at_gap(args, GAP_POLLS_MAX)
 
-    def _watch_gap(self, args: Args, polls: int) -> None:
+    def _cut_power_at_gap(self, args: Args, polls: int) -> None:
         """Cut the leader's power as soon as its followers' logs have a gap, or after checking for one `polls` times."""
         if not polls or self._cluster.has_gap(excluding=args["host"]):
-            self._strike(FaultStep(0.0, "power_cut", args))
+            self._inject_unless_healed(FaultStep(0.0, "power_cut", args))
         else:
-            self.env.loop.call_later(GAP_POLL_S, self._watch_gap, args, polls - 1, context=self.env.context)
+            self.env.loop.call_later(GAP_POLL_S, self._cut_power_at_gap, args, polls - 1, context=self.env.context)
 
     def _do_muzzle(self, args: Args) -> None:
         self._muzzle = args
@@ -282,12 +282,12 @@ class ClusterNemesis(Nemesis):
         if args is None or self._is_healed or not self._cluster.leads(self.env.hosts[name]):
             return
         self._muzzle = None
-        self._silence(name, args["for_s"])
+        self._isolate_silently(name, args["for_s"])
         if args["slow_s"]:
             others = [other for other in self.voters if other != name]
             self._slow_disks(others[-1:] if args["one_slow"] else others, args["slow_s"])
 
-    def _silence(self, name: str, seconds: float) -> None:
+    def _isolate_silently(self, name: str, seconds: float) -> None:
         """Silently drop all traffic between this voter and the others, including what is in flight."""
         others = [other for other in self.voters if other != name]
         self._cut_for([link for other in others for link in ((name, other), (other, name))], seconds)
@@ -300,7 +300,7 @@ class ClusterNemesis(Nemesis):
         """
         leader = self._cluster.leader()
         if leader is not None and self._usurpation is None:
-            self._silence(leader.name, args["alone_s"])
+            self._isolate_silently(leader.name, args["alone_s"])
             self._later(args["alone_s"], lambda: self._usurp(leader, args))
 
     def _usurp(self, leader: SimHost, args: Args) -> None:
@@ -315,7 +315,7 @@ class ClusterNemesis(Nemesis):
     def _silence_new_leader(self, host: SimHost, usurpation: Args) -> None:
         """Partition the newly elected leader `host` right after its first proposal, and reconnect the previous leader."""
         if usurpation is self._usurpation and not self._is_healed:
-            self._silence(host.name, usurpation["for_s"])
+            self._isolate_silently(host.name, usurpation["for_s"])
             self._end_usurpation(usurpation)
 
     def _do_trail(self, args: Args) -> None:
@@ -328,9 +328,11 @@ class ClusterNemesis(Nemesis):
         self.env.network.count_fault("slow link", link)
         self._later((args["chases"] + 1) * args["delay_s"], lambda: setattr(link, "extra_s", 0.0))
         for chase in range(args["chases"]):
-            self.env.loop.call_later((chase + 1) * args["delay_s"], self._chase, args, context=self.env.context)
+            self.env.loop.call_later(
+                (chase + 1) * args["delay_s"], self._drive_clients_to_follower, args, context=self.env.context
+            )
 
-    def _chase(self, args: Args) -> None:
+    def _drive_clients_to_follower(self, args: Args) -> None:
         if not self._is_healed:
             for client in args["clients"]:
                 for name in self.voters:
@@ -368,7 +370,9 @@ class ClusterNemesis(Nemesis):
     def _tear(self, args: Args, tries: int) -> None:
         """Cut a host's power once it is writing several sectors to its write-ahead log, or after checking that `tries` times."""
         if self._host(args).device.journal_sectors >= TORN_SECTORS_MIN or not tries:
-            self._strike(FaultStep(0.0, "power_cut", {"host": args["host"], "for_s": args["for_s"], "survival": "torn"}))
+            self._inject_unless_healed(
+                FaultStep(0.0, "power_cut", {"host": args["host"], "for_s": args["for_s"], "survival": "torn"})
+            )
         else:
             self._later(args["slow_s"] / 2 / (TEAR_TRIES_MAX + 1), lambda: self._tear(args, tries - 1))
 
@@ -403,7 +407,7 @@ class ClusterNemesis(Nemesis):
     def _do_sync_error(self, args: Args) -> None:
         super()._do_sync_error(args)
         strike = FaultStep(0.0, "crash", {"host": args["host"], "for_s": 0.1, "silent": False})
-        self.env.loop.call_later(args["crash_after_s"], self._strike, strike, context=self.env.context)
+        self.env.loop.call_later(args["crash_after_s"], self._inject_unless_healed, strike, context=self.env.context)
 
     def _do_seesaw(self, args: Args) -> None:
         one, two = args["sides"]
@@ -424,7 +428,7 @@ class ClusterNemesis(Nemesis):
         self._reject_for([(between, name) for name in args["sides"][turn % 2]], seconds)
         self._later(seconds, lambda: None if self._is_healed else self._turn_seesaw(args, turn + 1))
 
-    def _strike(self, step: FaultStep) -> None:
+    def _inject_unless_healed(self, step: FaultStep) -> None:
         if not self._is_healed:
             self.perform(step)
 

@@ -161,12 +161,12 @@ class _Command:
         began = time.monotonic()
         explorer = Explorer(self.processes, self.options.jobs, self.options.once)
         with SeedProgress(len(self.tasks)) as progress:
-            for finding in explorer.findings(self.tasks):
-                self.totals.add(finding)
-                progress.advance(report.progress_line(finding), len(self.totals.failed))
-                if not finding.passed:
-                    self.failures.append(finding)
-                    progress.interrupt(lambda finding=finding: self._print(report.failure_lines(finding)))  # type: ignore[misc]
+            for seed_result in explorer.results(self.tasks):
+                self.totals.add(seed_result)
+                progress.advance(report.progress_line(seed_result), len(self.totals.failed))
+                if not seed_result.passed:
+                    self.failures.append(seed_result)
+                    progress.interrupt(lambda seed_result=seed_result: self._print(report.failure_lines(seed_result)))  # type: ignore[misc]
         if not self.options.no_shrink:
             self._shrink()
         wall_s = time.monotonic() - began
@@ -181,22 +181,22 @@ class _Command:
         if chosen:
             print(f"shrinking the schedule of {len(chosen)} of {len(self.failures)} failures …", file=sys.stderr, flush=True)
         pairs = map_in_threads(self.options.jobs, chosen, lambda each: (each, shrinker.shrink(each)), self.processes)
-        for finding, shrunk in pairs:
+        for seed_result, shrunk in pairs:
             if shrunk is not None:
                 try:
-                    file = self._save(finding, shrunk)
+                    file = self._save(seed_result, shrunk)
                 except ConfigError as error:
-                    self._print([f"seed {finding.task.seed}: {error}"])
+                    self._print([f"seed {seed_result.task.seed}: {error}"])
                     continue
-                self.shrunk[finding.task.seed] = (shrunk, file)
-                self._print(report.shrunk_lines(finding, shrunk, file))
+                self.shrunk[seed_result.task.seed] = (shrunk, file)
+                self._print(report.shrunk_lines(seed_result, shrunk, file))
 
-    def _save(self, finding: SeedResult, shrunk: ShrinkResult) -> str:
+    def _save(self, seed_result: SeedResult, shrunk: ShrinkResult) -> str:
         """Write the minimized fault schedule of a failed seed to the --save directory, and return the file's path.
 
         Raises ConfigError if that fails.
         """
-        file: Path = self.options.save / f"{finding.task.seed}-{finding.task.effective_scenario.name}.json"
+        file: Path = self.options.save / f"{seed_result.task.seed}-{seed_result.task.effective_scenario.name}.json"
         try:
             self.options.save.mkdir(parents=True, exist_ok=True)
             file.write_text(shrunk.schedule.to_json() + "\n", encoding="utf-8")
@@ -206,14 +206,14 @@ class _Command:
 
     def _as_json(self, wall_s: float) -> dict[str, Any]:
         failures = []
-        for finding in sorted(self.failures, key=lambda finding: finding.task.seed):
-            shrunk = self.shrunk.get(finding.task.seed)
+        for seed_result in sorted(self.failures, key=lambda seed_result: seed_result.task.seed):
+            shrunk = self.shrunk.get(seed_result.task.seed)
             failures.append(
                 {
-                    "seed": finding.task.seed,
-                    "scenario": finding.task.effective_scenario.name,
-                    "violations": [violation._asdict() for violation in finding.violations],
-                    "replay": report.command_for(finding.task),
+                    "seed": seed_result.task.seed,
+                    "scenario": seed_result.task.effective_scenario.name,
+                    "violations": [violation._asdict() for violation in seed_result.violations],
+                    "replay": report.command_for(seed_result.task),
                     "schedule": shrunk[1] if shrunk else None,
                 }
             )

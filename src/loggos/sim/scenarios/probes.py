@@ -149,15 +149,15 @@ def probing_replica(base: type[Replica], probe: Probe) -> type[Replica]:
             super()._on_refused(*arguments)
 
         def make_consistency_checker(self) -> ConsistencyChecker:
-            return probing_agreement(type(super().make_consistency_checker()), probe)(self)
+            return probing_consistency_checker(type(super().make_consistency_checker()), probe)(self)
 
     return ProbingReplica
 
 
-def probing_agreement(base: type[ConsistencyChecker], probe: Probe) -> type[ConsistencyChecker]:
+def probing_consistency_checker(base: type[ConsistencyChecker], probe: Probe) -> type[ConsistencyChecker]:
     """Return a subclass of the checker that compares state hashes between nodes, which calls `probe(name)` on its rare paths."""
 
-    class ProbingAgreement(base):  # type: ignore[valid-type,misc]
+    class ProbingConsistencyChecker(base):  # type: ignore[valid-type,misc]
         def compare(self, compared: Any, *arguments: Any) -> Verdict:
             verdict: Verdict = super().compare(compared, *arguments)
             _count_if(probe, "full digests agreed", compared is self.full and verdict is Verdict.AGREED)
@@ -167,7 +167,7 @@ def probing_agreement(base: type[ConsistencyChecker], probe: Probe) -> type[Cons
             probe("scrub gave way")
             super().record_preempted()
 
-    return ProbingAgreement
+    return ProbingConsistencyChecker
 
 
 def _count_if(probe: Probe, name: str, is_rare: bool) -> bool:

@@ -27,8 +27,8 @@ class ReadBarrierChecker:
     def __init__(self, violations: list[Violation]) -> None:
         self._violations = violations
         self._delivered = Slot(0)  # the highest slot delivered to any node
-        self._answers = 0  # the number of heartbeat replies that all nodes have sent
-        self._answered: dict[NodeId, int] = {}  # by node: the number of its last heartbeat reply
+        self._heartbeat_replies = 0  # the number of heartbeat replies that all nodes have sent
+        self._last_heartbeat_reply: dict[NodeId, int] = {}  # by node: the number of its last heartbeat reply
         # By node and context, which is never reused: the delivered slot and the number of replies at the time of the request.
         self._requests: dict[tuple[NodeId, int], tuple[Slot, int]] = {}
 
@@ -39,12 +39,12 @@ class ReadBarrierChecker:
     def sent(self, node: NodeId, messages: Iterable[Outgoing]) -> None:
         """Record whether `messages` include a heartbeat reply, with which `node` confirms the leader for linearizable reads."""
         if any(isinstance(message, HeartbeatReply) for _, message in messages):
-            self._answers += 1
-            self._answered[node] = self._answers
+            self._heartbeat_replies += 1
+            self._last_heartbeat_reply[node] = self._heartbeat_replies
 
     def requested(self, node: NodeId, context: int) -> None:
         """Record that a node asks for a read barrier (as Raft's ReadIndex). `context` identifies the request."""
-        self._requests[node, context] = self._delivered, self._answers
+        self._requests[node, context] = self._delivered, self._heartbeat_replies
 
     def granted(self, node: NodeId, reads: Iterable[tuple[int, Slot]], quorum: int) -> None:
         """Check the answers to a node's read barriers (as Raft's ReadIndex), given as (request id, slot) pairs in `reads`.
@@ -53,8 +53,8 @@ class ReadBarrierChecker:
         below 0 means that the barrier failed.
         """
         for context, slot in reads:
-            known, answers = self._requests.pop((node, context))
-            confirmations = 1 + sum(1 for last in self._answered.values() if last > answers)
+            known, replies_before = self._requests.pop((node, context))
+            confirmations = 1 + sum(1 for last in self._last_heartbeat_reply.values() if last > replies_before)
             if 0 <= slot < known:
                 self._report(f"node {node} was granted a read at slot {slot}, though slot {known} was known before it asked")
             elif slot >= 0 and confirmations < quorum:

@@ -60,12 +60,12 @@ def _decode_parts(reader: Reader) -> list[Request]:
 class LogRecorder:
     """Records the replicated log of one simulation as nodes apply it, and notes where they differ.
 
-    `on_answer(node)` is called if the first node to apply a command is also the one that replies to its client.
+    `on_first_reply(node)` is called if the first node to apply a command is also the one that replies to its client.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self.on_answer: Callable[[int], None] = lambda node: None
+        self.on_first_reply: Callable[[int], None] = lambda node: None
         self.log: list[Applied] = []
         self.differences: list[Violation] = []
         self._first: dict[int, tuple[bytes, tuple[int, ...]]] = {}  # (command, result codes) by the command's first index
@@ -96,15 +96,15 @@ class LogRecorder:
             return
         self.log.extend(self._entries(first, command, outcome))
         if outcome.replies:
-            self.on_answer(node)
+            self.on_first_reply(node)
 
     def reply_due(self, node: int, index: Index) -> None:
-        """Call `on_answer` if `node`, which is about to reply to the write at log `index`, was the first to apply that write.
+        """Call `on_first_reply` if `node`, which is about to reply to the write at log `index`, was the first to apply it.
 
         This is for writes that take the state machine's optimized path; `applied` does the same for the others.
         """
         if self._newest == (node, index):
-            self.on_answer(node)
+            self.on_first_reply(node)
 
     def _entries(self, first: Index, command: bytes, outcome: Outcome) -> list[Applied]:
         kind = command[0]
@@ -179,12 +179,12 @@ def recording_registry(base: type[StateMachineRegistry], node: int, recorder: Lo
             super().notify_outcome(machine_id, command, outcome, first)
 
         def fast_path(self, machine_id: int) -> FastPath | None:
-            way: FastPath | None = super().fast_path(machine_id)
-            if way is None:
+            apply_fast: FastPath | None = super().fast_path(machine_id)
+            if apply_fast is None:
                 return None
 
             def recorded(batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> tuple[Any, ...] | None:
-                plain = way(batch, at, end, index, stamps)
+                plain = apply_fast(batch, at, end, index, stamps)
                 if plain is not None:
                     recorder.applied(node, index, batch[at:end], fast_path_outcome(batch, at))
                 return plain

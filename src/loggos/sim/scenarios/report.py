@@ -40,15 +40,15 @@ class Totals:
     scenarios: dict[str, int] = field(default_factory=dict)
     stops: int = 0
 
-    def add(self, finding: SeedResult) -> None:
+    def add(self, seed_result: SeedResult) -> None:
         """Add the result of one seed."""
         self.seeds += 1
-        self.twice += finding.again is not None
-        if not finding.passed:
-            self.failed.append(finding.task.seed)
-        name = finding.task.effective_scenario.name
+        self.twice += seed_result.again is not None
+        if not seed_result.passed:
+            self.failed.append(seed_result.task.seed)
+        name = seed_result.task.effective_scenario.name
         self.scenarios[name] = self.scenarios.get(name, 0) + 1
-        report = finding.report
+        report = seed_result.report
         if report is None:
             return
         self.simulated_s += report.simulated_s
@@ -104,10 +104,10 @@ def command_for(task: SeedTask, schedule_file: str = "") -> str:
     return " ".join([*words, "--trace"])
 
 
-def progress_line(finding: SeedResult) -> str:
+def progress_line(seed_result: SeedResult) -> str:
     """Return the one-line summary of a seed."""
-    seed, name, report = finding.task.seed, finding.task.effective_scenario.name, finding.report
-    verdict = "ok    " if finding.passed else "FAILED"
+    seed, name, report = seed_result.task.seed, seed_result.task.effective_scenario.name, seed_result.report
+    verdict = "ok    " if seed_result.passed else "FAILED"
     if report is None:
         return f"seed {seed:6d}  {name:<10} {verdict}"
     faults = sum(report.faults.values())
@@ -117,27 +117,27 @@ def progress_line(finding: SeedResult) -> str:
     )
 
 
-def failure_lines(finding: SeedResult) -> list[str]:
+def failure_lines(seed_result: SeedResult) -> list[str]:
     """Return the violations of a failed seed, and the command that replays it."""
-    violations = finding.violations
+    violations = seed_result.violations
     rules = ", ".join(dict.fromkeys(violation.rule for violation in violations))
-    lines = [f"seed {finding.task.seed} ({finding.task.effective_scenario.name}) FAILED: {rules}"]
+    lines = [f"seed {seed_result.task.seed} ({seed_result.task.effective_scenario.name}) FAILED: {rules}"]
     for violation in violations[:SIM_VIOLATIONS_SHOWN_MAX]:
         message = violation.message if len(violation.message) <= MESSAGE_MAX else violation.message[:MESSAGE_MAX] + " …"
         lines.append(f"  {violation.rule}: {message}")
     if len(violations) > SIM_VIOLATIONS_SHOWN_MAX:
         lines.append(f"  … and {len(violations) - SIM_VIOLATIONS_SHOWN_MAX} more")
-    lines.append(f"  replay: {command_for(finding.task)}")
+    lines.append(f"  replay: {command_for(seed_result.task)}")
     return lines
 
 
-def shrunk_lines(finding: SeedResult, shrunk: ShrinkResult, file: str) -> list[str]:
+def shrunk_lines(seed_result: SeedResult, shrunk: ShrinkResult, file: str) -> list[str]:
     """Return lines of text that list a failed seed's minimized fault schedule, and the command that replays it from `file`."""
     count = len(shrunk.schedule.steps)
     return [
-        f"seed {finding.task.seed}: {shrunk.rule} with {count} of {shrunk.steps_before} steps (in {shrunk.runs} runs)",
+        f"seed {seed_result.task.seed}: {shrunk.rule} with {count} of {shrunk.steps_before} steps (in {shrunk.runs} runs)",
         *(f"  {line}" for line in shrunk.schedule.lines()),
-        f"  replay: {command_for(finding.task, file)}",
+        f"  replay: {command_for(seed_result.task, file)}",
     ]
 
 
@@ -201,7 +201,7 @@ def is_detail(line: str) -> bool:
     return len(words) > 1 and words[1] in DETAILS
 
 
-def chosen_lines(lines: Sequence[str], around: float | None, lines_max: int) -> Iterator[str]:
+def select_trace_lines(lines: Sequence[str], around: float | None, lines_max: int) -> Iterator[str]:
     """Yield about `lines_max` of a simulation's trace lines, with a line count in place of each omitted range.
 
     Up to half are the major events, such as crashes and elections, that are nearest to the simulated time `around`. The rest are
@@ -235,7 +235,7 @@ def trace_lines(recorded: RecordedRun, lines_max: int) -> Iterable[str]:
     yield f"schedule, from the start of the chaos ({len(report.schedule.steps)} steps in {report.schedule.chaos_s:.0f} s):"
     yield from (f"  {line}" for line in report.schedule.lines())
     yield "what happened:"
-    yield from chosen_lines(report.lines, around, lines_max)
+    yield from select_trace_lines(report.lines, around, lines_max)
     yield "verdict:"
     if report.violations:
         when = "" if around is None else f" (the first one at about {around:.3f} s)"

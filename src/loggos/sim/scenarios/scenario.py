@@ -21,12 +21,11 @@ from loggos.sim.checkers import History, Violation, WitnessRules, check_watches,
 from loggos.sim.checkers.history import Outcome
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.nemesis import FaultSchedule, make_schedule
-from loggos.sim.scenarios.client import ClientHistory as Recorded
-from loggos.sim.scenarios.client import SimClient
+from loggos.sim.scenarios.client import ClientHistory, SimClient
 from loggos.sim.scenarios.cluster import SimCluster
 from loggos.sim.scenarios.faults import ARGUMENTS, WEIGHTS, ClusterNemesis
 from loggos.sim.scenarios.recorder import LogRecorder
-from loggos.sim.scenarios.workload import NearExpiryWorker, WorkloadClient, WorkloadMix
+from loggos.sim.scenarios.workload import NearExpiryClient, WorkloadClient, WorkloadMix
 
 HEAL_S: Final = 40.0  # the time allowed from the end of all faults to full recovery
 LATE_S: Final = (0.0, 0.0, 0.0, 2.5)  # delays of the last node's first start, for which the others must wait
@@ -54,9 +53,9 @@ class Scenario:
     gap_s: float = 0.45
     lasting_s: float = 3.0
     mix: WorkloadMix = field(default_factory=WorkloadMix)
-    weights: dict[str, float] = field(default_factory=lambda: _with_echoes(**WEIGHTS))
+    weights: dict[str, float] = field(default_factory=lambda: _with_echo_and_leap(**WEIGHTS))
     regions: bool = False
-    is_watched_at_rest: bool = True  # check that clients which only ping keep their sessions, even if the leader crashes
+    has_quiet_phase: bool = True  # check that clients which only ping keep their sessions, even if the leader crashes
     operations_min: int = 300
     faults_min: int = 3
 
@@ -65,7 +64,7 @@ def _only(**weights: float) -> dict[str, float]:
     return weights
 
 
-def _with_echoes(**weights: float) -> dict[str, float]:
+def _with_echo_and_leap(**weights: float) -> dict[str, float]:
     """Return the fault `weights` plus two that disturb no others: replayed commands (`echo`) and leader clock jumps (`leap`)."""
     share = sum(weights.values())
     return {**weights, "echo": 0.12 * share, "leap": 0.06 * share}
@@ -77,21 +76,21 @@ SCENARIOS: Final = {
         Scenario("default"),
         Scenario("five", nodes=5, clients=5),
         Scenario(
-            "regions", regions=True, mix=WorkloadMix(session_timeouts_ms=(3_000, 6_000), answer_s=3.0, depth=8),
+            "regions", regions=True, mix=WorkloadMix(session_timeouts_ms=(3_000, 6_000), request_timeout_s=3.0, depth=8),
             operations_min=200,
         ),
-        Scenario("disks", is_watched_at_rest=False, weights=_with_echoes(
+        Scenario("disks", has_quiet_phase=False, weights=_with_echo_and_leap(
             crash=2, power_cut=6, power_cut_all=3, sync_error=3, write_error=1, ambush=2, depose=2, slow_disk=2, hang_disk=2,
             full_disk=5, isolate=1, tear=10, lag=2, rot=5, lose_write=2,
         )),
-        Scenario("damage", chaos_s=8.0, is_watched_at_rest=False, weights=_with_echoes(
+        Scenario("damage", chaos_s=8.0, has_quiet_phase=False, weights=_with_echo_and_leap(
             rot=6, misdirect=3, lose_write=7, wipe=3, crash=2, power_cut=2, lag=3, ambush=2, depose=2,
         )),
-        Scenario("elections", gap_s=0.35, weights=_with_echoes(
+        Scenario("elections", gap_s=0.35, weights=_with_echo_and_leap(
             crash=5, power_cut=2, pause=4, stall=4, isolate=6, halves=4, ring=2, one_way=5, swizzle=4, half_open=4, reset=4,
             lossy_link=2, slow_link=2, ambush=6, seesaw=8, depose=16, usurp=10, lag=4,
         )),
-        Scenario("leaders", gap_s=0.6, is_watched_at_rest=False, weights=_with_echoes(depose=10, usurp=6, trail=3, ambush=3)),
+        Scenario("leaders", gap_s=0.6, has_quiet_phase=False, weights=_with_echo_and_leap(depose=10, usurp=6, trail=3, ambush=3)),
         Scenario("clocks", chaos_s=8.0, weights=_only(
             clock_jump=3, leap=3, clock_drift=4, pause=4, stall=4, crash=2, isolate=2, echo=4, depose=2,
         )),
@@ -144,8 +143,8 @@ class ScenarioRun:
         self.env = SimEnvironment(seed, record=record)
         self.recorder = LogRecorder(self.env.loop.time)
         self.cluster = SimCluster(self.env, scenario.nodes, components, self.recorder)
-        self.history = Recorded()
-        self.client_names = [f"c{i}" for i in range(1, scenario.clients + 2)]  # the last one is a NearExpiryWorker
+        self.history = ClientHistory()
+        self.client_names = [f"c{i}" for i in range(1, scenario.clients + 2)]  # the last one is a NearExpiryClient
         for name in self.client_names:
             self.env.host(name)
         voters = [host.name for host in self.cluster.hosts]
@@ -186,7 +185,7 @@ class ScenarioRun:
         healed_at, acknowledged = self.env.loop.time(), self._acknowledged()
         await self._until(lambda: self._acknowledged() > acknowledged + 20, HEAL_S, "no progress after all faults ended")
         await asyncio.sleep(SETTLE_S)
-        if self.scenario.is_watched_at_rest:
+        if self.scenario.has_quiet_phase:
             await self._quiet()
         self._stopping = True
         await asyncio.sleep(SETTLE_S)
@@ -237,7 +236,7 @@ class ScenarioRun:
 
         async def main(host_env: Environment) -> None:
             client = SimClient(number, self.cluster.addresses, 2_000, self.history, self.env.loop.time, host_env.spawner)
-            worker = NearExpiryWorker if number > self.scenario.clients else WorkloadClient
+            worker = NearExpiryClient if number > self.scenario.clients else WorkloadClient
             mix, reads_only = self.scenario.mix, number in READERS
             if reads_only:  # frequent small reads, because a stale state lasts only a moment
                 mix = replace(mix, depth=1, think_s=mix.think_s / 2)
@@ -262,7 +261,7 @@ class ScenarioRun:
         found = [*self.cluster.violations, *self.recorder.differences, *self.violations]
         found += check_witness(history, WitnessRules(existing=("/zookeeper", "/zookeeper/quota", "/zookeeper/config")))
         found += check_watches(history)
-        found += self._did_real_work()
+        found += self._check_enough_work()
         self.violations = found
 
     def _true_timeouts(self) -> dict[int, float]:
@@ -273,7 +272,7 @@ class ScenarioRun:
         rate = max((step.args["rate"] for step in self.schedule.steps if step.action == "clock_drift"), default=1.0)
         return {session: timeout / max(1.0, rate) for session, timeout in self.history.session_timeouts.items()}
 
-    def _did_real_work(self) -> list[Violation]:
+    def _check_enough_work(self) -> list[Violation]:
         """Return a violation if the run had too few operations or faults to be a meaningful test (safety rule 32)."""
         operations, faults = len(self.history.operations), self._faults
         if operations < self.scenario.operations_min or faults < self.scenario.faults_min:

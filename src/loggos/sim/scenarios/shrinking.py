@@ -39,16 +39,16 @@ class Shrinker:
         self.processes = processes
         self.runs_max = runs_max
 
-    def shrink(self, finding: SeedResult) -> ShrinkResult | None:
+    def shrink(self, seed_result: SeedResult) -> ShrinkResult | None:
         """Search for a smaller fault schedule with which a failed seed still violates the same rule, and return the smallest.
 
         Return None if the schedule is not available, or if the failure does not depend on it, as with nondeterminism.
         """
-        rules = [violation.rule for violation in finding.violations if violation.rule not in UNSHRINKABLE_RULES]
-        schedule = finding.report.schedule if finding.report else self.processes.call(schedule_of, finding.task)
+        rules = [violation.rule for violation in seed_result.violations if violation.rule not in UNSHRINKABLE_RULES]
+        schedule = seed_result.report.schedule if seed_result.report else self.processes.call(schedule_of, seed_result.task)
         if not rules or not isinstance(schedule, FaultSchedule):
             return None
-        tries = _ShrinkAttempts(self.processes, finding.task, rules[0])
+        tries = _ShrinkAttempts(self.processes, seed_result.task, rules[0])
         shorter = next((cut for cut in (_cut(schedule, part) for part in FRACTIONS) if tries.fails(cut)), schedule)
         smallest = shrink(shorter, tries.fails, max(0, self.runs_max - tries.runs))
         return ShrinkResult(rules[0], smallest, len(schedule.steps), tries.runs)
@@ -64,8 +64,8 @@ class _ShrinkAttempts:
     def fails(self, schedule: FaultSchedule) -> bool:
         self.runs += 1
         task = self._task.with_schedule(schedule)
-        finding = SeedResult(task, self._processes.call(run_task, task))
-        return any(violation.rule == self._rule for violation in finding.violations)
+        seed_result = SeedResult(task, self._processes.call(run_task, task))
+        return any(violation.rule == self._rule for violation in seed_result.violations)
 
 
 def _cut(schedule: FaultSchedule, part: float) -> FaultSchedule:

@@ -18,7 +18,7 @@ from loggos.sim.scenarios.client import Disconnected, SessionEnded, SimClient
 
 ROOT: Final = "/w"
 KEYS: Final = tuple(f"/w/k{i}" for i in range(6))
-FRESH_KEYS: Final = 4  # the number of keys read after one sync
+KEYS_PER_SYNC: Final = 4  # the number of keys read after one sync
 QUEUE: Final = "/w/q"
 GROUP: Final = "/w/g"
 CONTAINERS: Final = tuple(f"/w/r{i}" for i in range(4))
@@ -36,7 +36,7 @@ class WorkloadMix:
     move: float = 0.02  # the probability per round of reconnecting to a random server
     close: float = 0.01  # the probability per round of closing the session
     session_timeouts_ms: tuple[int, ...] = (800, 1_600, 3_200)
-    answer_s: float = 1.5  # the client's request timeout
+    request_timeout_s: float = 1.5  # the client's request timeout
 
 
 class WorkloadClient:
@@ -63,7 +63,7 @@ class WorkloadClient:
         self._moved = False
         self._written = 0
         self._versions: dict[str, int] = {}
-        self._mine: list[str] = []
+        self._created_paths: list[str] = []
 
     async def run(self) -> None:
         """Send random requests until the simulation ends, reconnecting and opening another session whenever necessary."""
@@ -71,7 +71,7 @@ class WorkloadClient:
             try:
                 await self._session()
             except SessionEnded:
-                self._versions, self._mine = {}, []
+                self._versions, self._created_paths = {}, []
                 await asyncio.sleep(self._rng.uniform(0.01, 0.3))
             except Disconnected:
                 await asyncio.sleep(self._reconnect_delay_s())
@@ -88,7 +88,7 @@ class WorkloadClient:
         await self.client.connect(self._rng.randrange(len(self.client.servers)))
         if not self._versions:
             for path in (ROOT, QUEUE, GROUP):
-                await self.client.do(Request("create", path), self._mix.answer_s)
+                await self.client.do(Request("create", path), self._mix.request_timeout_s)
         while not self._stopping():
             if self._is_quiet():
                 await self._keep_alive()
@@ -109,34 +109,34 @@ class WorkloadClient:
         session, timeout_s = self.client.session, self.client.timeout_ms / 1000
         began_at = self.client.now()
         try:
-            await self._ping_on(timeout_s / 5)
+            await self._keep_pinging(timeout_s / 5)
         finally:
             if self.client.last_pong_at > began_at:  # within a second, any expiry that was already proposed is decided
                 self.client.kept_alive(session, began_at + 1.0, self.client.last_pong_at + timeout_s / 2)
 
-    async def _ping_on(self, beat_s: float) -> None:
+    async def _keep_pinging(self, interval_s: float) -> None:
         while not self._stopping():
             self.client.ping()
             sent_at = self.client.now()
-            await asyncio.sleep(beat_s)
+            await asyncio.sleep(interval_s)
             if self.client.last_pong_at < sent_at:
                 raise Disconnected("a ping was not answered")
 
     async def _round(self) -> None:
         if self._rng.chance(self._mix.close):
-            await self.client.do(Request("close"), self._mix.answer_s)
+            await self.client.do(Request("close"), self._mix.request_timeout_s)
             self.client.disconnect()
             self.client.reset_session()
             raise SessionEnded
         futures = [self.client.send(request) for request in self._requests()]
         try:
-            for done in await asyncio.wait_for(asyncio.gather(*futures), self._mix.answer_s):
-                self._learn(done)
+            for done in await asyncio.wait_for(asyncio.gather(*futures), self._mix.request_timeout_s):
+                self._handle_reply(done)
         except TimeoutError:
             self.client.disconnect()
             raise Disconnected("no answer in time") from None
 
-    def _learn(self, done: Operation) -> None:
+    def _handle_reply(self, done: Operation) -> None:
         reply, request = done.reply, done.request
         if reply is None or reply.code == -112 or reply.code == -118:
             self.client.disconnect()
@@ -144,7 +144,7 @@ class WorkloadClient:
         if reply.stat is not None and reply.stat.version is not None:
             self._versions[request.path] = reply.stat.version
         if request.kind == "create" and reply.code == OK and reply.path is not None and reply.path not in KEYS:
-            self._mine.append(reply.path)
+            self._created_paths.append(reply.path)
 
     # --- requests ------------------------------------------------------------------------------------------------------------
 
@@ -181,12 +181,12 @@ class WorkloadClient:
         """Return a request that checks whether a random shared znode exists, sometimes with a watch."""
         return [Request("exists", self._key(), watch=self._rng.chance(0.3))]
 
-    def fresh_get(self) -> list[Request]:
+    def linearizable_get(self) -> list[Request]:
         """Return the requests of a linearizable read: a sync, and then reads of several znodes.
 
         One would not be enough, because a stale server often lacks only the newest write.
         """
-        paths = self._rng.sample(KEYS, FRESH_KEYS)
+        paths = self._rng.sample(KEYS, KEYS_PER_SYNC)
         return [Request("sync", paths[0]), *(Request("get", path) for path in paths)]
 
     def create(self) -> list[Request]:
@@ -214,9 +214,9 @@ class WorkloadClient:
 
     def remove(self) -> list[Request]:
         """Return a request that deletes a znode that this client has created, or that creates one if there is none."""
-        if not self._mine:
+        if not self._created_paths:
             return self.enqueue()
-        return [Request("delete", self._mine.pop(self._rng.randrange(len(self._mine))))]
+        return [Request("delete", self._created_paths.pop(self._rng.randrange(len(self._created_paths))))]
 
     def children(self) -> list[Request]:
         """Return a request that lists the children of a znode, sometimes with a watch."""
@@ -237,7 +237,7 @@ class WorkloadClient:
         return [Request("add_watch", path, recursive=self._rng.chance(0.5))]
 
 
-class NearExpiryWorker(WorkloadClient):
+class NearExpiryClient(WorkloadClient):
     """A client that acts just as its session times out, on its existing connection or on a new one."""
 
     async def _session(self) -> None:
@@ -249,7 +249,7 @@ class NearExpiryWorker(WorkloadClient):
             if self._is_quiet():
                 await self._keep_alive()
                 return
-            await client.do(rng.choice([self.set, self.join, self.set])()[0], self._mix.answer_s)
+            await client.do(rng.choice([self.set, self.join, self.set])()[0], self._mix.request_timeout_s)
             if rng.chance(0.2):
                 client.disconnect()
             await asyncio.sleep(client.timeout_ms / 1000 + rng.uniform(*NEAR_EXPIRY_OFFSET_S))
@@ -265,7 +265,7 @@ _SHARES: Final = {
     WorkloadClient.compare_and_set: 12,
     WorkloadClient.get: 20,
     WorkloadClient.exists: 6,
-    WorkloadClient.fresh_get: 8,
+    WorkloadClient.linearizable_get: 8,
     WorkloadClient.create: 10,
     WorkloadClient.delete: 4,
     WorkloadClient.enqueue: 4,
@@ -277,4 +277,4 @@ _SHARES: Final = {
     WorkloadClient.add_watch: 0.5,
 }
 # A read-only client is not blocked by writes that a deposed leader cannot commit, so it can observe stale reads.
-_READS: Final = {WorkloadClient.fresh_get: 5, WorkloadClient.get: 3, WorkloadClient.exists: 1, WorkloadClient.children: 1}
+_READS: Final = {WorkloadClient.linearizable_get: 5, WorkloadClient.get: 3, WorkloadClient.exists: 1, WorkloadClient.children: 1}
