@@ -119,7 +119,8 @@ class GradientLimit(ConcurrencyLimit):
         if self._measuring_since_s < inf:
             self._measure_baseline(now_s, latency_s)
         elif now_s >= self._next_baseline_at_s:
-            self._limit_to_restore, self._limit = self._limit, float(self._least)
+            self._limit_to_restore = self._limit
+            self._limit = float(self._least)
             self._measuring_since_s = now_s
             self._samples.clear()
         else:

@@ -144,7 +144,9 @@ class RetryState:
     def lease(self) -> Lease:
         """Return a `Lease` that picks the endpoint for the next attempt when it is entered, preferring one not tried yet."""
         is_repeat, self._begun = self._begun, True
-        avoid = self.tried if not self._retry_after or self._pool.core.has_other_endpoints(self.tried) else self._backing_off()
+        avoid = self.tried
+        if self._retry_after and not self._pool.core.has_other_endpoints(self.tried):
+            avoid = self._backing_off()  # all were tried, so prefer those whose Retry-After time has passed
         return Lease(self._pool, self._plan.key, tuple(avoid), self._deadline, again=is_repeat)
 
     def note_retry_after(self, attempt: CallAttempt[Any]) -> None:

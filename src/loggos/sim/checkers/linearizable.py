@@ -118,7 +118,9 @@ class _Search(Generic[S]):
         self.longest = 0
 
     def run(self) -> Verdict:
-        state, done, placed = self.model.initial, 0, 0
+        state = self.model.initial
+        done = 0  # a bit mask of the calls that are linearized so far
+        placed = 0  # how many of those have a known result
         stack: list[tuple[_Event, S, bool]] = []
         tried: dict[tuple[int, S], None] = {}
         event = self.head.after

@@ -97,10 +97,11 @@ def check_counter(initial: int, acknowledged: Sequence[int], unknown: Sequence[i
         assert len(possible) <= 1 << 20, "too many distinct indeterminate additions to check"
     if final in possible:
         return []
-    doing = "lost" if final < min(possible) else "doubled" if final > max(possible) else "altered"
-    sure, unsure = len(acknowledged), len(unknown)
-    return [
-        Violation(
-            "counter-exact", f"an increment was {doing}: {final} after {sure} acknowledged and {unsure} unknown, expected {base}"
-        )
-    ]
+    if final < min(possible):
+        problem = "lost"
+    elif final > max(possible):
+        problem = "doubled"
+    else:
+        problem = "altered"
+    counts = f"{len(acknowledged)} acknowledged and {len(unknown)} unknown"
+    return [Violation("counter-exact", f"an increment was {problem}: {final} after {counts}, expected {base}")]

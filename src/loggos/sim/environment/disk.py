@@ -100,9 +100,11 @@ class DiskDevice:
 
     def _start(self, lane: int) -> None:
         faults = self.faults
-        is_sync, size_bytes = self._lanes[lane][0].is_sync, self._lanes[lane][0].size_bytes
-        delay = self.rng.expovariate(1 / faults.latency_s) * (2 if is_sync else 1) + (faults.sync_s if is_sync else 0.0)
-        delay += size_bytes / faults.bytes_per_s
+        operation = self._lanes[lane][0]
+        delay = self.rng.expovariate(1 / faults.latency_s)
+        if operation.is_sync:
+            delay = delay * 2 + faults.sync_s
+        delay += operation.size_bytes / faults.bytes_per_s
         if self.rng.chance(faults.slow):
             delay += self.rng.expovariate(1 / faults.slow_s)
             self.fault("slow disk", f"{delay:.3f} s")
@@ -157,7 +159,8 @@ class DiskDevice:
                 timer = self._timers[lane]
                 if timer is not None:
                     timer.cancel()
-                self._timers[lane], self._due[lane] = None, False
+                self._timers[lane] = None
+                self._due[lane] = False
             left = [operation for operation in queue if operation.incarnation is not incarnation]
             queue.clear()
             queue.extend(left)
@@ -292,9 +295,13 @@ class SimFile:
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
         data = b"".join(chunks)
         kind = f"write_sync {len(data)} bytes at {offset} of {self.path}"
-        both, write_without_sync = (lambda: self._write_and_sync(offset, data)), (lambda: self._write_journal(offset, data))
         return self._disk.submit(
-            JOURNAL_LANE, kind, both, is_sync=True, write_without_sync=write_without_sync, size_bytes=len(data)
+            JOURNAL_LANE,
+            kind,
+            lambda: self._write_and_sync(offset, data),
+            is_sync=True,
+            write_without_sync=lambda: self._write_journal(offset, data),
+            size_bytes=len(data),
         )
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
@@ -450,7 +457,8 @@ class SimDisk:
         await self.run(f"rename {old} to {new}", lambda: self._rename(self._at(old), self._at(new)))
 
     def _rename(self, old: str, new: str) -> None:
-        (source, old_name), (target, new_name) = self.device.parent(old), self.device.parent(new)
+        source, old_name = self.device.parent(old)
+        target, new_name = self.device.parent(new)
         node = source.entries.get(old_name)
         if node is None:
             raise FileNotFoundError(errno.ENOENT, "no such file", old)

@@ -69,7 +69,10 @@ class Link:
 
     def clear_faults(self) -> None:
         """Remove the link's injected faults: packet loss, extra delay, partitions and refusal of connections."""
-        self.loss, self.extra_s, self.cuts, self.rejects = 0.0, 0.0, 0, 0
+        self.loss = 0.0
+        self.extra_s = 0.0
+        self.cuts = 0
+        self.rejects = 0
 
 
 class LinkLatency(NamedTuple):

@@ -365,7 +365,8 @@ class SimTransport(asyncio.Transport):
         self._schedule_delivery()
 
     def _schedule_delivery(self) -> None:
-        if self._delivering or self._protocol is None or self._lost or not (self._reading or self._end_seen == "reset"):
+        may_deliver = self._reading or self._end_seen == "reset"  # a reset is delivered even while reading is paused
+        if self._delivering or self._protocol is None or self._lost or not may_deliver:
             return
         if self.inbox or self._end_seen:
             self._delivering = True

@@ -178,7 +178,8 @@ class AcceptorChecker:
         This is ZAB's primary order. `chosen` is the entry that was chosen in a slot, and `applied` is what the state machine
         receives for it, which must be a no-op if an earlier proposal was lost.
         """
-        slot, run = chosen.slot, self._unbroken_ballots.get(Slot(chosen.slot - 1), Ballot(0))
+        slot = chosen.slot
+        run = self._unbroken_ballots.get(Slot(slot - 1), Ballot(0))  # the ballot whose proposals may continue in this slot
         if chosen.kind is EntryKind.NOOP:
             run = chosen.origin
         elif chosen.origin != run:

@@ -212,13 +212,18 @@ class SimClient:
         if not timeout_ms:
             self.reset_session()
             raise SessionEnded
-        self.session, self._password, self.timeout_ms = session, password, timeout_ms
+        self.session = session
+        self._password = password
+        self.timeout_ms = timeout_ms
         self._history.session_timeouts[session] = timeout_ms / 1000
         self.last_reply_at = self._now()
 
     def reset_session(self) -> None:
         """Forget the session, so that the next `connect` creates a new one."""
-        self.session, self._password, self._xid, self._seen_zxid = 0, bytes(16), 0, 0
+        self.session = 0
+        self._password = bytes(16)
+        self._xid = 0
+        self._seen_zxid = 0
 
     def disconnect(self) -> None:
         """Drop the connection, and record every unanswered operation as having an unknown outcome."""

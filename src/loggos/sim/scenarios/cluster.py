@@ -148,7 +148,8 @@ class SimCluster:
 
     def _is_promise(self, host: SimHost, leader: int, ballot: int, role: str) -> bool:
         """Return whether a node's logged leader, ballot and role mean that it has just promised a candidate's Paxos ballot."""
-        before, self._ballots[host.name] = self._ballots.get(host.name, 0), ballot
+        before = self._ballots.get(host.name, 0)
+        self._ballots[host.name] = ballot
         return not leader and role == "follower" and ballot > before
 
     def _settled(self, node: int) -> None:
@@ -212,7 +213,8 @@ class SimCluster:
         replicas = [self.nodes[host.name].member.replica for host in self.hosts if host.is_running and host.name != excluding]
         engines = [replica.engine for replica in replicas if replica is not None]
         logs = [engine.log for engine in engines if isinstance(engine, Paxos)]
-        chosen, last = max((log.chosen for log in logs), default=0), max((log.last for log in logs), default=0)
+        chosen = max((log.chosen for log in logs), default=0)
+        last = max((log.last for log in logs), default=0)
         return any(all(log.get(slot) is None for log in logs) for slot in range(chosen + 1, last))
 
     def ballot_of(self, host: SimHost) -> int:
@@ -229,11 +231,9 @@ class SimCluster:
         if any(replica is None for replica in replicas):
             return False
         positions = [(r.leader, r.registry.slot, r.registry.index) for r in replicas if r is not None]
-        return (
-            positions[0][0] != 0
-            and all(position == positions[0] for position in positions)
-            and all(self.is_caught_up(h) for h in self.hosts)
-        )
+        has_leader = positions[0][0] != 0
+        all_agree = all(position == positions[0] for position in positions)
+        return has_leader and all_agree and all(self.is_caught_up(host) for host in self.hosts)
 
     def compare_states(self) -> None:
         """Report a violation unless all nodes have the same state. Call it after convergence."""

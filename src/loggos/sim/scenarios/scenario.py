@@ -182,7 +182,8 @@ class ScenarioRun:
         await self.nemesis.chaos()
         self._faults = sum(self.env.trace.faults.values())
         self.nemesis.heal()
-        healed_at, acknowledged = self.env.loop.time(), self._acknowledged()
+        healed_at = self.env.loop.time()
+        acknowledged = self._acknowledged()
         await self._until(lambda: self._acknowledged() > acknowledged + 20, HEAL_S, "no progress after all faults ended")
         await asyncio.sleep(SETTLE_S)
         if self.scenario.has_quiet_phase:

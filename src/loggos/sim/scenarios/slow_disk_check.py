@@ -32,10 +32,10 @@ class SlowDiskCheck:
 
         Call it after the disks have been slow for long enough for several writes.
         """
-        found, now = [], cluster.leader()
+        found = []
         if cluster.recorder.last == self.index:
             found.append("nothing was written while disks were slow")
-        if self.alone and now is self.leader:
+        if self.alone and cluster.leader() is self.leader:
             found.append(f"{self.leader.name} is still the leader, though only its disk is slow")
         if not self.alone and cluster.ballot_of(self.leader) != self.ballot:
             found.append(f"{self.leader.name} lost leadership while all disks were equally slow")

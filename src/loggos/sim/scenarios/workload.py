@@ -22,6 +22,7 @@ KEYS_PER_SYNC: Final = 4  # the number of keys read after one sync
 QUEUE: Final = "/w/q"
 GROUP: Final = "/w/g"
 CONTAINERS: Final = tuple(f"/w/r{i}" for i in range(4))
+SESSION_GONE_CODES: Final = (-112, -118)  # ZooKeeper's SessionExpired and SessionMoved
 NEAR_EXPIRY_TIMEOUT_MS: Final = 800
 NEAR_EXPIRY_OFFSET_S: Final = (-0.02, 0.21)  # added to the session timeout; heartbeat relays and ticks delay an expiry
 
@@ -138,7 +139,7 @@ class WorkloadClient:
 
     def _handle_reply(self, done: Operation) -> None:
         reply, request = done.reply, done.request
-        if reply is None or reply.code == -112 or reply.code == -118:
+        if reply is None or reply.code in SESSION_GONE_CODES:
             self.client.disconnect()
             raise Disconnected("refused")
         if reply.stat is not None and reply.stat.version is not None:
