@@ -1,9 +1,12 @@
-"""`Balancer`: endpoints, filters, a policy and guards combined in one object that does no I/O.
+"""`Balancer`, which makes all of a client's load balancing decisions without doing any I/O.
+
+*Filters* decide which endpoints are eligible, a *policy* picks one, and *guards* limit concurrency, retries and hedging.
 
 For each request, the caller does this:
 
 1. It calls `may_send`, which returns a SendRejection if the request is over the concurrency limit or too late.
-2. It calls `choose` and then `started`. It probes the endpoints in `probes_wanted`, and passes the replies to `probed`.
+2. It calls `choose` and then `started`. It asks the endpoints in `probes_wanted` for their load, and passes the replies to
+   `probed`.
 3. It calls `finished` exactly once, whatever the outcome.
 4. After a failure it calls `may_retry`, and repeats from step 2 with the tried endpoints as `avoid` and `is_repeat=True`. Hedging
    works the same way, with `may_hedge` after `hedge_delay_s`.

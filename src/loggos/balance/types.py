@@ -74,7 +74,10 @@ class Policy(ABC):
     def finished(  # noqa: B027
         self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None
     ) -> None:
-        """Record that a request ended `latency_s` after `started`. `ok` is its success, and `report` came with the response."""
+        """Record that a request to the endpoint `name` ended after `latency_s` seconds.
+
+        `ok` is whether it succeeded, and `report` is the load that the server reported in its response, if any.
+        """
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
         """Return the names of the endpoints to ask for a `Report` of their load. It is called once after each `pick`."""

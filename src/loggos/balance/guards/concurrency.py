@@ -69,9 +69,10 @@ class AimdLimit(ConcurrencyLimit):
 class GradientLimit(ConcurrencyLimit):
     """A concurrency limit that follows the ratio of baseline latency to current latency. Pass it as `Pool(limit=...)`.
 
-    After each window the limit is multiplied by that ratio of medians, and its square root is added as headroom. The baseline is
-    measured periodically at low concurrency. That causes a brief dip in throughput, but unlike a moving average it does not drift
-    upward during a long overload.
+    After each time window, the limit is multiplied by the baseline latency divided by the window's median latency, and the square
+    root of the result is added as headroom. The baseline is the median latency without queueing, and is measured periodically at
+    low concurrency. That causes a brief dip in throughput, but unlike a moving average it does not drift upward during a long
+    overload.
 
     - `initial`: the limit after the first baseline measurement.
     - `least` and `most`: the bounds of the limit. The baseline is measured at `least`.

@@ -55,8 +55,8 @@ class Prequal(Policy):
     - `q_rif`: the quantile of requests in flight above which an endpoint is busy. 0 uses only requests in flight, and 1 only
       latency.
     - `age_s`: older probes are discarded. It should be many times the request latency and the interval between picks.
-    - `slack`: the paper's δ, which is 1 there. Probes are reused (1 + slack) times as often as necessary. Fresh probes choose
-      better.
+    - `slack`: each reply is reused (1 + slack) times as often as is necessary to keep the pool filled. The paper calls it δ and
+      uses 1, but fresher replies give better picks.
     - `use_reports`: treat the load reports in responses as probes, for pools that cannot probe.
     """
 

@@ -131,8 +131,9 @@ class Pool:
     ) -> T:
         """Await `send(endpoint)` with retries, deadlines and hedging, and return its result.
 
-        `differences` override fields of the pool's `CallPlan`, for example `idempotent=True`. `judge(result)` returns a
-        `Verdict`, which can mark a result as a failure or ask for a retry. By default every result is a success.
+        The keyword arguments (`differences`) override fields of the pool's `CallPlan`, for example `idempotent=True`.
+        `judge(result)` returns a `Verdict`, which can mark a result as a failure or ask for a retry. By default every result is a
+        success.
 
         Raises the last attempt's exception, or `NoEndpointError`, `BudgetExhaustedError`, `LimitedError`, `DeadlineExceededError`
         or `PoolClosedError`. Raises `ConfigError` if hedging is requested for a call that is not idempotent.
