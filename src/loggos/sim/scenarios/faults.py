@@ -1,7 +1,7 @@
 """The fault injector for whole clusters. It adds faults aimed at the consensus protocol, and keeps all faults recoverable.
 
-Silent damage (a lost or misdirected write) can be told from a write that a crash tore only if later batches follow it in the
-journal (the write-ahead log). A crash directly after it is a double fault, which the guarantees exclude. So a host with fresh
+Silent damage (a lost or misdirected write) can be distinguished from a write that a crash tore only if later batches follow it in
+the journal (the write-ahead log). A crash directly after it is a double fault, which the guarantees exclude. So a host with fresh
 silent damage is not crashed until it has written more. For the same reason, bit rot spares the last batch of a journal.
 
 Many bugs need a fault within a short window, which random times rarely hit. These actions aim at such windows:
