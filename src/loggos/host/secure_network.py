@@ -1,0 +1,224 @@
+"""A `Network` that adds TLS to every TCP connection of another one. Between nodes, both sides present a certificate.
+
+Until security is enforced, each port also accepts plain connections, and a node that does not answer TLS is dialled without it.
+That lets a running cluster be secured node by node. The first byte decides: clients speak first in all our protocols, and no
+valid plain request begins like a TLS handshake.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from loggos.base.interfaces import Network, ProtocolFactory, Server
+from loggos.host.tls import TlsConnection
+from loggos.security.tls_contexts import ContextSet
+
+logger = logging.getLogger(__name__)
+
+_HANDSHAKE_RECORD: Final = 0x16
+_HTTP_METHODS: Final = (b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE", b"OPTI")
+_USE_HTTPS: Final = (
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\nThis port requires TLS: use https://\n"
+)
+_FATAL_ALERT: Final = bytes((0x15, 3, 3, 0, 2, 2, 10))  # unexpected_message; Kafka's clients recognise it and suggest TLS
+
+
+class HandshakeQueue:
+    """Runs one step of a TLS handshake per loop iteration, so that many connecting clients delay no heartbeat (safety rule 35).
+
+    Other nodes go first. After a client's step, clients wait for as long as it took, so they get at most half of the time.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, monotonic: Callable[[], float]) -> None:
+        self._loop = loop
+        self._monotonic = monotonic
+        self._nodes: deque[Callable[[], None]] = deque()
+        self._clients: deque[Callable[[], None]] = deque()
+        self._clients_from_s = 0.0
+        self._next: asyncio.Handle | None = None
+
+    def add(self, step: Callable[[], None], *, is_node: bool) -> None:
+        """Call `step` in a later iteration."""
+        (self._nodes if is_node else self._clients).append(step)
+        if self._next is None or (is_node and len(self._nodes) == 1):
+            self._schedule()
+
+    def _schedule(self) -> None:
+        if self._next is not None:
+            self._next.cancel()
+            self._next = None
+        wait_s = 0.0 if self._nodes else self._clients_from_s - self._monotonic()
+        if self._nodes or self._clients:
+            self._next = self._loop.call_later(wait_s, self._run) if wait_s > 0 else self._loop.call_soon(self._run)
+
+    def _run(self) -> None:
+        self._next = None
+        began_s = self._monotonic()
+        (self._nodes or self._clients).popleft()()
+        ended_s = self._monotonic()
+        self._clients_from_s = ended_s + (ended_s - began_s)
+        self._schedule()
+
+
+class _Accepted(TlsConnection):
+    """An incoming connection. The listener sees it at once, so the listener's limits and deadlines cover the handshake."""
+
+    def __init__(self, network: SecureNetwork, application: asyncio.BaseProtocol, is_node: bool) -> None:
+        super().__init__(application)
+        self._network = network
+        self._is_node = is_node
+        self._has_input = self._is_queued = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.attach()
+
+    def data_received(self, data: bytes) -> None:
+        if not self._has_input:
+            self._has_input = True
+            if data[0] == _HANDSHAKE_RECORD:
+                contexts = self._network.contexts()
+                self.start_tls(contexts.for_nodes if self._is_node else contexts.for_clients, is_server=True)
+            elif self._network.is_enforced():
+                self._log_refusal("it does not use TLS")
+                self.socket.write(_USE_HTTPS if data.startswith(_HTTP_METHODS) else _FATAL_ALERT)
+                self.socket.close()
+                return
+            else:
+                self._network.plain[self] = None
+        super().data_received(data)
+
+    def handshake_needed(self) -> None:
+        if not self._is_queued:
+            self._is_queued = True
+            self._network.handshakes.add(self._take_turn, is_node=self._is_node)
+
+    def _take_turn(self) -> None:
+        self._is_queued = False
+        self.advance_handshake()
+
+    def tls_failed(self, error: ssl.SSLError) -> None:
+        self._log_refusal(describe_tls_error(error))
+
+    def _log_refusal(self, reason: str) -> None:
+        self._network.refusals += 1
+        client = (self.get_extra_info("peername") or ("",))[0]
+        port = (self.get_extra_info("sockname") or ("", 0))[1]
+        logger.warning("connection refused", {"client": client, "port": port, "why": reason})
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._network.plain.pop(self, None)
+        super().connection_lost(error)
+
+
+class _Dialled(TlsConnection):
+    """An outgoing connection to another node. The application sees it only once it is established.
+
+    `established` becomes True then, or False if the other side closed the connection without speaking TLS.
+    """
+
+    def __init__(self, network: SecureNetwork, application: asyncio.BaseProtocol, context: ssl.SSLContext | None) -> None:
+        super().__init__(application)
+        self._network = network
+        self._context = context
+        self.error: ssl.SSLError | None = None
+        self.established: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        if self._context is None:
+            self._network.plain[self] = None
+            self.handshake_done()
+        else:
+            self.start_tls(self._context, is_server=False)
+            self.advance_handshake()
+
+    def handshake_done(self) -> None:
+        if self.established.done():  # the caller has given up
+            self.abort()
+        else:
+            self.established.set_result(True)
+            self.attach()
+
+    def tls_failed(self, error: ssl.SSLError) -> None:
+        self.error = error
+        address = self.get_extra_info("peername") or ("", 0)
+        logger.warning("cannot connect to a node", {"host": address[0], "port": address[1], "why": describe_tls_error(error)})
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._network.plain.pop(self, None)
+        if not self.established.done():
+            self.established.set_result(False)
+        super().connection_lost(error)
+
+
+class SecureNetwork:
+    """Implements `Network`. `plain` holds the open connections without TLS, and `refusals` counts the rejected ones."""
+
+    def __init__(
+        self, network: Network, contexts: Callable[[], ContextSet], is_enforced: Callable[[], bool], handshakes: HandshakeQueue
+    ) -> None:
+        self._network = network
+        self.contexts = contexts
+        self.is_enforced = is_enforced
+        self.handshakes = handshakes
+        self.plain: dict[TlsConnection, None] = {}
+        self.refusals = 0
+
+    def close_plain_connections(self) -> None:
+        """Close every connection that does not use TLS."""
+        for connection in list(self.plain):
+            connection.abort()
+
+    async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> Server:
+        accept = lambda: _Accepted(self, factory(), nodes_only)
+        return await self._network.listen(host, port, accept, nodes_only=nodes_only)
+
+    async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+        application = factory()
+        connection = _Dialled(self, application, self.contexts().to_nodes)
+        if await self._dial(host, port, connection):
+            return connection, application
+        if connection.error is not None:
+            raise ConnectionAbortedError(describe_tls_error(connection.error))
+        if not self.is_enforced():
+            connection = _Dialled(self, application, None)
+            if await self._dial(host, port, connection):
+                return connection, application
+        raise ConnectionResetError("the node closed the connection during the TLS handshake: check its [security] section")
+
+    async def _dial(self, host: str, port: int, connection: _Dialled) -> bool:
+        try:
+            await self._network.connect(host, port, lambda: connection)
+            return await connection.established
+        except asyncio.CancelledError:
+            connection.established.cancel()
+            if hasattr(connection, "socket"):
+                connection.abort()
+            raise
+
+    async def resolve(self, host: str) -> Sequence[str]:
+        return await self._network.resolve(host)
+
+    async def listen_local(self, path: str, factory: ProtocolFactory) -> Server:
+        return await self._network.listen_local(path, factory)
+
+    async def connect_local(self, path: str, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
+        return await self._network.connect_local(path, factory)
+
+
+def describe_tls_error(error: ssl.SSLError) -> str:
+    """Return the cause of a failed TLS connection, and what to do about it."""
+    reason = str(getattr(error, "reason", None) or error)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not from this cluster's CA ({error.verify_message}): compare the secrets directories"
+    if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
+        return "it presented no certificate, and this port is for the cluster's nodes only"
+    if "ALERT_UNKNOWN_CA" in reason or "CERTIFICATE" in reason:
+        return f"it does not accept this node's certificate ({reason.lower()}): give it the cluster's CA, and check the host name"
+    return reason.lower().replace("_", " ")

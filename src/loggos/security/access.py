@@ -1,0 +1,224 @@
+"""Signs clients in and checks their rights, for all listeners of one process.
+
+A connection starts as `access.anonymous`. When the client signs in, the listener gets a `Principal`: a copy of the user's rights
+that is cheap to check and never changes. So the listener registers the connection with `track`, and the connection is closed when
+that copy is outdated (safety rule 37). The client then reconnects and gets the current rights.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol
+
+from loggos.base.errors import ClientError
+from loggos.security.credentials import hash_secret
+from loggos.security.grants import ADMIN_ROLE, ANONYMOUS, NO_RIGHTS, Operation, Principal, ResourceType
+from loggos.security.state_machine import NODE_USER, UsersStateMachine
+
+logger = logging.getLogger(__name__)
+
+NODE_SECRET_PURPOSE: Final = "node user"
+SIGN_IN_DEADLINE_MS: Final = 10_000  # a connection that has not signed in by then is closed, once security is enforced
+FAILURE_DELAY_FIRST_S: Final = 0.1  # doubles with each further failure from the same address
+FAILURE_DELAY_MAX_S: Final = 3.0
+FAILURE_ADDRESSES_MAX: Final = 4_096  # beyond it, the address that failed longest ago is forgotten
+_LOGGED_NAME_CHARS: Final = 256
+_NODE: Final = Principal(NODE_USER, (ADMIN_ROLE,), is_unrestricted=True)
+
+
+class SignInError(ClientError):
+    """A client's credentials are wrong. The message does not reveal whether the user exists."""
+
+
+class Client(NamedTuple):
+    """Where a request comes from: the protocol's name, the client's IP address, and whether the connection uses TLS."""
+
+    protocol: str
+    host: str
+    is_encrypted: bool = False
+
+
+def client_of(protocol: str, transport: asyncio.BaseTransport) -> Client:
+    """Describe the client of a connection. Whether it uses TLS is known only once it has sent data."""
+    host = (transport.get_extra_info("peername") or ("",))[0]
+    return Client(protocol, host, transport.get_extra_info("ssl_object") is not None)
+
+
+class NodeSecrets(Protocol):
+    """The part of a node's secrets directory that access control uses."""
+
+    def keys(self, purpose: str) -> Sequence[bytes]:
+        """Return the keys that all nodes share for a purpose. Sign with the first, and accept all."""
+        ...
+
+    def is_enforced(self) -> bool:
+        """Return whether `set_enforced` was ever called on this node."""
+        ...
+
+    def set_enforced(self) -> None:
+        """Record durably that security is enforced, so that this holds even if the data directory is wiped (safety rule 34)."""
+        ...
+
+
+@dataclass(eq=False, slots=True)
+class TrackedConnection:
+    """An open client connection, and the function that closes it."""
+
+    principal: Principal
+    client: Client
+    close: Callable[[], None]
+
+
+class AccessControl:
+    """The access control of one process.
+
+    Without `secrets` the cluster is not secured: every client is `ANONYMOUS`, and listeners must offer no way to sign in.
+    `read_barrier(done)` calls `done` once `users` is up to date, or after a timeout.
+    """
+
+    def __init__(
+        self,
+        users: UsersStateMachine | None = None,
+        secrets: NodeSecrets | None = None,
+        *,
+        is_enforced: bool = False,
+        read_barrier: Callable[[Callable[[object], None]], None] = lambda done: done(None),
+    ) -> None:
+        self.users = users or UsersStateMachine()
+        self.secrets = secrets
+        self.is_enabled = secrets is not None
+        self.is_enforced = False
+        self.connections: dict[TrackedConnection, None] = {}
+        self.on_enforced: list[Callable[[], None]] = []
+        self.sign_ins = self.failed_sign_ins = self.denials = 0
+        self._read_barrier = read_barrier
+        self._failures: dict[str, int] = {}  # by client address, the oldest first
+        if secrets is not None and (is_enforced or secrets.is_enforced()):
+            self._enforce(secrets)
+
+    @property
+    def anonymous(self) -> Principal:
+        """The identity of a client that has not signed in. It may do everything until security is enforced, then nothing."""
+        return NO_RIGHTS if self.is_enforced else ANONYMOUS
+
+    # --- signing in -------------------------------------------------------------------------------------------------------------
+
+    def verify(self, user: str, secret: bytes, client: Client) -> Principal | None:
+        """Return the user's rights if the secret is right according to this node, or None. Nothing is logged or counted."""
+        digest = hash_secret(secret)
+        if user == NODE_USER and self.secrets is not None:
+            digests = [hash_secret(key.hex().encode()) for key in self.secrets.keys(NODE_SECRET_PURPOSE)]
+            return _NODE if any(hmac.compare_digest(digest, each) for each in digests) else None
+        found = self.users.users.get(user)
+        for credential in found.credentials if found is not None else ():
+            if hmac.compare_digest(digest, credential.sha256):
+                return self.users.principal(user, credential.id, client.host)
+        return None
+
+    async def sign_in(self, user: str, secret: bytes, client: Client) -> Principal:
+        """Check a user's secret, log the result, and return the user's rights. Raises SignInError, after a delay."""
+        return await self.sign_in_with(lambda: self.verify(user, secret, client), user, client)
+
+    async def sign_in_with(self, verify: Callable[[], Principal | None], user: str, client: Client) -> Principal:
+        """Sign a user in with any check, such as a SCRAM proof or a token. Raises SignInError, after a delay.
+
+        A failed check is repeated after this node has caught up, because the user may just have been added on another node.
+        """
+        principal = verify()
+        if principal is None:
+            await self.catch_up()
+            principal = verify()
+        if principal is None:
+            await asyncio.sleep(self._record_failure(user, client))
+            raise SignInError("the user name or the secret is wrong: check the profile, or ask for `loggos user rotate`")
+        self.record_sign_in(principal, client)
+        return principal
+
+    async def catch_up(self) -> None:
+        """Wait until this process has applied every acknowledged change of users and grants, or until that times out."""
+        done = asyncio.Event()
+        self._read_barrier(lambda _: done.set())
+        await done.wait()
+
+    def record_sign_in(self, principal: Principal, client: Client) -> None:
+        """Log and count a sign-in that `verify` has accepted."""
+        self.sign_ins += 1
+        self._failures.pop(client.host, None)
+        logger.info("audit sign-in", {"user": principal.name, "protocol": client.protocol, "client": client.host})
+
+    def _record_failure(self, user: str, client: Client) -> float:
+        """Log and count a failed sign-in, and return the seconds by which to delay its response."""
+        self.failed_sign_ins += 1
+        failures = self._failures[client.host] = self._failures.pop(client.host, 0) + 1
+        if len(self._failures) > FAILURE_ADDRESSES_MAX:
+            del self._failures[next(iter(self._failures))]
+        # An unknown name is not logged, because it may be a secret that was typed into the wrong field.
+        is_known = user in self.users.users or user == NODE_USER
+        reason = {"user": user, "why": "wrong or expired secret"} if is_known else {"why": "unknown user"}
+        logger.warning("audit sign-in failed", {**reason, "protocol": client.protocol, "client": client.host})
+        return min(FAILURE_DELAY_FIRST_S * (1 << min(failures - 1, 16)), FAILURE_DELAY_MAX_S)
+
+    # --- rights -----------------------------------------------------------------------------------------------------------------
+
+    def check(self, principal: Principal, operation: Operation, resource: ResourceType, name: str, client: Client) -> bool:
+        """Return whether the operation is allowed, and log a denial. To filter a listing, use `Principal.allows` instead."""
+        if principal.allows(operation, resource, name):
+            return True
+        self.record_denial(principal, f"{operation.name} {resource.name}".lower(), name, client)
+        return False
+
+    def record_denial(self, principal: Principal, operation: str, name: str, client: Client) -> None:
+        """Log and count an operation on the named resource that was refused for lack of a right."""
+        self.denials += 1
+        what = {"operation": operation, "name": name[:_LOGGED_NAME_CHARS]}
+        logger.warning("audit denied", {"user": principal.name, **what, "protocol": client.protocol, "client": client.host})
+
+    def record_administration(self, principal: Principal, action: str, client: Client, **details: object) -> None:
+        """Log a change that an administrator made. `details` must hold no secret. These lines are never rate-limited."""
+        who = {"user": principal.name, "protocol": client.protocol, "client": client.host}
+        logger.info("audit administration", {"action": action, **details, **who}, extra={"is_unlimited": True})
+
+    # --- open connections -------------------------------------------------------------------------------------------------------
+
+    def track(self, principal: Principal, client: Client, close: Callable[[], None]) -> TrackedConnection:
+        """Call `close` when the principal's rights change or its secret is removed. Call `untrack` when the connection ends.
+
+        Track anonymous connections too: `loggos secure status` lists them, and enforcing security closes them.
+        """
+        connection = TrackedConnection(principal, client, close)
+        self.connections[connection] = None
+        return connection
+
+    def untrack(self, connection: TrackedConnection | None) -> None:
+        """Forget a connection. It is safe to call this twice, or with None."""
+        if connection is not None:
+            self.connections.pop(connection, None)
+
+    def users_changed(self) -> None:
+        """Close the connections whose rights are outdated. Call it after the users state machine has changed or was restored."""
+        if self.secrets is not None and self.users.is_enforced and not self.is_enforced:
+            self._enforce(self.secrets)
+        current: dict[tuple[str, int, str], Principal | None] = {}
+        for connection in list(self.connections):
+            principal = connection.principal
+            key = (principal.name, principal.credential, connection.client.host)
+            if key not in current:
+                current[key] = self._current(*key)
+            if current[key] != principal:
+                self.untrack(connection)
+                connection.close()
+
+    def _current(self, name: str, credential: int, host: str) -> Principal | None:
+        if not name:
+            return self.anonymous
+        return _NODE if name == NODE_USER else self.users.principal(name, credential, host)
+
+    def _enforce(self, secrets: NodeSecrets) -> None:
+        secrets.set_enforced()
+        self.is_enforced = True
+        for callback in self.on_enforced:
+            callback()

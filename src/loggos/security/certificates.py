@@ -1,0 +1,107 @@
+"""Creates the cluster's certificate authority (CA), and issues the nodes' certificates with it.
+
+All keys are ECDSA P-256, which every supported client accepts. The extensions are those that RFC 5280 requires, so the
+certificates also pass OpenSSL's strict checks, which Python enables from 3.13 on. Import this module lazily: `cryptography` would
+slow down the start of every command.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from loggos.security.secrets_directory import Authority
+
+AUTHORITY_VALID_DAYS: Final = 20 * 365
+CERTIFICATE_VALID_DAYS: Final = 90
+BACKDATED_DAYS: Final = 1  # so that a client whose clock is behind accepts a certificate that was just issued
+
+
+def create_authority(cluster: str, now_s: float) -> Authority:
+    """Create a CA for the named cluster. `now_s` is the time in seconds since 1970."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    # The key id makes the name unique, so that a client that trusts two CAs of one cluster picks the right one.
+    label = cluster.encode("ascii", "replace").decode()[:32]
+    name = _name(f"Loggos CA {label} {key_id.digest.hex()[:12]}")
+    certificate = (
+        _builder(name, name, key, now_s, AUTHORITY_VALID_DAYS)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    return Authority(certificate.public_bytes(serialization.Encoding.PEM).decode(), _key_pem(key))
+
+
+def issue_certificate(authority: Authority, node: int, hosts: Iterable[str], now_s: float) -> str:
+    """Return a fresh private key and its certificate as PEM, valid for these host names and IP addresses.
+
+    A node presents it as a server and as a client. Only nodes get certificates, so any certificate of the CA identifies a node.
+    """
+    issuer = x509.load_pem_x509_certificate(authority.certificate.encode())
+    issuer_key = serialization.load_pem_private_key(authority.key.encode(), password=None)
+    assert isinstance(issuer_key, ec.EllipticCurvePrivateKey)
+    key = ec.generate_private_key(ec.SECP256R1())
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    certificate = (
+        _builder(_name(f"Loggos node {node}"), issuer.subject, key, now_s, CERTIFICATE_VALID_DAYS)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_key_usage(signs_certificates=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
+        .add_extension(x509.SubjectAlternativeName([_alternative_name(host) for host in dict.fromkeys(hosts)]), critical=False)
+        .sign(issuer_key, hashes.SHA256())
+    )
+    return _key_pem(key) + certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
+def _builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, now_s: float, valid_days: int
+) -> x509.CertificateBuilder:
+    now = datetime.fromtimestamp(now_s, UTC)
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - timedelta(days=BACKDATED_DAYS))
+        .not_valid_after(now + timedelta(days=valid_days))
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+
+
+def _alternative_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host.partition("%")[0]))
+    except ValueError:
+        return x509.DNSName(host.removesuffix("."))
+
+
+def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=True,
+        key_cert_sign=signs_certificates,
+        crl_sign=signs_certificates,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+
+
+def _key_pem(key: ec.EllipticCurvePrivateKey) -> str:
+    return key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode()

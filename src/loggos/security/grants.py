@@ -1,0 +1,139 @@
+"""Grants, and the decision whether a user may perform an operation on a resource.
+
+Grants have the shape and the numbers of Kafka's ACLs, with two further resource types for znodes and files. As in Kafka's
+StandardAuthorizer, the default is deny, a matching deny overrides every allow, and some operations imply others.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final
+
+from loggos.base.table import Record
+
+ADMIN_ROLE: Final = "admin"  # its members may do everything, whatever their grants say
+WILDCARD: Final = "*"  # as a literal resource name, a user name or a host, it matches all
+CLUSTER_NAME: Final = "kafka-cluster"  # the only resource of the type CLUSTER
+
+
+class ResourceType(IntEnum):
+    """The kinds of resource. The numbers below 100 are those of Kafka's protocol."""
+
+    TOPIC = 2
+    GROUP = 3
+    CLUSTER = 4
+    TRANSACTIONAL_ID = 5
+    DELEGATION_TOKEN = 6
+    USER = 7
+    ZNODE = 100
+    FILE = 101
+
+
+class Operation(IntEnum):
+    """The operations that a grant can allow or deny, with the numbers of Kafka's protocol."""
+
+    ALL = 2
+    READ = 3
+    WRITE = 4
+    CREATE = 5
+    DELETE = 6
+    ALTER = 7
+    DESCRIBE = 8
+    CLUSTER_ACTION = 9
+    DESCRIBE_CONFIGS = 10
+    ALTER_CONFIGS = 11
+    IDEMPOTENT_WRITE = 12
+    CREATE_TOKENS = 13
+    DESCRIBE_TOKENS = 14
+    TWO_PHASE_COMMIT = 15
+
+
+PATH_TYPES: Final = (ResourceType.ZNODE, ResourceType.FILE)
+_IMPLIED_BY: Final = {
+    Operation.DESCRIBE: (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER),
+    Operation.DESCRIBE_CONFIGS: (Operation.ALTER_CONFIGS,),
+}
+
+
+class Grant(Record, frozen=True, order=True):
+    """Allows or denies an operation on the resources with a name or a name prefix.
+
+    `subject` is "user:NAME", "role:NAME" or "user:*". `host` limits the grant to one client address; "" means any. The prefix of
+    a path matches whole components, so "/app" covers "/app" and "/app/x", but not "/apple".
+    """
+
+    subject: str
+    resource: ResourceType
+    name: str
+    operation: Operation
+    is_prefix: bool = False
+    is_deny: bool = False
+    host: str = ""
+
+    def covers(self, resource: ResourceType, name: str) -> bool:
+        """Return whether the grant is about this resource."""
+        if resource is not self.resource:
+            return False
+        if not self.is_prefix:
+            return self.name in (name, WILDCARD)
+        if resource in PATH_TYPES:
+            return name == self.name or name.startswith(self.name.removesuffix("/") + "/")
+        return name.startswith(self.name)
+
+    def applies_to(self, operation: Operation) -> bool:
+        """Return whether the grant is about this operation. Only an allowing grant extends to implied operations."""
+        if self.operation in (operation, Operation.ALL):
+            return True
+        return not self.is_deny and self.operation in _IMPLIED_BY.get(operation, ())
+
+
+def user_subject(name: str) -> str:
+    """Return the subject under which a user's own grants are stored."""
+    return f"user:{name}"
+
+
+def role_subject(name: str) -> str:
+    """Return the subject under which a role's grants are stored."""
+    return f"role:{name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    """A client's identity, with its rights at the time that it signed in.
+
+    `grants` are those of the user and its roles that apply at the client's address. `credential` is the id of the secret that
+    the client used. `is_unrestricted` means that no grant is needed, as for an administrator.
+    """
+
+    name: str
+    roles: tuple[str, ...] = ()
+    grants: tuple[Grant, ...] = ()
+    credential: int = 0
+    is_unrestricted: bool = False
+
+    @property
+    def is_admin(self) -> bool:
+        """Whether the user has the role `admin`."""
+        return ADMIN_ROLE in self.roles
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether the client has not signed in."""
+        return not self.name
+
+    def allows(self, operation: Operation, resource: ResourceType, name: str) -> bool:
+        """Return whether some grant allows the operation on the named resource, and none denies it."""
+        if self.is_unrestricted:
+            return True
+        is_allowed = False
+        for grant in self.grants:
+            if grant.covers(resource, name) and grant.applies_to(operation):
+                if grant.is_deny:
+                    return False
+                is_allowed = True
+        return is_allowed
+
+
+ANONYMOUS: Final = Principal("", is_unrestricted=True)  # a client that has not signed in, while security is not enforced
+NO_RIGHTS: Final = Principal("")  # a client that has not signed in, once security is enforced

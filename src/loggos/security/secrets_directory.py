@@ -1,0 +1,120 @@
+"""A node's secrets directory. It is kept apart from the data, so that a node whose data was wiped can still prove who it is.
+
+    authorities.json   the certificates and private keys of the cluster's CAs; the first one signs, and all are trusted
+    ca.pem             their certificates alone, for clients
+    enforced           exists once security is enforced
+
+Every node has the CA's key and issues its own certificate, which needs no quorum. Both processes of a node read the directory,
+and notice when `authorities.json` is replaced.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import ssl
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from loggos.base.errors import ConfigError
+from loggos.security.private_files import write_private
+
+AUTHORITIES: Final = "authorities.json"
+CA_BUNDLE: Final = "ca.pem"
+ENFORCED: Final = "enforced"
+_HINT: Final = "copy the secrets directory from another node of the cluster"
+
+
+class Authority(msgspec.Struct, frozen=True):
+    """A certificate authority (CA): its certificate and its private key, as PEM."""
+
+    certificate: str
+    key: str
+
+    def __repr__(self) -> str:
+        return f"Authority({self.fingerprint})"
+
+    @property
+    def fingerprint(self) -> str:
+        """The SHA-256 of the certificate, in hexadecimal."""
+        return fingerprint(self.certificate)
+
+
+def fingerprint(certificate: str) -> str:
+    """Return the SHA-256 of a PEM certificate in hexadecimal, as OpenSSL computes it. Raises ValueError if it is not PEM."""
+    return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).hexdigest()
+
+
+class SecretsDirectory:
+    """Reads and writes a node's secrets directory. Its methods raise ConfigError if the directory is not usable."""
+
+    def __init__(self, path: Path | str) -> None:
+        self.path = Path(path)
+        self._authorities: tuple[Authority, ...] = ()
+        self._version: tuple[int, int] | None = None  # the inode and modification time of the file when it was read
+
+    def exists(self) -> bool:
+        """Return whether the directory holds a CA."""
+        return (self.path / AUTHORITIES).exists()
+
+    def create(self, cluster: str, now_s: float) -> None:
+        """Create the directory with a fresh CA for the named cluster. `now_s` is the time in seconds since 1970."""
+        from loggos.security.certificates import create_authority
+
+        if self.exists():
+            raise ConfigError(f"{self.path} already holds a cluster's secrets: use them, or name another directory")
+        self.write_authorities([create_authority(cluster, now_s)])
+
+    def authorities(self) -> tuple[Authority, ...]:
+        """Return the trusted CAs, the signing one first. If the file becomes unreadable, the last ones read stay in use."""
+        file = self.path / AUTHORITIES
+        try:
+            status = file.stat()
+            if (status.st_ino, status.st_mtime_ns) != self._version:
+                found = msgspec.json.decode(file.read_bytes(), type=tuple[Authority, ...])
+                if not [authority.fingerprint for authority in found]:
+                    raise ValueError("it lists no CA")
+                self._authorities = found
+                self._version = (status.st_ino, status.st_mtime_ns)
+        except OSError as error:
+            if not self._authorities:
+                raise ConfigError(f"cannot read {file}: {error.strerror}: check its owner, or {_HINT}") from None
+        except (msgspec.MsgspecError, ValueError):
+            if not self._authorities:
+                raise ConfigError(f"{file} is damaged: {_HINT}") from None
+        return self._authorities
+
+    def write_authorities(self, authorities: Sequence[Authority]) -> None:
+        """Replace the trusted CAs. The first one signs certificates from then on."""
+        self.write(AUTHORITIES, msgspec.json.encode(authorities))
+        self.write(CA_BUNDLE, self.ca_bundle().encode())
+
+    def ca_bundle(self) -> str:
+        """Return the certificates of the trusted CAs as PEM."""
+        return "".join(authority.certificate for authority in self.authorities())
+
+    def keys(self, purpose: str) -> list[bytes]:
+        """Return one key per trusted CA for a purpose, such as signing tokens. All nodes derive the same keys.
+
+        They are derived from the CAs' private keys, so rotating the CA also replaces every key that a removed node knows.
+        """
+        return [hmac.digest(authority.key.encode(), purpose.encode(), "sha256") for authority in self.authorities()]
+
+    def is_enforced(self) -> bool:
+        """Return whether this node has ever enforced security."""
+        return (self.path / ENFORCED).exists()
+
+    def set_enforced(self) -> None:
+        """Record durably that this node enforces security."""
+        if not self.is_enforced():
+            self.write(ENFORCED, b"This node requires TLS and a user on every connection.\n")
+
+    def write(self, name: str, data: bytes) -> None:
+        """Replace a file of the directory atomically, readable only by its owner."""
+        try:
+            write_private(self.path / name, data)
+        except OSError as error:
+            raise ConfigError(f"cannot write {self.path / name}: {error.strerror}: check the directory's owner") from None

@@ -1,0 +1,278 @@
+"""The state machine of users, their credentials and roles, the grants, and the switch that enforces security.
+
+Commands carry only verifiers, so no secret reaches the log (safety rule 38). A role exists by being named.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
+from loggos.base.table import Record, Table
+from loggos.security.credentials import Credential, ScramVerifier
+from loggos.security.grants import ADMIN_ROLE, PATH_TYPES, WILDCARD, Grant, Principal, role_subject, user_subject
+
+USERS: Final = 5  # the state machine's id
+NODE_USER: Final = "loggos-node"  # a built-in administrator, whose secret is derived from a node's secrets directory
+USERS_MAX: Final = 10_000
+ROLES_PER_USER_MAX: Final = 64
+CREDENTIALS_PER_USER_MAX: Final = 8
+GRANTS_MAX: Final = 100_000
+GRANTS_PER_SUBJECT_MAX: Final = 2_000  # a check reads all grants of the user
+GRANTS_PER_COMMAND_MAX: Final = 1_000
+RESOURCE_NAME_CHARS_MAX: Final = 1_024
+# No colon, because digest and Basic authentication split at it, and no comma or "=", which SCRAM would have to escape.
+_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
+_ENFORCED: Final = "enforced"
+
+
+class User(Record, frozen=True):
+    """A user. It has several credentials while its secret is being rotated."""
+
+    name: str
+    roles: tuple[str, ...] = ()
+    credentials: tuple[Credential, ...] = ()
+
+
+class Switch(Record, frozen=True):
+    """A cluster-wide security setting that is on."""
+
+    name: str
+
+
+class AddUser(Command, frozen=True, tag=1):
+    """Adds a user with one credential."""
+
+    name: str
+    roles: tuple[str, ...]
+    credential: Credential
+
+
+class RemoveUser(Command, frozen=True, tag=2):
+    """Removes a user and its own grants, so that a later user of that name does not inherit them."""
+
+    name: str
+
+
+class RotateSecret(Command, frozen=True, tag=3):
+    """Gives a user another credential. Without `keep_old`, it replaces all others."""
+
+    name: str
+    credential: Credential
+    keep_old: bool
+
+
+class RetireSecrets(Command, frozen=True, tag=4):
+    """Removes all credentials of a user except the latest."""
+
+    name: str
+
+
+class SetRoles(Command, frozen=True, tag=5):
+    """Replaces a user's roles."""
+
+    name: str
+    roles: tuple[str, ...]
+
+
+class ChangeGrants(Command, frozen=True, tag=6):
+    """Removes and adds grants, and returns how many that changed."""
+
+    add: tuple[Grant, ...] = ()
+    remove: tuple[Grant, ...] = ()
+
+
+class AlterScram(Command, frozen=True, tag=7):
+    """Sets and deletes a user's verifiers by SASL mechanism, for Kafka's AlterUserScramCredentials. It creates a missing user."""
+
+    name: str
+    upsert: tuple[ScramVerifier, ...] = ()
+    delete: tuple[str, ...] = ()
+
+
+class Enforce(Command, frozen=True, tag=8):
+    """Makes all nodes require TLS and a user, permanently."""
+
+
+class UsersStateMachine(TableStateMachine):
+    """The users by name, the grants, and whether security is enforced."""
+
+    ID = USERS
+    LEVEL = 5
+
+    def __init__(self) -> None:
+        self.users: Table[str, User] = Table(User, lambda user: user.name)
+        self.grants: Table[Grant, Grant] = Table(Grant, lambda grant: grant)
+        self.switches: Table[str, Switch] = Table(Switch, lambda switch: switch.name)
+        self._by_subject = self.grants.group(lambda grant: grant.subject)
+        self._by_admin = self.users.group(lambda user: ADMIN_ROLE in user.roles)
+        super().__init__(
+            (self.users, self.grants, self.switches),
+            {
+                AddUser: self._add_user,
+                RemoveUser: self._remove_user,
+                RotateSecret: self._rotate_secret,
+                RetireSecrets: self._retire_secrets,
+                SetRoles: self._set_roles,
+                ChangeGrants: self._change_grants,
+                AlterScram: self._alter_scram,
+                Enforce: self._enforce,
+            },
+        )
+
+    @property
+    def is_enforced(self) -> bool:
+        """Whether `loggos secure enforce` was run."""
+        return _ENFORCED in self.switches
+
+    def principal(self, name: str, credential: int, host: str) -> Principal | None:
+        """Return the current rights of a user who connects from `host`, or None if the user or that credential is gone."""
+        user = self.users.get(name)
+        if user is None or not any(each.id == credential for each in user.credentials):
+            return None
+        if ADMIN_ROLE in user.roles:
+            return Principal(name, user.roles, (), credential, is_unrestricted=True)
+        subjects = (user_subject(name), user_subject(WILDCARD), *map(role_subject, user.roles))
+        grants = tuple(grant for subject in subjects for grant in self._by_subject.of(subject) if grant.host in ("", host))
+        return Principal(name, user.roles, grants, credential)
+
+    def _add_user(self, command: AddUser, index: Index, stamps: Stamps) -> int:
+        if command.name in self.users:
+            raise CommandRejectedError(f"user {command.name} already exists: `loggos user rotate` gives it another secret")
+        self._check_may_add(command.name)
+        self.users.put(User(command.name, _checked_roles(command.roles), (_dated(command.credential, index, stamps),)))
+        return 0
+
+    def _remove_user(self, command: RemoveUser, index: Index, stamps: Stamps) -> int:
+        self._check_not_last_admin(self._require(command.name))
+        self.users.drop(command.name)
+        for grant in self._by_subject.of(user_subject(command.name)):
+            self.grants.drop(grant)
+        return 0
+
+    def _rotate_secret(self, command: RotateSecret, index: Index, stamps: Stamps) -> int:
+        user = self._require(command.name)
+        kept = user.credentials if command.keep_old else ()
+        self._put_credentials(user, (*kept, _dated(command.credential, index, stamps)))
+        return 0
+
+    def _retire_secrets(self, command: RetireSecrets, index: Index, stamps: Stamps) -> int:
+        user = self._require(command.name)
+        self._put_credentials(user, user.credentials[-1:])
+        return len(user.credentials[:-1])
+
+    def _set_roles(self, command: SetRoles, index: Index, stamps: Stamps) -> int:
+        user = self._require(command.name)
+        roles = _checked_roles(command.roles)
+        if ADMIN_ROLE not in roles:
+            self._check_not_last_admin(user)
+        self.users.put(replace(user, roles=roles))
+        return 0
+
+    def _change_grants(self, command: ChangeGrants, index: Index, stamps: Stamps) -> int:
+        if len(command.add) + len(command.remove) > GRANTS_PER_COMMAND_MAX:
+            raise CommandRejectedError(f"at most {GRANTS_PER_COMMAND_MAX} grants can change at once")
+        for grant in command.add:
+            check_grant(grant)
+        removed = [grant for grant in dict.fromkeys(command.remove) if grant in self.grants and grant not in command.add]
+        added = [grant for grant in dict.fromkeys(command.add) if grant not in self.grants]
+        if len(self.grants) + len(added) > GRANTS_MAX:
+            raise CommandRejectedError(f"the cluster has the maximum of {GRANTS_MAX} grants: use prefixes and roles")
+        counts: dict[str, int] = {}
+        for grant in added:
+            counts[grant.subject] = counts.get(grant.subject, self._by_subject.count(grant.subject)) + 1
+            if counts[grant.subject] > GRANTS_PER_SUBJECT_MAX:
+                raise CommandRejectedError(f"{grant.subject} has the maximum of {GRANTS_PER_SUBJECT_MAX} grants: use prefixes")
+        for grant in removed:
+            self.grants.drop(grant)
+        for grant in added:
+            self.grants.put(grant)
+        return len(removed) + len(added)
+
+    def _alter_scram(self, command: AlterScram, index: Index, stamps: Stamps) -> int:
+        user = self.users.get(command.name)
+        if user is None:
+            self._check_may_add(command.name)
+            user = User(command.name)
+        present = {verifier.mechanism for credential in user.credentials for verifier in credential.scram}
+        if not present.issuperset(command.delete):
+            raise CommandRejectedError(f"user {command.name} has no such SCRAM credential")
+        changed = {*command.delete, *(verifier.mechanism for verifier in command.upsert)}
+        credentials = []
+        for credential in user.credentials:
+            kept = tuple(verifier for verifier in credential.scram if verifier.mechanism not in changed)
+            if kept == credential.scram:
+                credentials.append(credential)
+            elif kept:
+                # The same secret must stop working with PLAIN too, or a changed password would leave the old one valid.
+                credentials.append(replace(credential, sha256=b"", scram=kept))
+        if command.upsert:
+            credentials.append(_dated(Credential(scram=command.upsert), index, stamps))
+        self._put_credentials(user, tuple(credentials))
+        return 0
+
+    def _enforce(self, command: Enforce, index: Index, stamps: Stamps) -> int:
+        self.switches.put(Switch(_ENFORCED))
+        return 0
+
+    def _put_credentials(self, user: User, credentials: tuple[Credential, ...]) -> None:
+        if len(credentials) > CREDENTIALS_PER_USER_MAX:
+            limit = f"user {user.name} has the maximum of {CREDENTIALS_PER_USER_MAX} secrets"
+            raise CommandRejectedError(f"{limit}: remove the old ones with `loggos user rotate {user.name} --finish`")
+        self.users.put(replace(user, credentials=credentials))
+
+    def _require(self, name: str) -> User:
+        user = self.users.get(name)
+        if user is None:
+            raise CommandRejectedError(f"user {name} does not exist. List what exists with `loggos user ls`")
+        return user
+
+    def _check_may_add(self, name: str) -> None:
+        _check_name(name, "user")
+        if name == NODE_USER:
+            raise CommandRejectedError(f"the name {NODE_USER} is reserved for the nodes: choose another")
+        if len(self.users) >= USERS_MAX:
+            raise CommandRejectedError(f"the cluster has the maximum of {USERS_MAX} users: remove one first")
+
+    def _check_not_last_admin(self, user: User) -> None:
+        if ADMIN_ROLE in user.roles and self._by_admin.count(True) == 1:
+            raise CommandRejectedError(f"{user.name} is the only user with the role {ADMIN_ROLE}: add another one first")
+
+
+def check_grant(grant: Grant) -> None:
+    """Raise CommandRejectedError if the grant's subject or resource name is not valid."""
+    kind, _, subject = grant.subject.partition(":")
+    if kind not in ("user", "role"):
+        raise CommandRejectedError(f"the subject {grant.subject[:80]!r} is neither user:NAME nor role:NAME")
+    if grant.subject != user_subject(WILDCARD):
+        _check_name(subject, kind)
+    if not 0 < len(grant.name) <= RESOURCE_NAME_CHARS_MAX or len(grant.host) > RESOURCE_NAME_CHARS_MAX:
+        raise CommandRejectedError(f"a grant needs a resource name of 1 to {RESOURCE_NAME_CHARS_MAX} characters")
+    if grant.resource in PATH_TYPES and not _is_normal_path(grant.name):
+        raise CommandRejectedError(f"{grant.name!r} is not an absolute path without empty or dotted parts: write it like /app/x")
+
+
+def _is_normal_path(path: str) -> bool:
+    first, *parts = path.split("/")
+    return path == "/" or (not first and all(part not in ("", ".", "..") for part in parts))
+
+
+def _check_name(name: str, kind: str) -> None:
+    if not _NAME.fullmatch(name):
+        raise CommandRejectedError(f"{name[:80]!r} is not a valid {kind} name: use up to 64 letters, digits and _ . @ -")
+
+
+def _checked_roles(roles: tuple[str, ...]) -> tuple[str, ...]:
+    if len(roles) > ROLES_PER_USER_MAX:
+        raise CommandRejectedError(f"a user can have at most {ROLES_PER_USER_MAX} roles")
+    for role in roles:
+        _check_name(role, "role")
+    return tuple(sorted(set(roles)))
+
+
+def _dated(credential: Credential, index: Index, stamps: Stamps) -> Credential:
+    return replace(credential, id=int(index), created_ms=stamps.wall_ms)
