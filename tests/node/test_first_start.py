@@ -46,7 +46,7 @@ class SteppedNetwork:
         self._network, self._on_step = network, on_step
         self.resolve = network.resolve
 
-    async def listen(self, host: str, port: int, factory: ProtocolFactory) -> Any:
+    async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> Any:
         return await self._network.listen(host, port, lambda: Stepped(factory(), self._on_step))
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> Any:

@@ -11,12 +11,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from loggos import __version__
+from loggos.app.access import secure_process
 from loggos.app.connection_limits import ConnectionLimits
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
 from loggos.app.services.base import DataService, NodeService, ServiceContext
 from loggos.app.services.coordination import CoordinationNodeService
 from loggos.app.services.members import MembersNodeService
 from loggos.app.services.registry import SERVICES
+from loggos.app.services.security import SecurityNodeService
 from loggos.base.interfaces import Environment
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.state_machine import CoordinationStateMachine
@@ -26,6 +28,7 @@ from loggos.node.interfaces import Logger
 from loggos.node.member import ClusterMember, MemberComponents
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.replica import Replica
+from loggos.security.state_machine import UsersStateMachine
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +61,7 @@ class Node:
         self.config = config
         self.env = env
         self.log = log
+        self.access = secure_process(config, env, UsersStateMachine(), self._read_barrier)
         machines = lambda: [service.machine for service in self.services if service.machine is not None]
         self.member = components.member_type(config, env, machines, log, fatal, components.member, limits.peer_handshakes)
         self.members = MembersStateMachine()
@@ -70,12 +74,14 @@ class Node:
             self.members,
             self.member.client_addresses,
             self.member.mesh.is_process_down,
+            self.access,
             lambda: self.crash_loop,
         )
         self.coordination = CoordinationNodeService(context, components.machine(), components.service, components.listener)
         data_services = [kind(context) for kind in components.services]
         members = MembersNodeService(context)
-        self.services: list[NodeService] = [self.coordination, members, *data_services]
+        self.security = SecurityNodeService(context)
+        self.services: list[NodeService] = [self.coordination, members, *data_services, self.security]
         served = [service for service in data_services if service.NAME in config.services]
         if served:
             # Imported late, so that a node without a data process starts faster.
@@ -91,6 +97,13 @@ class Node:
         await self.member.start(self._attach)
         for service in self.services:
             await service.open()
+
+    def _read_barrier(self, done: Callable[[object], None]) -> None:
+        replica = self.member.replica
+        if replica is None or not replica.leader:
+            done(None)
+        else:
+            replica.read_barrier(done)
 
     def _attach(self, replica: Replica) -> None:
         for service in self.services:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.app.access import DATA_ACCESS_METRICS, UsersListener, secure_process
 from loggos.app.connection_limits import data_process_limits
 from loggos.app.lock_binding import COORDINATION, FOLLOWED, LockBinder
 from loggos.app.services.base import DataService, DataServiceContext
@@ -29,6 +30,8 @@ from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MEMBERS, Address, Location, MembersStateMachine
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
+from loggos.security.access import AccessControl
+from loggos.security.state_machine import USERS, UsersStateMachine
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +79,9 @@ class DataProcess:
         services = [_service(name) for name in self._arguments.services]
         members = MembersStateMachine()
         machines = [service.MACHINE() for service in services]
-        log = self._make_log([members, *machines])
+        users = UsersStateMachine()
+        # Without security the users are not followed, so that the process also runs at a feature level that has none.
+        log = self._make_log([members, *machines, *([users] if config.security.is_enabled else [])])
         directory = await directory_id(self._env)
         location = None if config.place == Location() else config.place
         registration = RegistrationManager(
@@ -88,6 +93,7 @@ class DataProcess:
         addresses: list[Address] = []
         shutdown = AsyncExitStack()
         metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
+        access = self._secure(log, users, metrics)
         for service, machine in zip(services, machines, strict=True):
             section = msgspec.convert(config.services[service.NAME], service.SECTION)
             context = DataServiceContext(
@@ -102,6 +108,7 @@ class DataProcess:
                 metrics=metrics[service.NAME],
                 shutdown=shutdown,
                 connections_max=limits[service.NAME],
+                access=access,
             )
             addresses += await service.serve(context)
         registration.serve(tuple(addresses))
@@ -114,6 +121,16 @@ class DataProcess:
             raise
         finally:
             registration.stop()
+
+    def _secure(self, log: RemoteLog, users: UsersStateMachine, metrics: dict[str, MetricSet]) -> AccessControl:
+        """Return the process's access control, and add its metrics if the node is secured."""
+        access = secure_process(self._arguments.config, self._env, users, log.read_barrier)
+        if access.is_enabled:
+            log.subscribe(USERS, UsersListener(access))
+            access.users_changed()
+            metrics["security"] = MetricSet()
+            metrics["security"].add(DATA_ACCESS_METRICS, lambda: access)
+        return access
 
     async def _report_metrics(self, log: Log, registration: RegistrationManager, metrics: Sequence[MetricSet]) -> None:
         """Periodically send the services' metrics to the node's main process, which exports them."""

@@ -26,6 +26,7 @@ from loggos.node.registrations.supervisor import ProcessSupervisor
 from loggos.node.remote.codec import OutcomeCodec
 from loggos.node.remote.server import LogServer
 from loggos.node.replica import Replica
+from loggos.security.state_machine import USERS
 
 SOCKET: Final = "log.sock"
 
@@ -67,7 +68,7 @@ class DataProcessService(NodeService):
         `MembersNodeService` must be attached first, because the supervisor uses its failure detector.
         """
         context = self._context
-        codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), COORDINATION: CODEC}
+        codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), USERS: TableOutcomeCodec(), COORDINATION: CODEC}
         codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
         self._server = LogServer(context.env, replica, codecs, codecs, cluster=context.config.cluster, log=context.log)
         self._supervisor = ProcessSupervisor(

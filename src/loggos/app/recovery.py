@@ -41,6 +41,7 @@ from loggos.node.disaster_recovery import (
 )
 from loggos.node.registrations.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine
 from loggos.node.registry import StateMachineRegistry
+from loggos.security.state_machine import UsersStateMachine
 from loggos.storage import identity as identities
 from loggos.storage.identity import Identity
 from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
@@ -157,7 +158,7 @@ async def _build_recovered(
     machine = components.machine()
     others = [service.MACHINE() for service in components.services]
     members = MembersStateMachine()
-    registry = StateMachineRegistry([machine, members, *others], lambda origin, epoch: False)
+    registry = StateMachineRegistry([machine, members, *others, UsersStateMachine()], lambda origin, epoch: False)
     damages = await read_state(env.disk, registry)
     for name in await identities.quarantine_directories(env.disk):
         if not registry.slot:  # the node may have quarantined its damaged files and started empty

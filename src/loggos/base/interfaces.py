@@ -142,10 +142,10 @@ class Server(Protocol):
 class Network(Protocol):
     """TCP connections, and local sockets between processes of one user on one host. A local socket's address is a path."""
 
-    async def listen(self, host: str, port: int, factory: ProtocolFactory) -> Server:
+    async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> Server:
         """Listen on a TCP port, with a protocol from `factory` per connection. Port 0 picks a free port.
 
-        Raises OSError if the port is in use.
+        With `nodes_only`, a secured node admits only other nodes of its cluster. Raises OSError if the port is in use.
         """
         ...
 

@@ -119,7 +119,8 @@ class EventHandler(logging.Handler):
         bucket = self._buckets.get(kind)
         if bucket is None:
             bucket = self._buckets[kind] = _TokenBucket(now_s)
-        if not bucket.take(now_s) and record.levelno < logging.CRITICAL:
+        is_unlimited = record.levelno >= logging.CRITICAL or getattr(record, "is_unlimited", False)
+        if not bucket.take(now_s) and not is_unlimited:
             return
         fields: dict[str, Any] = {}
         if isinstance(record.args, Mapping):

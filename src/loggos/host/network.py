@@ -44,7 +44,7 @@ class HostNetwork:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
 
-    async def listen(self, host: str, port: int, factory: ProtocolFactory) -> HostServer:
+    async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> HostServer:
         """Listen on a TCP port, or on a free one if `port` is 0. Raises OSError if the port is in use."""
 
         def accepted() -> asyncio.BaseProtocol:

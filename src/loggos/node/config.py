@@ -18,8 +18,7 @@ only one side, or "0.0.0.0" for an IPv6 address.
 Streams and files each have a section of their own. [place] may give the node's rack, zone and region, so that they spread
 replicas over failure domains.
 
-Public addresses require insecure = true, because there is no TLS or authentication. An unknown key is an error that suggests the
-closest known key.
+Public addresses require a [security] section, or insecure = true. An unknown key is an error that suggests the closest known key.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -72,6 +71,25 @@ class CoordinationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     intervals."""
 
 
+class SecurityConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The [security] section of the configuration."""
+
+    mode: Literal["off", "mixed", "enforced"] = "off"
+    """The mode "enforced" requires TLS and a user on every connection. "mixed" also admits plain and anonymous clients, until
+    `loggos secure enforce`."""
+    secrets: str = ""
+    """The directory with the cluster's CA. Keep it outside the data directory."""
+    names: tuple[str, ...] = ()
+    """Further host names and addresses for the node's certificate, such as that of a load balancer."""
+    anonymous_admin: bool = False
+    """While the mode is "off", let everyone who can reach the console use the admin API, for example to make backups."""
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether the node speaks TLS and signs users in."""
+        return self.mode != "off"
+
+
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The configuration of one node."""
 
@@ -97,6 +115,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     http_names: tuple[str, ...] = ()
     """Further host names under which the HTTP ports may be reached; `["*"]` allows all. Others are rejected, to prevent DNS
     rebinding."""
+    security: SecurityConfig = SecurityConfig()
 
     @property
     def node(self) -> NodeId:
@@ -200,7 +219,8 @@ def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sect
     known = [name for name in NodeConfig.__struct_fields__ if name != "services" and (sections or name != "place")]
     data = with_current_keys(data, NodeConfig, where)
     check_known_keys(data, [*known, *sections], where)
-    tables: Sections = {"ports": Ports, "coordination": CoordinationConfig, "place": Location, **sections}
+    tables: Sections = {"ports": Ports, "coordination": CoordinationConfig, "place": Location, "security": SecurityConfig}
+    tables = {**tables, **sections}
     services = {}
     for name, kind in tables.items():
         if name not in data:
@@ -239,6 +259,7 @@ def check(config: NodeConfig, where: str = "configuration") -> None:
     _check_numbers(config, where)
     if config.coordination.superuser_digest and not _DIGEST.fullmatch(config.coordination.superuser_digest):
         raise ConfigError(f'{where}: coordination.superuser_digest is not "super:" and the base64 of SHA-1("super:PASSWORD")')
+    _check_security(config, where)
     check_not_public(config, where)
     _check_host(config, where)
 
@@ -290,14 +311,27 @@ def _check_numbers(config: NodeConfig, where: str) -> None:
         raise ConfigError(f"{where}: coordination.connections_per_address_max is below 0: write 0 for no limit of its own")
 
 
+def _check_security(config: NodeConfig, where: str) -> None:
+    security = config.security
+    if security.is_enabled and not security.secrets:
+        raise ConfigError(f"{where}: security.secrets is missing: name the directory that `loggos secure init` has created")
+    if security.secrets and not security.is_enabled:
+        raise ConfigError(f'{where}: security.secrets is set, but the mode is "off": set security.mode to "enforced" or "mixed"')
+    for name in security.names:
+        if not is_host(name):
+            raise ConfigError(f"{where}: security.names has {name!r}: write a host name or an address, without a port")
+
+
 def check_not_public(config: NodeConfig, where: str) -> None:
-    """Raise ConfigError if an address is not loopback and `insecure` is not set, because there is no TLS."""
+    """Raise ConfigError if an address is not loopback and the node is neither secured nor declared `insecure`."""
+    if config.security.mode == "enforced":
+        return
     hosts = [config.host, *(address[0] for address in config.peer_addresses().values())]
     for host in hosts:
         if not config.insecure and not is_loopback(host):
             raise ConfigError(
                 f"{where}: {host} is a public address and this node has neither TLS nor authentication: "
-                "use 127.0.0.1, or set insecure = true (--insecure) on a network that you trust"
+                "use 127.0.0.1, secure the cluster, or set insecure = true (--insecure) on a network that you trust"
             )
 
 

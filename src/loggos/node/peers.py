@@ -347,7 +347,7 @@ class PeerMesh:
 
     async def start(self, host: str, port: int) -> None:
         """Listen for peers and start dialling them. Raises OSError if the port is in use."""
-        self._server = await self.env.network.listen(host, port, lambda: _Inbound(self))
+        self._server = await self.env.network.listen(host, port, lambda: _Inbound(self), nodes_only=True)
         for link in self.links.values():
             self.env.spawner.spawn(link.keep_dialling(), f"dial-{link.node}")
 

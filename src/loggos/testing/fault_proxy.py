@@ -136,7 +136,7 @@ class PartitionableNetwork(HostNetwork):
     def _through_proxy(self, factory: ProtocolFactory) -> ProtocolFactory:
         return lambda: FaultProxy(self._switch, cast("asyncio.Protocol | asyncio.BufferedProtocol", factory()))
 
-    async def listen(self, host: str, port: int, factory: ProtocolFactory) -> HostServer:
+    async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> HostServer:
         return await super().listen(host, port, self._through_proxy(factory) if port == self._peer_port else factory)
 
     async def connect(self, host: str, port: int, factory: ProtocolFactory) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:

@@ -29,6 +29,7 @@ from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import Address, MembersStateMachine
 from loggos.node.registry import StateMachine
 from loggos.node.replica import Replica
+from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster
     from loggos.app.lock_binding import LockBinder
@@ -42,6 +43,7 @@ class ServiceContext:
     - `members`: the table of the cluster's registered broker and block store processes.
     - `client_addresses`: returns each node's ZooKeeper address, as far as it is known.
     - `is_process_down`: returns whether a node's main process has exited, as far as this node can detect.
+    - `access`: signs clients in and checks their rights.
     - `crash_loop`: returns why the node's child process for streams and files keeps exiting, or "" if it does not.
     """
 
@@ -53,6 +55,7 @@ class ServiceContext:
     members: MembersStateMachine
     client_addresses: Callable[[], dict[NodeId, str]]
     is_process_down: Callable[[NodeId], bool]
+    access: AccessControl
     crash_loop: Callable[[], str] = str
 
 
@@ -98,6 +101,7 @@ class DataServiceContext:
 
     - `section`: its section of the configuration.
     - `machine`: the process's copy of its state machine, which `log` keeps up to date.
+    - `access`: signs clients in and checks their rights.
     - `locks`: binds its work to coordination locks.
     - `metrics`: its metrics, which the node's console exports.
     - `shutdown`: callbacks that run in reverse order when the node stops, but not when the process is killed. By then the
@@ -115,6 +119,7 @@ class DataServiceContext:
     metrics: MetricSet
     shutdown: AsyncExitStack
     connections_max: int
+    access: AccessControl
 
     async def propose(self, command: Command, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
         """Propose a command to the service's state machine, and return its outcome, or None if the outcome is unknown.

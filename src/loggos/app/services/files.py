@@ -96,7 +96,7 @@ class FilesNodeService(DataService):
         host = context.config.host
         network = context.env.network
         web = await network.listen(host, context.section.port, listener.connection)
-        blocks = await network.listen(host, context.section.block_port, files.peers.accept)
+        blocks = await network.listen(host, context.section.block_port, files.peers.accept, nodes_only=True)
         maintenance = (
             reconciler.join(),
             reconciler.run(),

@@ -174,6 +174,6 @@ class StreamsNodeService(DataService):
         host = context.config.host
         network = context.env.network
         kafka = await network.listen(host, context.section.port, listener.connection)
-        replicas = await network.listen(host, context.section.replica_port, broker.accept_leader)
+        replicas = await network.listen(host, context.section.replica_port, broker.accept_leader, nodes_only=True)
         advertised = (Address(ADVERTISED, context.section.advertised_at(kafka.port)),) if context.section.advertised else ()
         return context.address(PROTOCOL, kafka.port), context.address(REPLICAS, replicas.port), *advertised

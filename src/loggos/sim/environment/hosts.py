@@ -83,7 +83,7 @@ class _IncarnationNetwork:
         self._network = network
         self._incarnation = incarnation
 
-    async def listen(self, host: str, port: int, factory: ProtocolFactory) -> SimServer:
+    async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> SimServer:
         if self._incarnation.dead:
             await self._network.loop.create_future()  # a dead incarnation blocks forever
         return self._network.listen(self._incarnation, host, port, factory)

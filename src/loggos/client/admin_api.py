@@ -1,0 +1,113 @@
+"""A blocking client of the admin API, which nodes serve on their console ports."""
+
+from __future__ import annotations
+
+import http.client
+import socket
+import ssl
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from loggos.base.addresses import split_address
+from loggos.base.errors import ConfigError, LoggosError
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.security.access import NODE_SECRET_PURPOSE
+from loggos.security.basic_auth import format_basic
+from loggos.security.profile import Profile
+from loggos.security.secrets_directory import SecretsDirectory
+from loggos.security.state_machine import NODE_USER
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+
+CONNECT_TIMEOUT_S: Final = 5.0
+CALL_TIMEOUT_S: Final = 30.0
+_NOT_READY: Final = 503  # the node did nothing, so another one can be asked
+_OUTCOME_UNKNOWN: Final = 504
+
+
+class AdminError(LoggosError):
+    """The cluster rejected a call of the admin API. `status` is the HTTP status, such as 401 for a wrong secret."""
+
+    def __init__(self, message: str, status: int) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class AdminClient:
+    """Calls the first of the nodes at `consoles` ("host:port") that can serve. Without a profile, it uses plain HTTP."""
+
+    def __init__(self, consoles: Sequence[str], profile: Profile | None = None) -> None:
+        self.consoles = tuple(consoles)
+        self.profile = profile
+        self._context = profile.ssl_context() if profile is not None else None
+
+    def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, **arguments: object) -> Any:
+        """Call a route, and return its decoded JSON, or `bytes` for a binary response.
+
+        Raises AdminError if the call is rejected, ConnectError if no node can serve it, and OutcomeUnknown if the connection is
+        lost after the call was sent.
+        """
+        reasons: dict[str, str] = {}
+        for address in self.consoles:
+            try:
+                connection = self._connect(address)
+            except OSError as error:
+                reasons[address] = describe_connect_error(error)
+                continue
+            status, result = self._exchange(connection, route, msgspec.json.encode(arguments), timeout_s)
+            if status == _NOT_READY:
+                reasons[address] = result
+            elif status == _OUTCOME_UNKNOWN:
+                raise OutcomeUnknown(result)
+            elif status != http.client.OK:
+                raise AdminError(result, status)
+            else:
+                return result
+        details = "; ".join(f"{address}: {reason}" for address, reason in reasons.items())
+        raise ConnectError(f"cannot use the admin API at {details or 'any address'}")
+
+    def _connect(self, address: str) -> http.client.HTTPConnection:
+        try:
+            host, port = split_address(address)
+        except ValueError:
+            raise ConfigError(f"the console address {address!r} is not host:port: write for example 127.0.0.1:8080") from None
+        connection = http.client.HTTPConnection(host, port)
+        connection.sock = socket.create_connection((host, port), CONNECT_TIMEOUT_S)
+        if self._context is not None:
+            connection.sock = self._context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
+        return connection
+
+    def _exchange(self, connection: http.client.HTTPConnection, route: str, body: bytes, timeout_s: float) -> tuple[int, Any]:
+        """Return the status, and the result or the error message. Closes the connection."""
+        headers = {"Content-Type": "application/json"}
+        if self.profile is not None:
+            headers["Authorization"] = format_basic(self.profile.user, self.profile.secret)
+        try:
+            connection.sock.settimeout(timeout_s)
+            connection.request("POST", f"/api/v1/{route}", body, headers)
+            response = connection.getresponse()
+            data = response.read()
+        except (OSError, http.client.HTTPException) as error:
+            raise OutcomeUnknown(f"{connection.host}:{connection.port} did not respond to {route}: {error}") from None
+        finally:
+            connection.close()
+        is_json = response.getheader("content-type") == "application/json"
+        if response.status == http.client.OK:
+            return response.status, msgspec.json.decode(data) if is_json else data
+        return response.status, msgspec.json.decode(data)["error"] if is_json else data[:300].decode(errors="replace").strip()
+
+
+def node_profile(secrets: SecretsDirectory, cluster: Sequence[str], consoles: Sequence[str]) -> Profile:
+    """Return a profile of the built-in administrator. It lets the owner of a node's secrets create the first user."""
+    secret = secrets.keys(NODE_SECRET_PURPOSE)[0].hex()
+    return Profile(tuple(cluster), tuple(consoles), NODE_USER, secret, secrets.ca_bundle())
+
+
+def describe_connect_error(error: OSError) -> str:
+    """Return why a connection to a node failed, and for a TLS failure what to do."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not accepted ({error.verify_message}): use a current profile of this cluster"
+    if isinstance(error, ssl.SSLError):
+        return "it does not speak TLS: check the port, and that the cluster is secured"
+    return str(error.strerror or error).lower()

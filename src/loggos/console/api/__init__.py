@@ -1,0 +1,1 @@
+"""The admin API: one module of routes per subject. `routes.py` lists them all."""

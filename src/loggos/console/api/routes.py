@@ -1,0 +1,12 @@
+"""Every route of the admin API, by name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.console.api import users
+from loggos.console.api.calls import Route
+
+ROUTES: Final[dict[str, Route]] = {
+    **users.ROUTES,
+}

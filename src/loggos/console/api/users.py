@@ -1,0 +1,114 @@
+"""The routes that manage users and grants."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from loggos.base.state_machine import Command
+from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
+from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
+from loggos.security.grants import Grant
+from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, RetireSecrets, RotateSecret, SetRoles
+
+
+class Name(Arguments, frozen=True):
+    """Names a user."""
+
+    name: str
+
+
+class NameAndRoles(Arguments, frozen=True):
+    """Names a user and all of its roles."""
+
+    name: str
+    roles: tuple[str, ...] = ()
+
+
+class Rotation(Arguments, frozen=True):
+    """Names a user. With `keep_old`, its earlier secrets stay valid until `users/retire`."""
+
+    name: str
+    keep_old: bool = False
+
+
+class GrantChange(Arguments, frozen=True):
+    """The grants to add and to remove."""
+
+    add: tuple[Grant, ...] = ()
+    remove: tuple[Grant, ...] = ()
+
+
+async def _change(call: Call, command: Command, action: str, **details: object) -> int:
+    """Apply a command of the users state machine, and log it. Only a secured node may do so, over TLS."""
+    if not call.node.access.is_enabled:
+        raise ApiError("this node is not secured: add a [security] section to its configuration", 409)
+    result = await call.node.security.change(command)
+    call.audit(action, **details)
+    return result
+
+
+async def add_user(call: Call, arguments: NameAndRoles) -> dict[str, str]:
+    """Add a user, and return its secret. The cluster keeps only verifiers of it."""
+    secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
+    command = AddUser(arguments.name, arguments.roles, make_credential(arguments.name, secret))
+    await _change(call, command, "add user", name=arguments.name, roles=",".join(arguments.roles))
+    return {"secret": secret}
+
+
+async def list_users(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
+    """Return all users with their roles, and the creation times of their secrets in milliseconds since 1970."""
+    await call.node.access.catch_up()
+    users = sorted(call.node.access.users.users, key=lambda user: user.name)
+    return [
+        {"name": user.name, "roles": user.roles, "secrets_created_ms": [each.created_ms for each in user.credentials]}
+        for user in users
+    ]
+
+
+async def remove_user(call: Call, arguments: Name) -> None:
+    """Remove a user and its grants, and close its connections."""
+    await _change(call, RemoveUser(arguments.name), "remove user", name=arguments.name)
+
+
+async def rotate_secret(call: Call, arguments: Rotation) -> dict[str, str]:
+    """Give a user another secret, and return it."""
+    secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
+    command = RotateSecret(arguments.name, make_credential(arguments.name, secret), arguments.keep_old)
+    await _change(call, command, "rotate secret", name=arguments.name, keep_old=arguments.keep_old)
+    return {"secret": secret}
+
+
+async def retire_secrets(call: Call, arguments: Name) -> dict[str, int]:
+    """Remove all secrets of a user except the latest, and return how many were removed."""
+    return {"removed": await _change(call, RetireSecrets(arguments.name), "retire secrets", name=arguments.name)}
+
+
+async def set_roles(call: Call, arguments: NameAndRoles) -> None:
+    """Replace a user's roles."""
+    command = SetRoles(arguments.name, arguments.roles)
+    await _change(call, command, "set roles", name=arguments.name, roles=",".join(arguments.roles))
+
+
+async def change_grants(call: Call, arguments: GrantChange) -> dict[str, int]:
+    """Add and remove grants, and return how many that changed."""
+    command = ChangeGrants(arguments.add, arguments.remove)
+    details = {"add": "; ".join(map(str, arguments.add)), "remove": "; ".join(map(str, arguments.remove))}
+    return {"changed": await _change(call, command, "change grants", **details)}
+
+
+async def list_grants(call: Call, arguments: Arguments) -> list[Grant]:
+    """Return all grants."""
+    await call.node.access.catch_up()
+    return sorted(call.node.access.users.grants)
+
+
+ROUTES: Final = {
+    "users/add": Route(Right.ADMIN, NameAndRoles, add_user),
+    "users/list": Route(Right.ADMIN, Arguments, list_users),
+    "users/remove": Route(Right.ADMIN, Name, remove_user),
+    "users/rotate": Route(Right.ADMIN, Rotation, rotate_secret),
+    "users/retire": Route(Right.ADMIN, Name, retire_secrets),
+    "users/set-roles": Route(Right.ADMIN, NameAndRoles, set_roles),
+    "grants/change": Route(Right.ADMIN, GrantChange, change_grants),
+    "grants/list": Route(Right.ADMIN, Arguments, list_grants),
+}
