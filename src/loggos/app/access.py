@@ -25,7 +25,9 @@ def _metrics(prefix: str, where: str) -> tuple[MetricSpec[AccessControl], ...]:
         "failed_sign_ins": ("Sign-ins with a wrong user or secret", lambda access: access.failed_sign_ins),
         "denials": ("Operations refused for lack of a right", lambda access: access.denials),
     }
-    return tuple(MetricSpec("counter", f"{prefix}{name}_total", f"{text}, {where}.", read) for name, (text, read) in counters.items())
+    return tuple(
+        MetricSpec("counter", f"{prefix}{name}_total", f"{text}, {where}.", read) for name, (text, read) in counters.items()
+    )
 
 
 ACCESS_METRICS: Final = _metrics("loggos_", "on the ZooKeeper and console ports")

@@ -383,6 +383,7 @@ BENCH_RELAY_BYTES_MAX: Final = 16 << 20  # buffered per direction of one connect
 # --- console ---------------------------------------------------------------------------------------------------------------
 CONSOLE_CONNECTIONS_MAX: Final = 64  # scrapers and a few browsers; beyond it the oldest connection is closed
 CONSOLE_REQUEST_BYTES_MAX: Final = 16 << 10  # the request line and headers
+CONSOLE_BODY_BYTES_MAX: Final = 1 << 20  # the arguments of a call of the admin API
 CONSOLE_DEADLINE_MS: Final = 10_000  # from connecting to the end of the response
 
 # --- command line ----------------------------------------------------------------------------------------------------------

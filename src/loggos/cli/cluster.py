@@ -32,6 +32,7 @@ def up(
     trust: Annotated[
         list[str] | None, Option(metavar="NETWORK", help="Accept the WebHDFS user.name of clients in this network; repeatable")
     ] = None,
+    secure: Annotated[bool, Option(help="Require TLS and a user, and write the administrator's profile into DIR")] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Start a cluster on this machine.
@@ -46,7 +47,9 @@ def up(
     if data == "":  # as a path, it would mean the working directory
         raise ConfigError("--data is empty: name a directory")
     directory = Path(data) if data else None if ephemeral else Path("loggos-data")
-    options = UpOptions(nodes, directory, ephemeral, base_port, as_json, restart, advertise=advertise, trust=tuple(trust or ()))
+    options = UpOptions(
+        nodes, directory, ephemeral, base_port, as_json, restart, advertise=advertise, trust=tuple(trust or ()), secure=secure
+    )
 
     def announce(description: dict[str, Any]) -> None:
         if as_json:

@@ -18,7 +18,6 @@ from loggos.security.profile import Profile, load_profile
 from loggos.security.secrets_directory import SecretsDirectory
 
 ADMIN_USER: Final = "admin"
-ADMIN_PROFILE: Final = "admin.profile"
 _READY_WITHIN_S: Final = 30.0  # users can be added once the feature level is active, shortly after all nodes have connected
 _RETRY_S: Final = 0.1
 

@@ -23,6 +23,7 @@ from loggos.base.errors import ConfigError, DamageError, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS
 from loggos.cli.exit_codes import ExitCode
 from loggos.cli.ports import check_ports_free
+from loggos.console.gateway import Gateway
 from loggos.console.http import ConsoleServer
 from loggos.console.pages import console_pages
 from loggos.host.descriptors import raise_descriptor_limit
@@ -114,7 +115,7 @@ class NodeProcess:
         node = Node(self.config, self._env, self.log, self.fatal, self._components or Components(), limits)
         node.member.may_start_empty = not await has_retired_log(self._env.disk)
         refused = lambda: node.member.metrics.count("console_connections_refused")
-        console = ConsoleServer(console_pages(node), limits.console, refused, OriginCheck(self.config))
+        console = ConsoleServer(console_pages(node), limits.console, refused, OriginCheck(self.config), Gateway(node))
         starting = self._env.spawner.spawn(self._start(node, console), "start")
         await self._stop.wait()
         if self.exit_code != EXIT_OK:

@@ -25,6 +25,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from loggos.app.ports import ZOOKEEPER
 from loggos.app.services.files import FilesNodeService
 from loggos.app.services.registry import client_ports, load_services, local_sections
@@ -33,11 +35,13 @@ from loggos.base.limits import UP_START_TIMEOUT_FACTOR, UP_START_TIMEOUT_MS, UP_
 from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_directory, run_node
 from loggos.cli.ports import assign_ports, with_free_service_ports
 from loggos.host.signals import stop_signals
-from loggos.node.config import NodeConfig, Ports, is_host
+from loggos.node.config import NodeConfig, Ports, SecurityConfig, is_host
 
 Notify = Callable[[str], None]
 RunNode = Callable[[NodeConfig, int, int], int]
 ALL_INTERFACES = "0.0.0.0"
+SECRETS = "secrets"  # the subdirectory with each node's secrets directory
+ADMIN_PROFILE = "admin.profile"
 POLL_INTERVAL_S = 0.1  # how often the parent checks its children
 
 
@@ -66,6 +70,7 @@ class UpOptions:
     services: bool = True
     advertise: str = ""
     trust: tuple[str, ...] = ()  # networks from which WebHDFS accepts user.name
+    secure: bool = False
 
 
 @dataclass(slots=True)
@@ -138,9 +143,12 @@ def node_configs(options: UpOptions, data: Path, ports: list[Ports]) -> list[Nod
         if options.trust:
             services["files"]["trusted"] = list(options.trust)
         names = (options.advertise,) if options.advertise else ()
-        return NodeConfig(
-            number, voters, directory, options.cluster, host, own, insecure=bool(names), services=services, http_names=names
-        )
+        if options.secure:
+            security = SecurityConfig("enforced", str(data / SECRETS / f"node{number}"))
+        else:
+            security = SecurityConfig(anonymous_admin=not options.advertise)
+        config = NodeConfig(number, voters, directory, options.cluster, host, own, services=services, http_names=names)
+        return replace(config, insecure=bool(names) and not options.secure, security=security)
 
     return [config(number, own) for number, own in enumerate(ports, 1)]
 
@@ -160,9 +168,9 @@ class ClusterSupervisor:
             FilesNodeService.SECTION(trusted=options.trust)
         except ValueError as error:
             raise ConfigError(f"--trust: {error}") from None
-        if options.advertise:
-            if not is_host(options.advertise):
-                raise ConfigError(f"--advertise {options.advertise}: name a host that clients can reach, without a port")
+        if options.advertise and not is_host(options.advertise):
+            raise ConfigError(f"--advertise {options.advertise}: name a host that clients can reach, without a port")
+        if options.advertise and not options.secure:
             notify(
                 "the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust"
             )
@@ -182,7 +190,13 @@ class ClusterSupervisor:
 
     def start(self) -> None:
         """Create the data directory and fork all nodes."""
+        if (self.data / SECRETS).is_dir() and not self.options.secure:
+            raise ConfigError(f"the cluster in {self.data} is secured: add --secure, or name another directory with --data")
         make_data_directory(self.data)
+        if self.options.secure:
+            from loggos.cli.local_security import create_secrets
+
+            create_secrets([child.config for child in self.children])
         if self.options.services:
             import loggos.app.data_process  # noqa: F401  # - imported once, for all forked nodes
 
@@ -225,6 +239,9 @@ class ClusterSupervisor:
         """Clean up a temporary directory if the parent was killed. Each node removes its own data, and the last one the rest."""
         if self._temporary is not None and select.select([self._lifeline], [], [], 0)[0]:
             shutil.rmtree(child.config.data, ignore_errors=True)
+            if self.options.secure:
+                shutil.rmtree(self.data / SECRETS, ignore_errors=True)
+                (self.data / ADMIN_PROFILE).unlink(missing_ok=True)
             try:
                 os.rmdir(self.data)
             except OSError:
@@ -248,6 +265,10 @@ class ClusterSupervisor:
         if not self.stopping:
             self.is_up = True
             self.late = [child for child in self.children if not child.is_serving]
+            if self.options.secure:
+                from loggos.cli.local_security import ensure_admin_profile
+
+                ensure_admin_profile([child.config for child in self.children], self.data / ADMIN_PROFILE)
 
     def poll_children(self, timeout_s: float) -> None:
         """Handle the reports of the nodes, waiting for one at most `timeout_s`."""
@@ -308,20 +329,22 @@ class ClusterSupervisor:
 
     def describe(self) -> dict[str, Any]:
         """Return the object that `up --json` prints. A node that does not serve has an `error`, and no pid if it has exited."""
-        return {"nodes": [self._describe(child) for child in self.children]}
+        profile = {"profile": str(self.data / ADMIN_PROFILE)} if self.options.secure else {}
+        return {"nodes": [self._describe(child) for child in self.children], **profile}
 
     def _describe(self, child: ChildNode) -> dict[str, Any]:
         config = child.config
+        scheme = "https" if self.options.secure else "http"
         found = {
             "id": config.id,
             "pid": None if child.error else child.pid,
             "zookeeper": config.address_of(config.ports.zookeeper),
             **{name: config.address_of(port) for name, port in client_ports(config.services).items()},
-            "console": f"http://{config.address_of(config.ports.console)}",
+            "console": f"{scheme}://{config.address_of(config.ports.console)}",
             "data": config.data,
         }
         if "webhdfs" in found:
-            found["webhdfs"] = f"http://{found['webhdfs']}"
+            found["webhdfs"] = f"{scheme}://{found['webhdfs']}"
         return found if child.is_serving else {**found, "error": child.error or "it does not serve yet"}
 
     # --- running -------------------------------------------------------------------------------------------------------------

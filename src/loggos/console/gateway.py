@@ -6,7 +6,7 @@ Pages are open until security is enforced. The admin API always needs a user, un
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -15,7 +15,7 @@ from loggos.app.build import Node
 from loggos.app.proposals import OutcomeUnknownError
 from loggos.base.errors import ConfigError, NotReadyError, OverloadedError
 from loggos.base.state_machine import CommandRejectedError
-from loggos.console.api.calls import ApiError, Call, Right, Route
+from loggos.console.api.calls import ApiError, Call, Right
 from loggos.console.http import ConsoleRequest, ConsoleResponse, Page
 from loggos.security.access import SignInError
 from loggos.security.basic_auth import parse_basic
@@ -38,10 +38,10 @@ def page_right(path: str) -> Right:
 class Gateway:
     """Implements the console server's `Gate`."""
 
-    def __init__(self, node: Node, routes: Callable[[], Mapping[str, Route]]) -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._access = node.access
-        self._routes = routes
+        self.spawner = node.env.spawner
 
     def intercepts(self, request: ConsoleRequest) -> bool:
         """Return whether the request is a call, or asks for a page that needs a user."""
@@ -68,8 +68,10 @@ class Gateway:
             return _error(error, 503)
 
     async def _call(self, request: ConsoleRequest, admitted: Callable[[], None]) -> ConsoleResponse:
+        from loggos.console.api.routes import ROUTES  # imported late, to keep the node's start fast
+
         name = request.path.removeprefix(API_PATH)
-        route = self._routes().get(name)
+        route = ROUTES.get(name)
         if route is None:
             raise ApiError(f"this node has no route {name[:80]!r}: use the same Loggos version for the command and the node", 404)
         # A web page cannot send this content type to another site without that site's consent.

@@ -1,6 +1,6 @@
-"""A minimal read-only HTTP server for the console, built on h11.
+"""A minimal HTTP server for the console, built on h11.
 
-It supports GET and HEAD, with one request per connection. A request must arrive within CONSOLE_DEADLINE_MS and
+It serves one request per connection. A request must arrive within CONSOLE_DEADLINE_MS and
 CONSOLE_REQUEST_BYTES_MAX. At the connection limit, the oldest connection is closed, since it has had the most time to send its
 request. A page is a function from a request to a response.
 """
@@ -9,14 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, cast
+from typing import NamedTuple, Protocol, cast
 
 import h11
 
-from loggos.base.interfaces import Network, Server
-from loggos.base.limits import CONSOLE_CONNECTIONS_MAX, CONSOLE_DEADLINE_MS, CONSOLE_REQUEST_BYTES_MAX
+from loggos.base.interfaces import Network, Server, Spawner
+from loggos.base.limits import CONSOLE_BODY_BYTES_MAX, CONSOLE_CONNECTIONS_MAX, CONSOLE_DEADLINE_MS, CONSOLE_REQUEST_BYTES_MAX
 from loggos.node.origin_check import OriginCheck
+from loggos.security.access import Client, client_of
 
+_TEXT = "text/plain; charset=utf-8"
 _BROWSER_HEADERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"}
 
 
@@ -33,9 +35,28 @@ class ConsoleRequest(NamedTuple):
 
     path: str
     accept: str = ""
+    method: str = "GET"
+    authorization: str = ""
+    content_type: str = ""
+    body: bytes = b""
+    client: Client = Client("console", "")
 
 
 Page = Callable[[ConsoleRequest], ConsoleResponse]
+
+
+class Gate(Protocol):
+    """Answers the requests that need a signed-in user, which may take time."""
+
+    spawner: Spawner
+
+    def intercepts(self, request: ConsoleRequest) -> bool:
+        """Return whether `respond` must answer this request."""
+        ...
+
+    async def respond(self, request: ConsoleRequest, page: Page, admitted: Callable[[], None]) -> ConsoleResponse:
+        """Return the response, which `page` computes for a page. Calling `admitted` lifts the connection's deadline."""
+        ...
 
 
 class _Connection(asyncio.Protocol):
@@ -44,6 +65,9 @@ class _Connection(asyncio.Protocol):
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=CONSOLE_REQUEST_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
         self._deadline: asyncio.TimerHandle | None = None
+        self._request: h11.Request | None = None
+        self._body = bytearray()
+        self._is_answering = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -60,28 +84,57 @@ class _Connection(asyncio.Protocol):
             self._deadline.cancel()
 
     def data_received(self, data: bytes) -> None:
+        if self._is_answering:
+            return
         try:
             self._http.receive_data(data)
-            event = self._http.next_event()
-            if isinstance(event, h11.Request):
-                self._answer(event)
+            while not self._is_answering and (event := self._http.next_event()) not in (h11.NEED_DATA, h11.PAUSED):
+                self._on_event(event)
         except h11.RemoteProtocolError as error:
             self._refuse(error)
 
-    def _answer(self, request: h11.Request) -> None:
-        path = request.target.decode("latin-1").partition("?")[0]
-        page = self._console.page(path)
-        if reason := self._rejection_reason(request):
-            self._send(403, "text/plain; charset=utf-8", f"{reason}\n".encode(), with_body=request.method != b"HEAD")
-        elif request.method not in (b"GET", b"HEAD"):
-            self._send(405, "text/plain; charset=utf-8", b"only GET and HEAD are supported\n", with_body=True)
-        elif page is None:
-            known = " ".join(sorted(self._console.pages)).encode()
-            self._send(404, "text/plain; charset=utf-8", b"no such page; the pages are " + known + b"\n", with_body=True)
+    def _on_event(self, event: object) -> None:
+        if isinstance(event, h11.Request):
+            self._request = event
+        elif isinstance(event, h11.Data):
+            self._body += event.data
+            if len(self._body) > CONSOLE_BODY_BYTES_MAX:
+                raise h11.RemoteProtocolError(f"the request's body exceeds {CONSOLE_BODY_BYTES_MAX} bytes", 413)
+        elif self._request is not None:
+            self._is_answering = True
+            self._answer(self._request)
+
+    def _answer(self, received: h11.Request) -> None:
+        assert self._transport is not None
+        header = lambda wanted: b",".join([value for name, value in received.headers if name == wanted]).decode("latin-1")
+        request = ConsoleRequest(
+            path=received.target.decode("latin-1").partition("?")[0],
+            accept=header(b"accept"),
+            method=received.method.decode(),
+            authorization=header(b"authorization"),
+            content_type=header(b"content-type"),
+            body=bytes(self._body),
+            client=client_of("console", self._transport),
+        )
+        gate = self._console.gate
+        if reason := self._rejection_reason(received):
+            self._respond(request, ConsoleResponse(_TEXT, f"{reason}\n".encode(), 403))
+        elif gate is not None and gate.intercepts(request):
+            gate.spawner.spawn(self._respond_later(gate, request), "console")
         else:
-            accept = b",".join([value for name, value in request.headers if name == b"accept"]).decode("latin-1")
-            content_type, body, status = page(ConsoleRequest(path, accept))
-            self._send(status, content_type, body, with_body=request.method == b"GET")
+            self._respond(request, self._console.read_page(request))
+
+    async def _respond_later(self, gate: Gate, request: ConsoleRequest) -> None:
+        self._respond(request, await gate.respond(request, self._console.read_page, self._admit))
+
+    def _admit(self) -> None:
+        """Exempt the connection from the deadline and from eviction, because an administrator's call may take long."""
+        self._console.open.pop(self, None)
+        if self._deadline is not None:
+            self._deadline.cancel()
+
+    def _respond(self, request: ConsoleRequest, response: ConsoleResponse) -> None:
+        self._send(response.status, response.content_type, response.body, with_body=request.method != "HEAD")
 
     def _rejection_reason(self, request: h11.Request) -> str:
         """Return why a browser's request is rejected, or "" if it is allowed. Links from other sites are allowed.
@@ -95,18 +148,21 @@ class _Connection(asyncio.Protocol):
 
     def _send(self, status: int, content_type: str, body: bytes, *, with_body: bool) -> None:
         headers = [("content-type", content_type), ("content-length", str(len(body))), ("connection", "close")]
+        if status == 401:
+            headers.append(("www-authenticate", 'Basic realm="Loggos", charset="UTF-8"'))
         head = self._http.send(h11.Response(status_code=status, headers=headers)) or b""
         rest = (self._http.send(h11.Data(data=body)) or b"") if with_body else b""
         self._close(head + rest)
 
     def _refuse(self, error: h11.RemoteProtocolError) -> None:
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
-            self._send(error.error_status_hint or 400, "text/plain; charset=utf-8", f"{error}\n".encode(), with_body=True)
+            self._send(error.error_status_hint or 400, _TEXT, f"{error}\n".encode(), with_body=True)
         else:
             self._close(b"")
 
     def _close(self, data: bytes) -> None:
-        if self._transport is not None:
+        self._is_answering = True
+        if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
             self._transport.close()
 
@@ -123,7 +179,9 @@ class ConsoleServer:
         connections_max: int = CONSOLE_CONNECTIONS_MAX,
         on_refused: Callable[[], None] = lambda: None,
         origins: OriginCheck | None = None,
+        gate: Gate | None = None,
     ) -> None:
+        self.gate = gate
         self.pages = dict(pages)
         self.origins = origins
         self.open: dict[_Connection, None] = {}  # the oldest first
@@ -135,6 +193,15 @@ class ConsoleServer:
         """Start listening and return the port. Raises OSError if the port is taken."""
         self._server = await network.listen(host, port, lambda: _Connection(self))
         return self._server.port
+
+    def read_page(self, request: ConsoleRequest) -> ConsoleResponse:
+        """Return the requested page, or an error if the method or the path is not supported."""
+        page = self.page(request.path)
+        if request.method not in ("GET", "HEAD"):
+            return ConsoleResponse(_TEXT, b"only GET and HEAD are supported\n", 405)
+        if page is None:
+            return ConsoleResponse(_TEXT, f"no such page; the pages are {' '.join(sorted(self.pages))}\n".encode(), 404)
+        return page(request)
 
     def page(self, path: str) -> Page | None:
         """Return the page for a path, by exact match or else by the longest prefix, or None."""
