@@ -1,0 +1,60 @@
+"""The options with which a command finds the admin API and signs in to it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from loggos.cli.exit_codes import Situation
+from loggos.cli.framework import ADDRESSES
+
+if TYPE_CHECKING:
+    from loggos.client.admin_api import AdminClient
+
+DEFAULT_CONSOLE: Final = "127.0.0.1:8080"
+_DISCOVERY_TIMEOUT_S: Final = 5.0
+
+ProfileOption = Annotated[
+    Path | None, typer.Option("--profile", envvar="LOGGOS_PROFILE", metavar="FILE", help="Profile for a secured cluster")
+]
+ConsoleOption = Annotated[
+    str, typer.Option("--console", metavar=ADDRESSES, help="Console address of any node [default: those of the profile]")
+]
+SecretsOption = Annotated[
+    Path | None, typer.Option("--secrets", metavar="DIR", help="Sign in with a node's secrets directory instead of a profile")
+]
+
+
+def admin_client(profile: Path | None, console: str = "", secrets: Path | None = None, cluster: str = "") -> AdminClient:
+    """Return a client of the admin API. `secrets` takes precedence over `profile`.
+
+    With neither, the cluster must be unsecured, and its console is found through the ZooKeeper addresses in `cluster`.
+    """
+    from loggos.client.admin_api import AdminClient, node_profile
+    from loggos.security.profile import load_profile
+    from loggos.security.secrets_directory import SecretsDirectory
+
+    consoles = [address.strip() for address in console.split(",") if address.strip()]
+    if secrets is not None:
+        consoles = consoles or [DEFAULT_CONSOLE]
+        return AdminClient(consoles, node_profile(SecretsDirectory(secrets), (), consoles))
+    if profile is not None:
+        loaded = load_profile(profile)
+        return AdminClient(consoles or loaded.consoles, loaded)
+    return AdminClient(consoles or _discover_consoles(cluster))
+
+
+def _discover_consoles(cluster: str) -> list[str]:
+    from loggos.base.addresses import join_address, split_address
+    from loggos.cli.probe import require_cluster
+    from loggos.cli.status import node_configuration, parse_cluster
+
+    addresses = parse_cluster(cluster)
+    require_cluster(",".join(addresses))
+    ports = {address: node_configuration(address, _DISCOVERY_TIMEOUT_S).get("consolePort") for address in addresses}
+    consoles = [join_address(split_address(address)[0], int(port)) for address, port in ports.items() if port]
+    if not consoles:
+        raise Situation.NO_LEADER.error(address=cluster)
+    return consoles
