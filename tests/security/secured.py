@@ -37,7 +37,8 @@ class SecuredCluster:
 
     def log(self, node: int = 1) -> str:
         """The text of the node's log files, of both its processes."""
-        return "".join(path.read_text() for path in sorted((self.data / f"node{node}").rglob("*.log")) if not path.stem[-1].isdigit())
+        paths = sorted((self.data / f"node{node}").rglob("*.log"))
+        return "".join(path.read_text() for path in paths if not path.stem[-1].isdigit())  # journal segments are numbered
 
 
 @contextmanager
