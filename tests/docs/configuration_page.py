@@ -15,7 +15,7 @@ from loggos.app.services.registry import sections
 from loggos.node.config import NodeConfig
 from loggos.protocols.kafka.topic_config import NO_EFFECT
 from loggos.streams.topics.broker_settings import BROKER_SETTINGS, CLUSTER_WIDE, TOPIC_NAMES
-from loggos.streams.topics.settings import KNOWN, SettingDefinition, allowed_values
+from loggos.streams.topics.settings import TOPIC_SETTINGS, SettingDefinition, allowed_values
 from tests.docs.markdown import code, escaped, link, page, table
 from tests.release.public_api import SourceTree, working_tree
 
@@ -86,8 +86,8 @@ def _type_name(kind: inspect.Type) -> str:
 
 
 def _topic_settings() -> Iterator[str]:
-    ignored = [setting for setting in KNOWN.values() if setting.text.startswith(NO_EFFECT)]
-    effective = [setting for setting in KNOWN.values() if setting not in ignored]
+    ignored = [setting for setting in TOPIC_SETTINGS.values() if setting.text.startswith(NO_EFFECT)]
+    effective = [setting for setting in TOPIC_SETTINGS.values() if setting not in ignored]
     headers = ("setting", "values", "default", "description")
     yield from ("## Topic settings", TOPIC_INTRODUCTION, table(headers, map(_setting_row, effective)))
     yield "These settings are accepted and stored, so that Kafka's tools work, but have no effect:"

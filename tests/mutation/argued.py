@@ -112,8 +112,8 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "storage/journal.py",
         "Journal._make_floor_durable",
-        "self._is_hard_pending = True",
-        "self._is_hard_pending = False",
+        "self._is_hard_state_pending = True",
+        "self._is_hard_state_pending = False",
         "The batch of its own that follows carries hard state and floor in any case; only a batch in between could "
         "have saved that one.",
     ),
@@ -141,7 +141,7 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "storage/journal.py",
         "Journal._make_floor_durable",
-        "self._is_hard_pending = True",
+        "self._is_hard_state_pending = True",
         "pass",
         "As above: the batch of its own that follows carries the floor in any case.",
     ),

@@ -81,7 +81,7 @@ class Journal:
         self._batch = found.next_batch
         self._hard_state = found.hard_state
         self._promised_written = found.hard_state.promised  # the promise in the latest batch that was started
-        self._is_hard_pending = True  # the hard state or the floor changed since it was last written
+        self._is_hard_state_pending = True  # the hard state or the floor changed since it was last written
         self._floor = found.floor
         self._floor_durable = found.floor
         self._is_persisting = False
@@ -125,7 +125,7 @@ class Journal:
             self._file = await self.disk.open(segment_path(self.directory, self._segments[-1].number))
         try:
             # a fresh segment records the owner anyway
-            await self._write_locked(() if self._file is None else self._owner, is_mark=True)
+            await self._write_locked(() if self._file is None else self._owner, is_marker=True)
         except OutOfSpaceError:
             if not self._segments or self._failure is not None:
                 raise
@@ -147,7 +147,7 @@ class Journal:
         if hard_state is not None:
             self._update_hard_state(hard_state)
         is_hint = not sync and not entries and self._hard_state.promised == self._promised_written
-        if is_hint or (not entries and not self._is_hard_pending):
+        if is_hint or (not entries and not self._is_hard_state_pending):
             return _DONE
         self._is_persisting = True
         if self._write_lock is None and self._fits(records.entries_bytes(entries)):
@@ -161,7 +161,7 @@ class Journal:
             hard_state = hard_state._replace(chosen=self._hard_state.chosen)
         if hard_state != self._hard_state:
             self._hard_state = hard_state
-            self._is_hard_pending = True
+            self._is_hard_state_pending = True
 
     async def _finish(self, written: Awaitable[None]) -> None:
         try:
@@ -179,14 +179,14 @@ class Journal:
 
     async def _write_marker(self) -> None:
         """Write a batch that holds only the hard state and the floor, after the batch in flight."""
-        await self._write_locked((), is_mark=True)
+        await self._write_locked((), is_marker=True)
 
-    async def _write_locked(self, entries: Sequence[Entry], *, is_mark: bool = False) -> None:
+    async def _write_locked(self, entries: Sequence[Entry], *, is_marker: bool = False) -> None:
         while self._write_lock is not None:
             await asyncio.wait((self._write_lock,))
         self._acquire_write_lock()
         try:
-            self._is_hard_pending = self._is_hard_pending or is_mark
+            self._is_hard_state_pending = self._is_hard_state_pending or is_marker
             await self._write(entries)
         finally:
             self._release_write_lock()
@@ -194,7 +194,7 @@ class Journal:
     async def _write(self, entries: Sequence[Entry]) -> None:
         """Write one batch. The caller holds the write lock."""
         self._raise_if_failed()
-        if not entries and not self._is_hard_pending:
+        if not entries and not self._is_hard_state_pending:
             return  # the batch that this one waited for has saved the hard state
         if self._fits(records.entries_bytes(entries)):
             await self._begin(self._items(entries, opens=False), entries)
@@ -221,7 +221,7 @@ class Journal:
         items = [records.entry_item(entry) for entry in entries]
         if opens:
             items.insert(0, records.opening_item(self._segments[-1].size_bytes, self._opening_hard_state(), self._floor))
-        if self._is_hard_pending:
+        if self._is_hard_state_pending:
             items.insert(1 if opens else 0, records.hard_item(self._hard_state, self._floor))
         return items
 
@@ -243,8 +243,8 @@ class Journal:
         chunks.append(_ZEROS[: self._position - position - size_bytes])  # whole sectors can bypass the page cache
         self._batch += 1
         self.bytes_written += size_bytes
-        if self._is_hard_pending:
-            self._is_hard_pending = False
+        if self._is_hard_state_pending:
+            self._is_hard_state_pending = False
             self._promised_written = self._hard_state.promised
         started = self._clock() if self._clock is not None else 0.0
         return self._until_durable(self._write_sync(position, chunks), position, chunks, started, self._floor)
@@ -426,7 +426,7 @@ class Journal:
     async def _make_floor_durable(self, floor: int) -> None:
         """Record that segments below `floor` may be missing, in the next batch or in a batch of its own."""
         self._floor = max(self._floor, floor)
-        self._is_hard_pending = True
+        self._is_hard_state_pending = True
         while self._floor_durable < floor:
             if self._write_lock is None:
                 await self._write_marker()

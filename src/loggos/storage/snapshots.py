@@ -261,10 +261,10 @@ class SnapshotStore:
 
     def oldest_slot(self) -> Slot | None:
         """Return the slot of the oldest kept snapshot, up to which the journal may be truncated, or None while too few exist."""
-        kept = self._sound_slots()[-self._kept :]
+        kept = self._intact_slots()[-self._kept :]
         return Slot(kept[0]) if len(kept) == self._kept else None
 
-    def _sound_slots(self) -> list[int]:
+    def _intact_slots(self) -> list[int]:
         return [slot for slot in self._slots if slot not in self.damaged]
 
     async def publish(self, path: str, slot: Slot) -> None:

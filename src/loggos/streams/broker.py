@@ -292,9 +292,9 @@ class Broker(BaseLogListener):
 
     def accept_leader(self) -> FollowerConnection:
         """Return the protocol object for an incoming replication connection."""
-        accept_leader = FollowerConnection(self, lambda gone: self._follower_connections.pop(gone, None) and None)
-        self._follower_connections[accept_leader] = None
-        return accept_leader
+        connection = FollowerConnection(self, lambda closed: self._follower_connections.pop(closed, None) and None)
+        self._follower_connections[connection] = None
+        return connection
 
     def _create_link(self, node: int) -> ReplicaLink:
         assert 0 < node <= NODE_ID_MAX and node != self.node
@@ -310,8 +310,8 @@ class Broker(BaseLogListener):
 
     def address_of(self, node: int, protocol: str) -> tuple[str, int] | None:
         """Return the host and port at which a node serves `protocol`, or None if its broker is not live."""
-        part = self.context.members.registrations.get((node, DATA))
-        for address in part.addresses if part is not None and not part.is_fenced else ():
+        registration = self.context.members.registrations.get((node, DATA))
+        for address in registration.addresses if registration is not None and not registration.is_fenced else ():
             if address.protocol == protocol:
                 return split_address(address.at)
         return None
@@ -328,7 +328,7 @@ class Broker(BaseLogListener):
             and partition.leader_state is not None
             and partition.leader_state.epoch == remote.partition_id.epoch
         ):
-            partition.reached(replica, end)
+            partition.on_follower_ack(replica, end)
 
     def _throttle_delay_s(self, node: int, remote: RemoteReplica, size: int) -> float:
         """Charge `size` bytes to the replication throttle, and return how many seconds to wait before sending more."""
@@ -381,10 +381,10 @@ class Broker(BaseLogListener):
         """Return the rack of every broker of the cluster, including those that are down or shutting down."""
         config = self.context.config
         racks = {broker.node: "" for broker in self.topics.brokers}
-        for part in self.context.members.registrations:
-            is_member = str(part.node) in config.voters or str(part.node) in config.learners
-            if part.kind == DATA and (is_member or part.node in racks):
-                racks[part.node] = part.place.rack if part.place is not None else ""
+        for registration in self.context.members.registrations:
+            is_member = str(registration.node) in config.voters or str(registration.node) in config.learners
+            if registration.kind == DATA and (is_member or registration.node in racks):
+                racks[registration.node] = registration.place.rack if registration.place is not None else ""
         return racks
 
     async def create_topic(self, spec: TopicSpec, *, validate_only: bool = False) -> CreateTopic:
@@ -395,8 +395,8 @@ class Broker(BaseLogListener):
         section = self.context.section
         racks = self.racks()
         partitions = section.partitions if spec.partitions is None else spec.partitions
-        copies = min(section.replication, len(racks)) if spec.replication_factor is None else spec.replication_factor
-        spec = spec._replace(partitions=partitions, replication_factor=copies)
+        replication_factor = min(section.replication, len(racks)) if spec.replication_factor is None else spec.replication_factor
+        spec = spec._replace(partitions=partitions, replication_factor=replication_factor)
         commands = plan_topic(self.topics, racks, spec, self.context.env.entropy.token(TOPIC_ID_BYTES))
         if not validate_only:
             await self.execute(commands, Code.TOPIC_ALREADY_EXISTS)

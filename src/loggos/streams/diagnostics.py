@@ -52,7 +52,7 @@ def _explain_leader(machine: StreamsMachine, row: PartitionRow) -> str:
     replaced = [node for node in missing if node in topics.brokers]
     if missing and IN_MEMORY in topics.topics[row.topic].settings:
         live = {(broker.node, broker.epoch) for broker in topics.brokers}
-        reported = [each.node for each in row.offered if (each.node, each.part) in live]
+        reported = [each.node for each in row.reported_ends if (each.node, each.broker_epoch) in live]
         silent = [node for node in missing if node not in reported]
         return f"no leader: all in-sync replicas restarted; the longest log leads once nodes {silent} have reported theirs"
     if replaced:

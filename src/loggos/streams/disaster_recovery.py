@@ -31,7 +31,9 @@ def recover_topics(topics: Topics, node: int, directory: int, voters: Collection
             elsewhere.append(f"{topics.topics[partition.topic].name}-{partition.number}")
         leader_epoch = floor.next_epoch(partition.leader_epoch)
         epoch = floor.next_epoch(partition.epoch)
-        topics.partitions.put(replace(partition, leader=0, leader_part=0, leader_epoch=leader_epoch, epoch=epoch, offered=()))
+        topics.partitions.put(
+            replace(partition, leader=0, leader_broker_epoch=0, leader_epoch=leader_epoch, epoch=epoch, reported_ends=())
+        )
     return sorted(elsewhere)
 
 
@@ -52,6 +54,6 @@ def retire_transactional_producers(transactions: Transactions) -> None:
     for row in list(transactions.ids):
         if row.state is TransactionState.ONGOING or row.state.is_decided:
             exhausted = ProducerIdentity(row.identity.producer, EPOCH_LAST + 1)
-            transactions.ids.put(replace(row, identity=exhausted, was=None))
+            transactions.ids.put(replace(row, identity=exhausted, previous_identity=None))
         else:
             transactions.ids.drop(row.name)

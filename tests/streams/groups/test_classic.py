@@ -113,7 +113,7 @@ def test_a_static_member_comes_back_without_a_rebalance() -> None:
     assert first is not None and first.error == Code.NONE
     room.sync("a", first, {first.member: b"0"}, "i")
     room.pass_ms(5_000)
-    again = room.join("a", instance="i", may_skip=True)
+    again = room.join("a", instance="i", supports_skip_assignment=True)
     assert again is not None and (again.generation, again.skip_assignment) == (1, True) and again.member != first.member
     synced = room.sync("a", again, instance="i")
     assert synced is not None and synced.assignment == b"0"

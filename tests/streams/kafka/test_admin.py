@@ -27,7 +27,7 @@ from kafka.admin import NewTopic as PythonNewTopic
 
 from loggos.protocols.kafka.client import Kafka
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.topics.settings import KNOWN
+from loggos.streams.topics.settings import TOPIC_SETTINGS
 from tests.interop.cluster import eventually
 from tests.streams.kafka.running import catch_up, cluster
 
@@ -141,7 +141,7 @@ def test_many_partitions_are_made_in_steps(admin: AdminClient) -> None:
 def test_settings_are_read_changed_and_given_up(admin: AdminClient) -> None:
     create(admin, NewTopic("set", 1, 1, config={"retention.ms": "60000"})).result()
     found = settings_of(admin, "set")
-    assert set(found) == set(KNOWN)
+    assert set(found) == set(TOPIC_SETTINGS)
     assert (found["retention.ms"].value, found["retention.ms"].source) == ("60000", ConfigSource.DYNAMIC_TOPIC_CONFIG.value)
     assert found["segment.ms"].source == ConfigSource.DEFAULT_CONFIG.value
     alter(admin, "set", "cleanup.policy", "compact", AlterConfigOpType.APPEND).result()
@@ -183,7 +183,7 @@ def test_a_broker_shows_its_settings(admin: AdminClient) -> None:
     found = admin.describe_configs([resource])[resource].result()
     assert (found["node.id"].value, found["default.replication.factor"].value) == ("2", "3")
     assert found["node.id"].is_read_only and not found["log.retention.ms"].is_read_only
-    assert found["log.retention.ms"].value == KNOWN["retention.ms"].default
+    assert found["log.retention.ms"].value == TOPIC_SETTINGS["retention.ms"].default
 
 
 def test_brokers_are_told_settings_while_they_run(bootstrap: str, admin: AdminClient) -> None:
@@ -192,7 +192,7 @@ def test_brokers_are_told_settings_while_they_run(bootstrap: str, admin: AdminCl
     for broker, value in (("", "1000000"), ("2", "2000000"), ("", "3000000")):
         assert tell(bootstrap, broker, name, value) == (Code.NONE, "")
     told = lambda broker: [(each.value, each.source) for each in broker_settings(bootstrap, broker)[name].synonyms]
-    default = (KNOWN["retention.ms"].default, ConfigSource.DEFAULT_CONFIG.value)
+    default = (TOPIC_SETTINGS["retention.ms"].default, ConfigSource.DEFAULT_CONFIG.value)
     eventually("broker 1 has it", lambda: told("1") == [("3000000", everywhere.value), default])
     eventually("broker 2 has both", lambda: told("2") == [("2000000", own.value), ("3000000", everywhere.value), default])
     assert told("") == [("3000000", everywhere.value)]

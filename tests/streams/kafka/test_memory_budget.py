@@ -173,6 +173,6 @@ def test_the_connection_that_was_silent_for_longest_makes_way(tmp_path: Path) ->
                 assert await busy.ask(ECHO, b"busy") == b"busy", number
                 assert len(door.connections) <= 20
             assert await silent.reader.read() == b""
-            assert door.displaced == 82
+            assert door.evicted_connections == 82
 
     asyncio.run(run())

@@ -159,7 +159,7 @@ def test_no_request_races_background_work_into_a_failure(change, work):
                 put(log, [("key", "value")])
             await flushed(logs[-1])
         for log in logs if change is truncate else ():
-            log.safe_end = lambda: 5  # a follower is truncated only above the high watermark
+            log.high_watermark = lambda: 5  # a follower is truncated only above the high watermark
         working = asyncio.create_task(WORK[work](store))
         await asyncio.sleep(after_ms / 1000)
         await change(store, logs)

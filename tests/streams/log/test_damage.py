@@ -84,7 +84,7 @@ def test_what_a_connection_has_damaged_is_not_taken(lives: Lives) -> None:
 
     async def program(store: PartitionStore) -> None:
         home, leader = Home(2), Home(1)
-        row = Row(TOPIC, 0, (1, 2), (Replica(1, 1), Replica(2, 1)), leader=1, leader_part=1, leader_epoch=1)
+        row = Row(TOPIC, 0, (1, 2), (Replica(1, 1), Replica(2, 1)), leader=1, leader_broker_epoch=1, leader_epoch=1)
         log = store.log(TOPIC, 0)
         home.partitions[TOPIC, 0] = LocalReplica(home, row, log, 1)
         following, transport, place = FollowerConnection(home, lambda _: None), Transport(), PartitionId((TOPIC, 0), 1).packed()
@@ -114,7 +114,7 @@ def test_a_length_that_lies_is_found(lives: Lives, length: int) -> None:
             append(log, bytes(100), time_ms=number)
         await flushed(log)
         segments(lives)[0].data[161 + 8 : 161 + 12] = length.to_bytes(4, "big", signed=True)
-        for reading in (log.read(1, 1_000, 3), log.offset_at(2, 3)):
+        for reading in (log.read(1, 1_000, 3), log.batch_at_time(2, 3)):
             with pytest.raises(CorruptRecordsError):
                 await reading
 

@@ -86,7 +86,7 @@ def test_producers_hear_that_there_is_no_room() -> None:
         lives = Lives(world)
 
         async def program(store: PartitionStore) -> None:
-            row = Row(TOPIC, 0, (1,), (Replica(1, 1),), leader=1, leader_part=1, leader_epoch=1)
+            row = Row(TOPIC, 0, (1,), (Replica(1, 1),), leader=1, leader_broker_epoch=1, leader_epoch=1)
             partition = LocalReplica(Home(), row, store.log(TOPIC, 0), 1)
             partition.update(row, 1)
 

@@ -54,7 +54,7 @@ def test_a_read_ends_where_it_was_told_to(lives: Lives) -> None:
 def test_what_other_replicas_lack_stays_in_memory_for_them() -> None:
     async def program(store: PartitionStore) -> None:
         log, safe = store.log(TOPIC, 0), 0
-        log.safe_end = lambda: safe
+        log.high_watermark = lambda: safe
 
         async def oldest(batches: int) -> int:
             for _ in range(batches):
@@ -66,7 +66,7 @@ def test_what_other_replicas_lack_stays_in_memory_for_them() -> None:
         assert await oldest(10) == 40 - 8_000 // 261, "not more than there is room for"
         safe = 40
         assert await oldest(1) == 41 - 1_000 // 261
-        safe, log.is_read = 0, False
+        safe, log.has_readers = 0, False
         assert await oldest(10) == 51 - 1_000 // 261, "a follower feeds nobody"
 
     with SimEnvironment(7) as world:
@@ -247,10 +247,10 @@ def test_offsets_by_time(lives: Lives) -> None:
             append(log, bytes(40_000), records=2, time_ms=1_000 + 10 * (number ^ 1))
         await flushed(log)
         for time_ms, base in ((0, 0), (1_000, 0), (1_010, 0), (1_011, 4), (1_030, 4), (1_031, 8), (1_190, 36)):
-            found = await log.offset_at(time_ms, log.end)
+            found = await log.batch_at_time(time_ms, log.end)
             assert found is not None and found.base == base, time_ms
-        assert await log.offset_at(1_191, log.end) is None
-        assert await log.offset_at(1_190, 37) is None
+        assert await log.batch_at_time(1_191, log.end) is None
+        assert await log.batch_at_time(1_190, 37) is None
 
     lives.run(program)
 
@@ -262,12 +262,12 @@ def test_old_segments_go_by_age_and_by_size(lives: Lives) -> None:
         for number in range(30):
             append(log, bytes(100), time_ms=100 * number)
         await flushed(log)
-        log.safe_end = lambda: 17
+        log.high_watermark = lambda: 17
         await store.delete_expired(1_200)
         assert (log.start, [segment.base for segment in log.segments]) == (6, [6, 12, 18, 24])
         await store.delete_expired(9_000)
         assert log.start == 12  # the next segment is not safe to its end
-        log.safe_end = lambda: log.flushed
+        log.high_watermark = lambda: log.flushed
         log.settings = TopicSettings(segment_bytes=1_000, retention_ms=-1, retention_bytes=1_500)
         await store.delete_expired(9_000)
         assert (log.start, log.size) == (18, 12 * 161)

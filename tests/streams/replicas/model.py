@@ -388,7 +388,7 @@ class Model:
     def _may_offer(self, cell: int, name: int, part: int) -> bool:
         topics = self._tables(self._cells[cell])
         row = topics.partitions[TOPIC, 0]
-        has_told = any((each.node, each.part) == (name, part) for each in row.offered)
+        has_told = any((each.node, each.broker_epoch) == (name, part) for each in row.reported_ends)
         return name in row.in_sync and not has_told and not any(map(topics.is_replica_live, row.isr))
 
     def _after_offer(self, cell: int, offer: ReportLogEnd) -> int:
@@ -405,7 +405,7 @@ class Model:
         """The node knows the cell's log so far."""
         node, cell = state.nodes[at]._replace(seen=seen), state.cells[seen]
         row, lead = self._cells[cell].row, self._facts(state.nodes[at].lead)
-        leads = row.leader == NODES[at] and node.part == row.leader_part == self._part_of(cell, NODES[at])
+        leads = row.leader == NODES[at] and node.part == row.leader_broker_epoch == self._part_of(cell, NODES[at])
         if leads and lead.get("epoch") == row.leader_epoch:
             node = node._replace(lead=self._once(self._changed, node.lead, cell))
         elif leads:
@@ -481,8 +481,11 @@ class Model:
                 raise Broken(f"two logs agree at offset {same[-1]} and not before: {one}, {other}")
         for replica in self._cells[state.cells[-1]].row.isr:
             node = state.nodes[NODES.index(replica.node)]
-            is_kept = node.directory == replica.directory and replica.life in (0, node.part)
-            if is_kept and node.log[: len(state.safe) if replica.life else min(len(state.safe), node.flushed)] != state.safe:
+            is_kept = node.directory == replica.directory and replica.broker_epoch in (0, node.part)
+            if (
+                is_kept
+                and node.log[: len(state.safe) if replica.broker_epoch else min(len(state.safe), node.flushed)] != state.safe
+            ):
                 raise Broken(f"node {replica.node} is in sync and has {node.log}, and {state.safe} was safe")
 
 

@@ -34,7 +34,7 @@ class KeepsItsPlace(Topics):
     """Who was in sync may lead, though his process is another one."""
 
     def is_replica_live(self, replica: Replica) -> bool:
-        return super().is_replica_live(replace(replica, life=0))
+        return super().is_replica_live(replace(replica, broker_epoch=0))
 
 
 class AloneIsEnough(LeaderState):

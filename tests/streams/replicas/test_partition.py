@@ -30,23 +30,23 @@ def test_a_batch_that_too_few_have_when_it_is_safe_is_not_acknowledged() -> None
     node.told(1, 2, change=3)
     heard = node.produce()
     node.flush()
-    node.partition.reached(Replica(2, 20), 2)
+    node.partition.on_follower_ack(Replica(2, 20), 2)
     assert [(each.error, each.base) for each in heard] == [(Code.NONE, 1)]
 
 
 def test_who_dies_before_it_joins_holds_up_nothing() -> None:
     node = Node()
     node.told(1, 2)
-    node.partition.reached(Replica(2, 20), 0)
-    node.partition.reached(Replica(3, 30), 0)
+    node.partition.on_follower_ack(Replica(2, 20), 0)
+    node.partition.on_follower_ack(Replica(3, 30), 0)
     assert node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((1, 10), (2, 20), (3, 30)))]
     heard = node.produce()
     node.flush()
-    node.partition.reached(Replica(2, 20), 1)
+    node.partition.on_follower_ack(Replica(2, 20), 1)
     assert heard == [], "the log may have taken node 3"
     node.topics.handle_event(RegistrationFenced(3, DATA, 30))
     node.answer()
-    node.partition.reached(Replica(2, 20), 1)
+    node.partition.on_follower_ack(Replica(2, 20), 1)
     assert [each.error for each in heard] == [Code.NONE], "the log takes it no more"
     assert len(node.proposed) == 1
 
@@ -71,9 +71,9 @@ def test_a_follower_deletes_nothing_for_what_may_be_cut() -> None:
     node.append(epoch=1)
     node.append(epoch=1)
     node.flush()
-    assert node.partition.log.safe_end() == 0
+    assert node.partition.log.high_watermark() == 0
     node.partition.update_watermark(1)
-    assert node.partition.log.safe_end() == 1
+    assert node.partition.log.high_watermark() == 1
     node.told(1, epoch=2, change=2)
     assert node.partition.leader_state is not None and node.partition.leader_state.watermark == 2, "it is in sync alone"
 
@@ -86,26 +86,26 @@ def test_a_producer_hears_the_time_that_the_log_gave_also_when_it_asks_twice() -
     node.clock.now_ms += 5
     again = node.produce(producer=(7, 0), sequence=0)
     node.flush()
-    node.partition.reached(Replica(2, 20), 1)
+    node.partition.on_follower_ack(Replica(2, 20), 1)
     assert [(each.base, each.time_ms) for each in first + again] == [(0, NOON_MS), (0, NOON_MS)]
 
 
 def test_a_follower_without_room_holds_up_nobody() -> None:
     node = Node()
     node.told(1, 2, 3)
-    node.partition.reached(Replica(2, 20), 0)
-    node.partition.reached(Replica(3, 30), 0)
+    node.partition.on_follower_ack(Replica(2, 20), 0)
+    node.partition.on_follower_ack(Replica(3, 30), 0)
     node.full_nodes = [3]
     node.partition.review_isr()
     assert node.proposed == [], "it has all that the others have"
     heard = node.produce()
     node.flush()
-    node.partition.reached(Replica(2, 20), 1)
+    node.partition.on_follower_ack(Replica(2, 20), 1)
     assert heard == [] and node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((1, 10), (2, 20)))]
     node.answer()
     node.told(1, 2, change=2)
     assert [each.error for each in heard] == [Code.NONE]
-    node.partition.reached(Replica(3, 30), 1)
+    node.partition.on_follower_ack(Replica(3, 30), 1)
     assert len(node.proposed) == 1, "it would leave again with the next record"
     node.full_nodes = []
     node.partition.review_isr()
@@ -117,7 +117,7 @@ def test_a_leader_without_room_makes_way_for_one_who_has() -> None:
     node.told(1, 2, 3)
     node.produce()
     node.full_nodes = [1, 2, 3]
-    node.partition.reached(Replica(2, 20), 1)
+    node.partition.on_follower_ack(Replica(2, 20), 1)
     assert node.proposed == [], "nobody could take more than it does"
     node.full_nodes = [1, 3]
     node.partition.review_isr()
@@ -146,7 +146,7 @@ def test_memory_does_where_the_topic_says_so_as_long_as_the_disk_keeps_up() -> N
         node.told(1, 2)
         node.partition.log.settings = TopicSettings(loggos_durability=durability)
         heard = [node.produce() for _ in range(waiting)]
-        node.partition.reached(Replica(2, 20), waiting)
+        node.partition.on_follower_ack(Replica(2, 20), waiting)
         node.partition.feed()
         assert bool(heard[0]) is is_enough, "nothing has come to the leader's disk"
         node.flush()

@@ -35,7 +35,7 @@ def _broker(partition: type[LocalReplica]) -> type[Broker]:
 
 
 def _leading(leading: type[LeaderState]) -> type[LocalReplica]:
-    return type("Planted", (LocalReplica,), {"LEADING": leading})
+    return type("Planted", (LocalReplica,), {"LEADER_STATE": leading})
 
 
 def _machine(**parts: type) -> type[StreamsMachine]:

@@ -251,7 +251,7 @@ def test_when_all_have_lost_what_was_in_memory_the_longest_log_leads() -> None:
     assert offer(2, 1, 5).is_done
     assert not cell.topics.has_leader(cell.partition), "node 1 has started once more, and may have less"
     assert offer(1, 1, 6).is_done
-    assert (cell.partition.leader, cell.partition.in_sync, cell.partition.offered) == (1, (1,), ())
+    assert (cell.partition.leader, cell.partition.in_sync, cell.partition.reported_ends) == (1, (1,), ())
     cell.stop(1)
     cell.start(1, directory=77)
     assert offer(1, 0, 0).is_done

@@ -6,7 +6,7 @@ import pytest
 
 from loggos.streams.topics.records import Setting
 from loggos.streams.topics.settings import (
-    KNOWN,
+    TOPIC_SETTINGS,
     InvalidSettingError,
     TopicSettings,
     check_settings,
@@ -42,7 +42,7 @@ def test_settings_are_kept_sorted_and_in_one_form() -> None:
 
 
 def test_every_default_is_allowed_and_explained() -> None:
-    for name, known in KNOWN.items():
+    for name, known in TOPIC_SETTINGS.items():
         assert format_value(parse_value(name, known.default)) == known.default
         assert known.text.endswith(".") and len(known.text) > 20
 

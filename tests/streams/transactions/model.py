@@ -150,7 +150,7 @@ class CopyModel:
                 )
         elif copier.step == 3:
             commit = OffsetCommit(GROUP, (PartitionOffset(SOURCE, 0, copier.offset + 1),))
-            mark, after = self._ask(state, TxnOffsetCommit(NAME, me, commit, joins=True))
+            mark, after = self._ask(state, TxnOffsetCommit(NAME, me, commit, adds_group=True))
             if mark == 0:
                 yield f"{who} promises", self._with(after, at, copier._replace(step=4))
         elif copier.step == 4:

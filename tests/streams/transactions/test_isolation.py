@@ -117,7 +117,7 @@ class Fight:
             if not row.state.is_decided or row.marker is None:
                 continue
             known = place.producers.known.get(joined[2])
-            if known is None or known.marked[0] != row.number or known.first >= 0:
+            if known is None or known.last_marker[0] != row.number or known.transaction_start >= 0:
                 marker = Marker(row.state is TransactionState.COMMITTING, row.number % MARKER_NUMBERS)
                 batch = bytes(marker_batch(row.marker.producer, row.marker.epoch, marker, 0))
                 assert header(batch).attributes & CONTROL

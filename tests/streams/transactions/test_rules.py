@@ -86,10 +86,10 @@ class Log:
         return outcome.marks[0]
 
     def begin(
-        self, expected: ProducerIdentity | None = None, speaker: ConnectionId | None = None, token: int = 0
+        self, expected: ProducerIdentity | None = None, connection: ConnectionId | None = None, token: int = 0
     ) -> ProducerIdentity | int:
         self.fresh += 1
-        mark = self.ask(InitProducer("x", 60_000, self.fresh, expected, speaker, token))
+        mark = self.ask(InitProducer("x", 60_000, self.fresh, expected, connection, token))
         return unpack_identity(mark) if mark > 0 else mark
 
     def producer(self) -> ProducerIdentity:
@@ -154,7 +154,7 @@ def test_epochs_that_are_used_up_bring_another_producer() -> None:
     log.transactions.ids.put(type(log.transactions.ids["x"])("x", ProducerIdentity(row.producer, EPOCH_LAST), 60_000))
     last = ProducerIdentity(row.producer, EPOCH_LAST)
     log.ask(AddToTxn("x", last, (P0,)))
-    next_one = unpack_identity(log.ask(EndTxn("x", last, True, fresh=500)))
+    next_one = unpack_identity(log.ask(EndTxn("x", last, True, spare_producer_id=500)))
     assert next_one == ProducerIdentity(500, 0)
     assert log.transactions.ids["x"].marker == ProducerIdentity(row.producer, EPOCH_LAST + 1)
     log.marked(P0)
@@ -165,13 +165,17 @@ def test_each_transaction_has_its_own_epoch_for_clients_that_want_that() -> None
     log = Log()
     me = log.producer()
     log.ask(AddToTxn("x", me, (P0,)))
-    following = unpack_identity(log.ask(EndTxn("x", me, True, fresh=500)))
+    following = unpack_identity(log.ask(EndTxn("x", me, True, spare_producer_id=500)))
     assert following == ProducerIdentity(me.producer, me.epoch + 1)
-    assert unpack_identity(log.ask(EndTxn("x", me, True, fresh=501))) == following, "he has not heard the first answer"
-    assert log.ask(EndTxn("x", following, False, fresh=501)) == -Code.CONCURRENT_TRANSACTIONS
+    assert unpack_identity(log.ask(EndTxn("x", me, True, spare_producer_id=501))) == following, (
+        "he has not heard the first answer"
+    )
+    assert log.ask(EndTxn("x", following, False, spare_producer_id=501)) == -Code.CONCURRENT_TRANSACTIONS
     log.marked(P0)
-    assert unpack_identity(log.ask(EndTxn("x", following, False, fresh=501))).epoch == following.epoch + 1, "nothing was written"
-    assert log.ask(EndTxn("x", me, True, fresh=501)) == -Code.PRODUCER_FENCED
+    assert unpack_identity(log.ask(EndTxn("x", following, False, spare_producer_id=501))).epoch == following.epoch + 1, (
+        "nothing was written"
+    )
+    assert log.ask(EndTxn("x", me, True, spare_producer_id=501)) == -Code.PRODUCER_FENCED
 
 
 def test_offsets_count_when_their_transaction_is_committed() -> None:
@@ -231,28 +235,28 @@ def test_a_topic_that_is_dropped_leaves_its_transactions() -> None:
 def test_what_comes_late_on_an_older_connection_ends_nothing() -> None:
     log = Log()
     old, new = ConnectionId(1, 1), ConnectionId(1, 2)
-    me = log.begin(speaker=old)
+    me = log.begin(connection=old)
     assert isinstance(me, ProducerIdentity)
-    log.ask(AddToTxn("x", me, (P0,), speaker=old))
-    log.ask(EndTxn("x", me, True, speaker=new))  # the answer to the first End never came
+    log.ask(AddToTxn("x", me, (P0,), connection=old))
+    log.ask(EndTxn("x", me, True, connection=new))  # the answer to the first End never came
     log.marked(P0)
-    log.ask(AddToTxn("x", me, (P0,), speaker=new))
-    assert log.ask(EndTxn("x", me, True, speaker=old)) == STALE_CONNECTION
-    assert log.ask(AddToTxn("x", me, (P1,), speaker=old)) == STALE_CONNECTION
-    assert log.ask(AddToTxn("x", me, (P0,), speaker=new)) == 0
+    log.ask(AddToTxn("x", me, (P0,), connection=new))
+    assert log.ask(EndTxn("x", me, True, connection=old)) == STALE_CONNECTION
+    assert log.ask(AddToTxn("x", me, (P1,), connection=old)) == STALE_CONNECTION
+    assert log.ask(AddToTxn("x", me, (P0,), connection=new)) == 0
     assert log.state is TransactionState.ONGOING and (*P1, me.producer) not in log.transactions.joined
-    assert log.begin(speaker=old) == ABORTED_FIRST, "whoever begins anew is heard wherever he is"
+    assert log.begin(connection=old) == ABORTED_FIRST, "whoever begins anew is heard wherever he is"
 
 
 def test_nor_does_what_comes_late_from_another_broker() -> None:
     log = Log()
     log.machine.handle_event(Index(1), Stamps(0, 0, 0), RegistrationLive(2, DATA, 2, 2))
-    me = log.begin(speaker=ConnectionId(1, 5))
+    me = log.begin(connection=ConnectionId(1, 5))
     assert isinstance(me, ProducerIdentity)
-    log.ask(AddToTxn("x", me, (P0,), speaker=ConnectionId(2, 1)))
-    assert log.ask(EndTxn("x", me, True, speaker=ConnectionId(1, 5, is_known=True))) == STALE_CONNECTION
-    assert log.ask(EndTxn("x", me, True, speaker=ConnectionId(3, 9))) == STALE_CONNECTION, "that broker is gone"
-    assert log.ask(EndTxn("x", me, True, speaker=ConnectionId(1, 6))) == 0
+    log.ask(AddToTxn("x", me, (P0,), connection=ConnectionId(2, 1)))
+    assert log.ask(EndTxn("x", me, True, connection=ConnectionId(1, 5, is_known=True))) == STALE_CONNECTION
+    assert log.ask(EndTxn("x", me, True, connection=ConnectionId(3, 9))) == STALE_CONNECTION, "that broker is gone"
+    assert log.ask(EndTxn("x", me, True, connection=ConnectionId(1, 6))) == 0
 
 
 def test_a_lost_lock_fences_its_producer_at_once() -> None:
@@ -318,13 +322,15 @@ def test_an_offset_that_is_promised_again_counts_once() -> None:
     log = Log()
     positions = tuple([PartitionOffset(TOPIC, number, 1) for number in range(TRANSACTION_OFFSETS_MAX)])
     me = log.producer()
-    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", positions), joins=True)) == 0
+    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", positions), adds_group=True)) == 0
     assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", positions[:1]))) == 0
-    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("h", positions[:1]), joins=True)) == -Code.INVALID_COMMIT_OFFSET_SIZE
+    assert (
+        log.ask(TxnOffsetCommit("x", me, OffsetCommit("h", positions[:1]), adds_group=True)) == -Code.INVALID_COMMIT_OFFSET_SIZE
+    )
 
 
 def test_a_producer_hears_of_a_stale_member_in_words_that_it_knows() -> None:
     log = Log()
     log.ask(BumpGroupEpoch("g", 0, "a joined", "uniform", (ConsumerMember("g", "a", epoch=2),), (), (("a", ()),)))
     stale = OffsetCommit("g", (PartitionOffset(TOPIC, 0, 1),), 1, "a")
-    assert log.ask(TxnOffsetCommit("x", log.producer(), stale, joins=True)) == -Code.ILLEGAL_GENERATION
+    assert log.ask(TxnOffsetCommit("x", log.producer(), stale, adds_group=True)) == -Code.ILLEGAL_GENERATION

@@ -30,9 +30,9 @@ class BaseGroup(ABC):
     latest time at which `tick` must be called.
     """
 
-    def __init__(self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int) -> None:
+    def __init__(self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int) -> None:
         self.name = name
-        self._log = log
+        self._tables = tables
         self._propose = propose
         self._now_ms = now_ms
         self._waiting: deque[tuple[Callable[[], None], Callable[[Code], None]]] = deque()
@@ -135,7 +135,7 @@ class BaseGroup(ABC):
         self._propose(command)
 
     def _read_row(self) -> Group:
-        return self._log.groups.get(self.name) or Group(self.name)
+        return self._tables.groups.get(self.name) or Group(self.name)
 
     def _schedule(self, at_ms: int) -> None:
         self.due_ms = min(self.due_ms, at_ms)

@@ -43,8 +43,10 @@ class ClassicGroupState(Enum):
 class ClassicGroup(BaseGroup):
     """A group that uses the classic protocol. `first_delay_ms` is how long a previously empty group waits for more members."""
 
-    def __init__(self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, first_delay_ms: int = 0) -> None:
-        super().__init__(name, log, propose, now_ms)
+    def __init__(
+        self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int, first_delay_ms: int = 0
+    ) -> None:
+        super().__init__(name, tables, propose, now_ms)
         self._first_delay_ms = first_delay_ms
         self.members: dict[str, ClassicMember] = {}
         self._pending_ids: dict[str, int] = {}  # member ids that were issued, with their deadlines for joining
@@ -94,7 +96,7 @@ class ClassicGroup(BaseGroup):
 
     def _load_members(self) -> None:
         row = self._stored
-        rows = self._log.members_in(self.name)
+        rows = self._tables.members_in(self.name)
         self.members = {each.id: ClassicMember.from_row(each, row.protocol_type, row.protocol) for each in rows}
         self._enter_phase(
             ClassicGroupState.EMPTY
@@ -224,7 +226,7 @@ class ClassicGroup(BaseGroup):
             is_leader = old == leader
             joined = (
                 joined._replace(skip_assignment=True)
-                if join.may_skip and is_leader
+                if join.supports_skip_assignment and is_leader
                 else joined._replace(leader=leader, members=())
             )
             member.answer_join(joined)

@@ -13,7 +13,7 @@ class JoinRequest(NamedTuple):
     - `member` is empty for a member without an id, which then gets `new_id`. If `needs_id` is set, it must join again with that
       id.
     - `protocols` lists the member's assignors in order of preference, each with its metadata for the group leader.
-    - `may_skip` means that the client understands `skip_assignment`.
+    - `supports_skip_assignment` means that the client understands `skip_assignment`.
     """
 
     member: str
@@ -27,7 +27,7 @@ class JoinRequest(NamedTuple):
     host: str = ""
     reason: str = ""
     needs_id: bool = False
-    may_skip: bool = False
+    supports_skip_assignment: bool = False
 
 
 class JoinResult(NamedTuple):

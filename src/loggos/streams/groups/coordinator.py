@@ -41,10 +41,10 @@ class GroupCoordinator(BaseLogListener):
         self._context = context
         self._loop = context.env.loop
         self._clock = context.env.clock
-        self.log = context.machine.groups
+        self.tables = context.machine.groups
         self._brokers = context.machine.topics.brokers
         self._topics = context.machine.topics
-        self._changed_groups = self.log.groups.watch()
+        self._changed_groups = self.tables.groups.watch()
         self._changed_brokers = self._brokers.watch()
         self._changed_topics = self._topics.topics.watch()
         self.groups: dict[str, BaseGroup] = {}
@@ -53,7 +53,7 @@ class GroupCoordinator(BaseLogListener):
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._view = 0  # incremented when the set of live brokers changes
         self._ready: asyncio.Future[Code | None] = self._loop.create_future()  # resolves to None if the view has changed since
-        self._commits = OffsetCommitBatcher(context, self.log)
+        self._commits = OffsetCommitBatcher(context, self.tables)
         self._last_request: dict[
             str, asyncio.Event
         ] = {}  # the last request in `coordinator_error` of each group; set when it returns
@@ -123,7 +123,7 @@ class GroupCoordinator(BaseLogListener):
         self._context.log.read_barrier(done)
 
     def _load_groups(self) -> None:
-        ours = [row for row in self.log.groups if self.log.has_members(row.name) and self._is_assigned_here(row.name)]
+        ours = [row for row in self.tables.groups if self.tables.has_members(row.name) and self._is_assigned_here(row.name)]
         taken = [
             self._consumer_group(row.name) if row.kind is GroupType.CONSUMER else self._classic_group(row.name) for row in ours
         ]
@@ -188,7 +188,7 @@ class GroupCoordinator(BaseLogListener):
             reason = f"group {name} has members that use the classic protocol: stop them first"
             return HeartbeatResult(error) if error != Code.NONE else HeartbeatResult(Code.GROUP_ID_NOT_FOUND, reason)
         answer: asyncio.Future[HeartbeatResult] = self._loop.create_future()
-        group.heartbeat(self.now_ms(), heartbeat, lambda beaten: None if answer.done() else answer.set_result(beaten))
+        group.heartbeat(self.now_ms(), heartbeat, lambda result: None if answer.done() else answer.set_result(result))
         self._arm_timer(group)
         return await answer
 
@@ -232,9 +232,9 @@ class GroupCoordinator(BaseLogListener):
         error = await self.ready()
         if error != Code.NONE or self.is_ours(name):
             return error
-        met: asyncio.Future[Index | None] = self._loop.create_future()
-        self._context.log.read_barrier(lambda index: None if met.done() else met.set_result(index))
-        await met  # the broker that sent the client here may be further ahead in the cluster log
+        barrier: asyncio.Future[Index | None] = self._loop.create_future()
+        self._context.log.read_barrier(lambda index: None if barrier.done() else barrier.set_result(index))
+        await barrier  # the broker that sent the client here may be further ahead in the cluster log
         until_ms = self.now_ms() + GROUP_COORDINATOR_WAIT_MS
         # no event signals this
         while self._is_assigned_here(name) and not self.is_ours(name) and self.now_ms() < until_ms:  # noqa: ASYNC110
@@ -262,12 +262,12 @@ class GroupCoordinator(BaseLogListener):
         """Return the classic group with this name, or None if it has consumer-protocol members."""
         propose = lambda command: self._propose(name, command)
         delay_ms = self._context.section.first_rebalance_ms
-        return self._get_or_create(ClassicGroup, name, lambda: ClassicGroup(name, self.log, propose, self.now_ms(), delay_ms))
+        return self._get_or_create(ClassicGroup, name, lambda: ClassicGroup(name, self.tables, propose, self.now_ms(), delay_ms))
 
     def _consumer_group(self, name: str) -> ConsumerGroup | None:
         """Return the consumer-protocol group with this name, or None if it has classic members."""
         propose = lambda command: self._propose(name, command)
-        make = lambda: ConsumerGroup(name, self.log, propose, self.now_ms(), self._topics, self._patterns)
+        make = lambda: ConsumerGroup(name, self.tables, propose, self.now_ms(), self._topics, self._patterns)
         return self._get_or_create(ConsumerGroup, name, make)
 
     def _get_or_create(self, kind: type[G], name: str, make: Callable[[], G]) -> G | None:
@@ -309,7 +309,7 @@ class GroupCoordinator(BaseLogListener):
         consumers = [group for group in self.groups.values() if isinstance(group, ConsumerGroup)]
         self._patterns.retain({pattern for group in consumers for pattern in group.patterns})
         before_ms = self._context.log.cluster_ms - self._context.section.offsets_retention_minutes * 60_000
-        commands = [self.log.expired_offsets(group, before_ms) for group in self.log.groups if self.is_ours(group.name)]
+        commands = [self.tables.expired_offsets(group, before_ms) for group in self.tables.groups if self.is_ours(group.name)]
         for command in [command for command in commands if command is not None]:
             try:
                 self._context.log.propose(self._context.machine.ID, command.encoded(), priority=Priority.OFFSETS)

@@ -29,9 +29,9 @@ Waiting = tuple[OffsetCommit, "asyncio.Future[Code]"]
 class OffsetCommitBatcher:
     """Proposes the offset commits of one broker, with one command in flight at a time."""
 
-    def __init__(self, context: BrokerContext, log: Groups) -> None:
+    def __init__(self, context: BrokerContext, tables: Groups) -> None:
         self._context = context
-        self._log = log
+        self._tables = tables
         self._waiting: deque[Waiting] = deque()
         self._is_in_flight = False
         self._last: dict[str, asyncio.Future[Code]] = {}  # the last commit of each group that has any in flight
@@ -81,7 +81,7 @@ class OffsetCommitBatcher:
                 if self._last.get(commit.group) is code:
                     del self._last[commit.group]
                 if not code.done():  # the local state is exactly that after this command
-                    code.set_result(Code.COORDINATOR_NOT_AVAILABLE if outcome is None else self._log.commit_error(commit))
+                    code.set_result(Code.COORDINATOR_NOT_AVAILABLE if outcome is None else self._tables.commit_error(commit))
             self._send()
 
         command = CommitOffsets(tuple([commit for commit, _ in taken])).encoded()

@@ -27,10 +27,10 @@ from loggos.streams.topics.rules import Topics
 
 
 class StartGeneration(Command, frozen=True, tag=20):
-    """Start the generation after `was`, with exactly these members. Without members the group becomes empty."""
+    """Start the generation after `previous`, with exactly these members. Without members the group becomes empty."""
 
     group: str
-    was: int
+    previous: int
     why: str
     members: tuple[Member, ...] = ()
     protocol_type: str = ""
@@ -202,11 +202,11 @@ class Groups:
                 self.offsets.put(row)
 
     def _commit_offsets(self, command: CommitOffsets, index: Index, stamps: Stamps) -> int:
-        right = [commit for commit in command.commits if self.commit_error(commit) == Code.NONE]
-        for commit in right:
+        valid = [commit for commit in command.commits if self.commit_error(commit) == Code.NONE]
+        for commit in valid:
             self.put_offsets(commit.group, commit.positions, stamps)
             self.on_commit(commit, stamps)
-        return len(right)
+        return len(valid)
 
     def _delete_offsets(self, command: DeleteOffsets, index: Index, stamps: Stamps) -> int:
         group = self.groups.get(command.group)
@@ -226,8 +226,8 @@ class Groups:
 
     def _start_generation(self, command: StartGeneration, index: Index, stamps: Stamps) -> int:
         group = self.groups.get(command.group) or Group(command.group)
-        if group.generation != command.was:
-            raise CommandRejectedError(f"group {command.group} is in generation {group.generation}, not {command.was}")
+        if group.generation != command.previous:
+            raise CommandRejectedError(f"group {command.group} is in generation {group.generation}, not {command.previous}")
         if self.consumers.members_of.count(command.group):
             raise CommandRejectedError(f"group {command.group} has members that use the consumer protocol")
         ids = [member.id for member in command.members]

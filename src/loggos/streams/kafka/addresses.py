@@ -37,7 +37,7 @@ def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: boo
     registrations = [each for each in broker.context.members.registrations if _address_of(each, PROTOCOL) is not None]
     local_host = connection.local_address[0].removeprefix(_MAPPED) if _is_wildcard(broker.context.config.host) else ""
     hosts = {split_address(_address_of(each, PROTOCOL) or "")[0] for each in registrations}
-    is_one_machine = len(hosts) == 1 and local_host != ""
+    is_one_host = len(hosts) == 1 and local_host != ""
     found = []
     for registration in registrations:
         advertised = _address_of(registration, ADVERTISED)
@@ -48,7 +48,7 @@ def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: boo
             found.append(
                 BrokerEndpoint(
                     registration.node,
-                    local_host if is_one_machine and not advertised else host,
+                    local_host if is_one_host and not advertised else host,
                     port,
                     rack,
                     registration.is_fenced,

@@ -10,7 +10,7 @@ from loggos.base.limits import KAFKA_FRAME_BYTES_MAX
 from loggos.streams.broker import Broker
 from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_NAMES, BROKER_SETTINGS
 from loggos.streams.topics.records import Setting
-from loggos.streams.topics.settings import INT_MAX, KNOWN, Range, SettingDefinition
+from loggos.streams.topics.settings import INT_MAX, TOPIC_SETTINGS, Range, SettingDefinition
 
 
 class ConfigSource(IntEnum):
@@ -55,11 +55,13 @@ def _entry(definition: SettingDefinition, values: Sequence[ConfigSynonym]) -> di
 def topic_configs(broker: Broker, values: tuple[Setting, ...], wanted: Iterable[str] | None = None) -> list[dict[str, Any]]:
     """Return the entries of a topic whose overrides are `values`: all entries, or only the `wanted` ones."""
     own = {setting.name: setting.value for setting in values}
-    names = KNOWN if wanted is None else [name for name in KNOWN if name in set(wanted)]
+    names = TOPIC_SETTINGS if wanted is None else [name for name in TOPIC_SETTINGS if name in set(wanted)]
     found = []
     for name in names:
         first = [ConfigSynonym(name, own[name], ConfigSource.TOPIC)] if name in own else []
-        found.append(_entry(KNOWN[name], [*first, *_broker_synonyms(broker, KNOWN[name], BROKER_NAMES.get(name, name))]))
+        found.append(
+            _entry(TOPIC_SETTINGS[name], [*first, *_broker_synonyms(broker, TOPIC_SETTINGS[name], BROKER_NAMES.get(name, name))])
+        )
     return found
 
 

@@ -21,7 +21,7 @@ from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_SETTINGS, 
 from loggos.streams.topics.changes import ChangeBrokerSettings, ChangeSettings
 from loggos.streams.topics.records import Setting, Topic
 from loggos.streams.topics.rules import topic_name_error
-from loggos.streams.topics.settings import KNOWN, InvalidSettingError, SettingDefinition, check_topic_settings
+from loggos.streams.topics.settings import TOPIC_SETTINGS, InvalidSettingError, SettingDefinition, check_topic_settings
 
 # (current settings, requested changes, definitions) → the resulting settings
 Change = Callable[[tuple[Setting, ...], Iterable[Any], Mapping[str, SettingDefinition]], Iterable[tuple[str, str | None]]]
@@ -133,9 +133,9 @@ def _apply_operations(
         else:
             had = (values.get(each.name) or known.default).split(",")
             named = [word.strip() for word in (each.value or "").split(",")]
-            is_more = each.config_operation == ConfigOperation.APPEND
-            kept = [word for word in had if word and (is_more or word not in named)]
-            values[each.name] = ",".join(dict.fromkeys([*kept, *(named if is_more else ())]))
+            is_append = each.config_operation == ConfigOperation.APPEND
+            kept = [word for word in had if word and (is_append or word not in named)]
+            values[each.name] = ",".join(dict.fromkeys([*kept, *(named if is_append else ())]))
     return values.items()
 
 
@@ -164,7 +164,7 @@ async def _alter(broker: Broker, request: Request, change: Change) -> list[dict[
 
 def _topic_command(broker: Broker, name: str, entry: Iterable[Any], change: Change) -> ChangeSettings:
     topic = _topic(broker, name)
-    return ChangeSettings(topic.id, topic.settings, check_topic_settings(change(topic.settings, entry, KNOWN)))
+    return ChangeSettings(topic.id, topic.settings, check_topic_settings(change(topic.settings, entry, TOPIC_SETTINGS)))
 
 
 def _broker_command(broker: Broker, node: int, entry: Iterable[Any], change: Change) -> ChangeBrokerSettings:
@@ -174,7 +174,7 @@ def _broker_command(broker: Broker, node: int, entry: Iterable[Any], change: Cha
 
 
 def _reject_static(broker: Broker, names: Iterable[str]) -> None:
-    fixed = {fact.name for fact in static_configs(broker)}
+    fixed = {config.name for config in static_configs(broker)}
     for name in names:
         if name in fixed:
             reason = f"{name} cannot be changed while a broker runs: set it in the node's configuration"
@@ -201,7 +201,7 @@ async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeB
             command = propose()
         except InvalidSettingError as error:
             raise KafkaError(Code.INVALID_CONFIG, str(error)) from None
-        if validate_only or command.settings == command.was:
+        if validate_only or command.settings == command.expected:
             return
         try:
             await broker.execute([command], Code.INVALID_CONFIG)

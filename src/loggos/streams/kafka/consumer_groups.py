@@ -54,14 +54,14 @@ def _validate(request: Request) -> tuple[Code, str]:
     message = request.message
     epoch = message.member_epoch
     assignor = message.server_assignor
-    wants_none = message.subscribed_topic_names is None and message.subscribed_topic_regex is None
+    has_no_subscription = message.subscribed_topic_names is None and message.subscribed_topic_regex is None
     problems = {
         "the member id is empty": not message.member_id and (epoch != JOIN_EPOCH or request.version > 0),
         "the instance id is empty: leave it null instead": message.instance_id == "",
         f"the member epoch {epoch} is invalid": epoch < STATIC_LEAVE_EPOCH,
         "only a static member can leave temporarily": epoch == STATIC_LEAVE_EPOCH and not message.instance_id,
         "a joining member must set a rebalance timeout": epoch == JOIN_EPOCH and message.rebalance_timeout_ms <= 0,
-        "a joining member must subscribe to topics or a pattern": epoch == JOIN_EPOCH and wants_none,
+        "a joining member must subscribe to topics or a pattern": epoch == JOIN_EPOCH and has_no_subscription,
         "a joining member must report an empty list of partitions": epoch == JOIN_EPOCH and message.topic_partitions != [],
     }
     for reason, is_violated in problems.items():
@@ -83,8 +83,8 @@ async def consumer_group_describe(broker: Broker, request: Request) -> Response:
 
 async def _describe(broker: Broker, request: Request, name: str) -> dict[str, Any]:
     error = await broker.groups.coordinator_error(name)
-    log = broker.groups.log
-    group = log.groups.get(name)
+    tables = broker.groups.tables
+    group = tables.groups.get(name)
     named = {"group_id": name, "group_state": "", "assignor_name": ""}
     if error != Code.NONE:
         return {**named, "error_code": error}
@@ -97,13 +97,13 @@ async def _describe(broker: Broker, request: Request, name: str) -> dict[str, An
         "group_epoch": group.generation,
         "assignment_epoch": group.generation,
         "assignor_name": group.protocol,
-        "members": [_member(broker, member) for member in log.consumers.members_in(name)],
+        "members": [_member(broker, member) for member in tables.consumers.members_in(name)],
     }
     return described | ({"authorized_operations": OPERATIONS} if request.message.include_authorized_operations else {})
 
 
 def _member(broker: Broker, member: ConsumerMember) -> dict[str, Any]:
-    reads = group_by_topic(broker.groups.log.consumers.assigned_partitions(member))
+    reads = group_by_topic(broker.groups.tables.consumers.assigned_partitions(member))
     return {
         "member_id": member.id,
         "instance_id": member.instance,

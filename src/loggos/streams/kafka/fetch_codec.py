@@ -29,8 +29,8 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
     is_flexible = version >= FLEXIBLE_FROM
     error = answer.get("error_code", 0)
     session = answer.get("session_id", 0)
-    waits_ms = answer.get("throttle_time_ms", 0)
-    out += _BEGIN.pack(waits_ms, error, session) if version >= 7 else _INT.pack(waits_ms)
+    throttle_ms = answer.get("throttle_time_ms", 0)
+    out += _BEGIN.pack(throttle_ms, error, session) if version >= 7 else _INT.pack(throttle_ms)
     topics = answer.get("responses", ())
     _put_count(out, len(topics), is_flexible)
     for topic in topics:

@@ -30,7 +30,7 @@ async def list_groups(broker: Broker, request: Request) -> Response:
     types = {kind.lower() for kind in message.types_filter}
     found: list[dict[str, str]] = []
     error = await groups.ready()
-    for group in groups.log.groups if error == Code.NONE else ():
+    for group in groups.tables.groups if error == Code.NONE else ():
         if groups.is_ours(group.name):
             state = groups.state(group.name)
             kind = group.kind.name.lower()
@@ -48,7 +48,7 @@ async def describe_groups(broker: Broker, request: Request) -> Response:
 async def _describe(broker: Broker, request: Request, name: str) -> dict[str, Any]:
     error = await broker.groups.coordinator_error(name)
     empty = {"group_state": "", "protocol_type": "", "protocol_data": ""}
-    group = broker.groups.log.groups.get(name)
+    group = broker.groups.tables.groups.get(name)
     if error != Code.NONE:
         return {"group_id": name, "error_code": error, **empty}
     if group is None or group.kind is not GroupType.CLASSIC:
@@ -84,28 +84,28 @@ async def delete_groups(broker: Broker, request: Request) -> Response:
 
 
 async def _delete(broker: Broker, name: str) -> Code:
-    log = broker.groups.log
+    tables = broker.groups.tables
     error = await broker.groups.coordinator_error(name)
     if error != Code.NONE:
         return error
-    if name not in log.groups:
+    if name not in tables.groups:
         return Code.GROUP_ID_NOT_FOUND
-    if log.has_members(name) or broker.groups.state(name) != EMPTY:
+    if tables.has_members(name) or broker.groups.state(name) != EMPTY:
         return Code.NON_EMPTY_GROUP
-    while log.offsets_of.count(name) > GROUP_OFFSETS_PER_COMMAND_MAX:
-        error = await _delete_offsets(broker, name, [log.offsets[key] for key in log.offsets_of.of(name)])
+    while tables.offsets_of.count(name) > GROUP_OFFSETS_PER_COMMAND_MAX:
+        error = await _delete_offsets(broker, name, [tables.offsets[key] for key in tables.offsets_of.of(name)])
         if error != Code.NONE:
             return error
     outcome = await broker.context.propose(DropGroup(name))
     if outcome is None:
         return Code.COORDINATOR_NOT_AVAILABLE
-    return Code.NONE if outcome.is_done or name not in log.groups else Code.NON_EMPTY_GROUP
+    return Code.NONE if outcome.is_done or name not in tables.groups else Code.NON_EMPTY_GROUP
 
 
 async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> Code:
     """Delete as many of these offsets as fit into one command."""
     named = tuple([(each.topic, each.partition, each.committed_ms) for each in offsets[:GROUP_OFFSETS_PER_COMMAND_MAX]])
-    row = broker.groups.log.groups.get(group)
+    row = broker.groups.tables.groups.get(group)
     outcome = await broker.context.propose(DeleteOffsets(group, row.generation if row is not None else 0, named))
     if outcome is None:
         return Code.COORDINATOR_NOT_AVAILABLE
@@ -115,25 +115,25 @@ async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> 
 async def delete_offsets(broker: Broker, request: Request) -> Response:
     """Handle OffsetDelete. Offsets of topics that a member subscribes to are kept."""
     name = request.message.group_id
-    log = broker.groups.log
+    tables = broker.groups.tables
     error = await broker.groups.coordinator_error(name)
-    group = log.groups.get(name)
+    group = tables.groups.get(name)
     if error == Code.NONE and group is None:
         error = Code.GROUP_ID_NOT_FOUND
     members = broker.groups.members(name)
-    if error == Code.NONE and log.has_members(name) and (group is None or group.protocol_type != CONSUMER_PROTOCOL):
+    if error == Code.NONE and tables.has_members(name) and (group is None or group.protocol_type != CONSUMER_PROTOCOL):
         error = Code.NON_EMPTY_GROUP
     if error != Code.NONE:
         return {"error_code": error}
     read = {topic for member in members for topic in subscribed_topics(member.metadata)}
-    read |= {topic for consumer in log.consumers.members_in(name) for topic in consumer.topics}
+    read |= {topic for consumer in tables.consumers.members_in(name) for topic in consumer.topics}
     topics = []
     found = []
     for entry in request.message.topics:
         topic = broker.topics.named(entry.name)
         partitions = []
         for one in entry.partitions:
-            offset = log.offsets.get((name, topic.id, one.partition_index)) if topic is not None else None
+            offset = tables.offsets.get((name, topic.id, one.partition_index)) if topic is not None else None
             code = Code.NONE
             if topic is None or not 0 <= one.partition_index < topic.partitions:
                 code = Code.UNKNOWN_TOPIC_OR_PARTITION

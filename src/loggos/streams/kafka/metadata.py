@@ -123,11 +123,11 @@ def _topic(broker: Broker, topic: Topic) -> dict[str, Any]:
 
 
 def _partition(broker: Broker, row: PartitionRow) -> dict[str, Any]:
-    is_led = broker.topics.has_leader(row)
+    has_leader = broker.topics.has_leader(row)
     return {
-        "error_code": Code.NONE if is_led else Code.LEADER_NOT_AVAILABLE,
+        "error_code": Code.NONE if has_leader else Code.LEADER_NOT_AVAILABLE,
         "partition_index": row.number,
-        "leader_id": row.leader if is_led else -1,
+        "leader_id": row.leader if has_leader else -1,
         "leader_epoch": row.leader_epoch,
         "replica_nodes": row.replicas,
         "isr_nodes": row.in_sync,
@@ -205,8 +205,8 @@ def _from_cursor(broker: Broker, message: Any) -> Iterator[tuple[str, Topic | No
     names = {topic.name for topic in message.topics} or {topic.name for topic in broker.topics.topics}
     for name in sorted(names):
         if cursor is None or name >= cursor.topic_name:
-            is_begun = cursor is not None and name == cursor.topic_name
-            yield name, broker.topics.named(name), max(cursor.partition_index, 0) if is_begun else 0
+            is_cursor_topic = cursor is not None and name == cursor.topic_name
+            yield name, broker.topics.named(name), max(cursor.partition_index, 0) if is_cursor_topic else 0
 
 
 def describe_quorum(broker: Broker, request: Request) -> Response:

@@ -68,11 +68,11 @@ def _member_offsets(broker: Broker, entry: Any, error: Code, is_stable: bool) ->
     A consumer-protocol member sends its epoch, because it may have lost its partitions since. Classic groups ignore both fields,
     which franz-go fills in for them too.
     """
-    log = broker.groups.log
-    group = log.groups.get(entry.group_id)
+    tables = broker.groups.tables
+    group = tables.groups.get(entry.group_id)
     is_anonymous = not entry.member_id and entry.member_epoch < 0
     if error == Code.NONE and group is not None and group.kind is GroupType.CONSUMER and not is_anonymous:
-        error = log.consumers.member_error(entry.group_id, entry.member_id or "", entry.member_epoch)
+        error = tables.consumers.member_error(entry.group_id, entry.member_id or "", entry.member_epoch)
     return _group_offsets(broker, entry.group_id, entry.topics, error, is_stable)
 
 
@@ -81,7 +81,7 @@ def _group_offsets(broker: Broker, name: str, wanted: Any, error: Code, is_stabl
     if error != Code.NONE:
         return {"group_id": name, "error_code": error, "topics": [_topic_error(entry, error) for entry in wanted or ()]}
     if wanted is None:
-        return {"group_id": name, "topics": _all_offsets(broker, broker.groups.log.offsets_in(name), is_stable)}
+        return {"group_id": name, "topics": _all_offsets(broker, broker.groups.tables.offsets_in(name), is_stable)}
     return {"group_id": name, "topics": [_topic_offsets(broker, name, entry, is_stable) for entry in wanted]}
 
 
@@ -96,7 +96,7 @@ def _topic_error(entry: Any, error: Code) -> dict[str, Any]:
 
 def _topic_offsets(broker: Broker, group: str, entry: Any, is_stable: bool) -> dict[str, Any]:
     topic = broker.topics.named(entry.name)
-    offsets = broker.groups.log.offsets
+    offsets = broker.groups.tables.offsets
     partitions = []
     for number in entry.partition_indexes:
         offset = offsets.get((group, topic.id, number)) if topic is not None else None
@@ -109,7 +109,7 @@ def _topic_offsets(broker: Broker, group: str, entry: Any, is_stable: bool) -> d
 
 def _is_unstable(broker: Broker, key: OffsetKey) -> bool:
     """Return whether an open transaction may still commit this offset."""
-    return bool(broker.transactions.log.offsets_for.count(key))
+    return bool(broker.transactions.tables.offsets_for.count(key))
 
 
 def _all_offsets(broker: Broker, offsets: list[Offset], is_stable: bool) -> list[dict[str, Any]]:

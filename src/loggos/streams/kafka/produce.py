@@ -19,7 +19,7 @@ from loggos.streams.transactions.admission import is_transactional
 
 ACKS = (-1, 0, 1)
 ABORTABLE_FROM = 11  # the first version whose clients know TRANSACTION_ABORTABLE
-JOINS_FROM = 12  # the first version in which a batch implicitly adds its partition to the transaction (KIP-890)
+IMPLICIT_ADD_FROM = 12  # the first version in which a batch implicitly adds its partition to the transaction (KIP-890)
 ZSTD, ZSTD_FROM = CODECS.index("zstd"), 7  # the first version that allows zstd (KIP-110)
 FIRST_LEADER_EPOCH = 1  # the leader epoch of a new partition
 
@@ -46,14 +46,14 @@ def _header(records: memoryview | None) -> BatchHeader | None:
 class PendingProduce(DeferredResponse):
     """One Produce request in progress. `_left` counts the batches that have no result yet."""
 
-    __slots__ = ("_request", "_left", "_state", "_topics", "_wants_answer")
+    __slots__ = ("_request", "_left", "_state", "_topics", "_wants_response")
 
     def __init__(self, broker: Broker, request: Request, state: ProduceState) -> None:
         super().__init__()
         message = request.message
         self._request = request
         self._state = state
-        self._wants_answer = message.acks != 0
+        self._wants_response = message.acks != 0
         self._left = batches = sum([len(topic.partition_data) for topic in message.topic_data])
         self._topics: list[dict[str, Any]] = []
         for entry in message.topic_data:
@@ -81,7 +81,9 @@ class PendingProduce(DeferredResponse):
         elif is_transactional(data.records):
             name = message.transactional_id or ""
             append = partial(self._append_transactional, topic, partition, data.records, on_done)
-            broker.transactions.produce(partition, data.records, append, on_done, name, self._request.version >= JOINS_FROM)
+            broker.transactions.produce(
+                partition, data.records, append, on_done, name, self._request.version >= IMPLICIT_ADD_FROM
+            )
         else:
             partition.produce(data.records, message.acks, on_done)
 
@@ -116,7 +118,7 @@ class PendingProduce(DeferredResponse):
         numbers continue from one transaction to the next, and so also on a topic that was created again."""
         acks = self._request.message.acks
         batch = _header(records)
-        if batch is None or self._request.version >= JOINS_FROM:
+        if batch is None or self._request.version >= IMPLICIT_ADD_FROM:
             partition.produce(records, acks, on_done)
         elif rejection := self._check_first_batch(topic, partition, batch):
             on_done(rejection)
@@ -141,7 +143,7 @@ class PendingProduce(DeferredResponse):
             answer["log_start_offset"] = partition.log.start
         if result.error and batch is not None and batch.producer >= 0:
             self._state.first_batches.rejected(topic, index, batch)
-        if not self._wants_answer and result.error != Code.NONE:
+        if not self._wants_response and result.error != Code.NONE:
             self._request.connection.close()  # the only way to make the client refresh its metadata
         done.append(answer)
         self._left -= 1
@@ -149,7 +151,7 @@ class PendingProduce(DeferredResponse):
             self._finish()
 
     def _finish(self) -> None:
-        self.complete({"responses": self._topics} if self._wants_answer else None)
+        self.complete({"responses": self._topics} if self._wants_response else None)
 
 
 def produce(broker: Broker, request: Request) -> DeferredResponse:

@@ -102,7 +102,7 @@ class KafkaServer:
         self._pipelined = {each.request.key for each in served if each.api.is_pipelined}
         self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # ordered by last request, oldest first
         self._connections_max = connections_max
-        self.displaced = 0
+        self.evicted_connections = 0
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by API
         self._numbers = count(1)
         self.budget = budget or MemoryBudget()
@@ -117,9 +117,9 @@ class KafkaServer:
 
     def _evict_idlest(self) -> None:
         oldest, _ = self.connections.popitem(last=False)
-        if not self.displaced:
+        if not self.evicted_connections:
             logger.warning("more than %d Kafka connections: closing the one that has been idle longest", self._connections_max)
-        self.displaced += 1
+        self.evicted_connections += 1
         oldest.evict()
 
     def _on_closed(self, connection: KafkaConnection) -> None:

@@ -37,17 +37,17 @@ def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, An
     """Return the producer state of a partition that this broker leads, or an error."""
     partition = broker.partition(topic, number)
     if partition is None or partition.leader_state is None:
-        is_there = topic is not None and 0 <= number < topic.partitions
-        error = Code.NOT_LEADER_OR_FOLLOWER if is_there else Code.UNKNOWN_TOPIC_OR_PARTITION
+        exists = topic is not None and 0 <= number < topic.partitions
+        error = Code.NOT_LEADER_OR_FOLLOWER if exists else Code.UNKNOWN_TOPIC_OR_PARTITION
         return {"partition_index": number, "error_code": error, "active_producers": []}
     active = [
         {
             "producer_id": producer,
             "producer_epoch": known.epoch,
-            "last_sequence": known.kept[-1].last if known.kept else -1,
+            "last_sequence": known.recent_batches[-1].last if known.recent_batches else -1,
             "last_timestamp": known.last_ms,
-            "coordinator_epoch": known.marked[0],
-            "current_txn_start_offset": known.first,
+            "coordinator_epoch": known.last_marker[0],
+            "current_txn_start_offset": known.transaction_start,
         }
         for producer, known in partition.log.producers.known.items()
     ]
@@ -59,7 +59,7 @@ def list_transactions(broker: Broker, request: Request) -> Response:
     states = request.message.state_filters
     producers = request.message.producer_id_filters
     found = []
-    for row in broker.transactions.log.ids:
+    for row in broker.transactions.tables.ids:
         state = _NAMES[row.state]
         producer = row.identity.producer
         is_wanted = (not states or state in states) and (not producers or producer in producers)
@@ -75,13 +75,13 @@ def describe_transactions(broker: Broker, request: Request) -> Response:
 
 
 def _transaction(broker: Broker, name: str) -> dict[str, Any]:
-    log = broker.transactions.log
+    tables = broker.transactions.tables
     topics = broker.topics.topics
-    row = log.ids.get(name)
+    row = tables.ids.get(name)
     if row is None:
         error = Code.TRANSACTIONAL_ID_NOT_FOUND if name else Code.INVALID_REQUEST
         return {"error_code": error, "transactional_id": name, "transaction_state": "", "topics": []}
-    by_topic = groupby(log.partitions_of.of(name), lambda key: key[0])
+    by_topic = groupby(tables.partitions_of.of(name), lambda key: key[0])
     return {
         "error_code": Code.NONE,
         "transactional_id": name,

@@ -14,7 +14,7 @@ from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
 
 FENCED_FROM = 2  # the first version whose clients know PRODUCER_FENCED, except for InitProducerId
-FENCED_AT_START_FROM = 4
+INIT_FENCED_FROM = 4
 ABORTABLE_FROM = 4  # the first TxnOffsetCommit version whose clients know TRANSACTION_ABORTABLE
 OWN_EPOCH_FROM = 5  # the first EndTxn and TxnOffsetCommit version with one epoch per transaction (KIP-890)
 
@@ -53,7 +53,7 @@ async def init_producer_id(broker: Broker, request: Request) -> Response:
     except (NotReadyError, OverloadedError):
         answer = Code.COORDINATOR_LOAD_IN_PROGRESS
     return _identity_response(
-        answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version, FENCED_AT_START_FROM)
+        answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version, INIT_FENCED_FROM)
     )
 
 
@@ -99,7 +99,7 @@ async def _add(
     error = Code.OPERATION_NOT_ATTEMPTED
     if verify_only and not errors:
         error = await broker.transactions.barrier()
-        if error == Code.NONE and not all(broker.transactions.log.may_write(*key, identity) for key in keys):
+        if error == Code.NONE and not all(broker.transactions.tables.may_write(*key, identity) for key in keys):
             error = Code.TRANSACTION_ABORTABLE
     elif not errors:
         error = _code_for_version(
@@ -144,8 +144,8 @@ async def txn_offset_commit(broker: Broker, request: Request) -> Response:
                 positions.append(position)
     member = message.generation_id, message.member_id, message.group_instance_id
     commit = OffsetCommit(message.group_id, tuple(positions), *member)
-    joins = request.version >= OWN_EPOCH_FROM
-    error = await broker.transactions.commit_offsets(message.transactional_id, _identity(message), commit, joins)
+    adds_group = request.version >= OWN_EPOCH_FROM
+    error = await broker.transactions.commit_offsets(message.transactional_id, _identity(message), commit, adds_group)
     if error == Code.PRODUCER_FENCED:  # no version of this response has that code
         error = Code.INVALID_PRODUCER_EPOCH
     elif error == Code.INVALID_TXN_STATE and request.version >= ABORTABLE_FROM:

@@ -46,7 +46,7 @@ async def spill(disk: Disk, log: PartitionLog) -> None:
             await file.write(index.spilled.size * _ENTRY.size, [data])
             if log.truncations != truncations:  # these entries may have been truncated away
                 return
-            _note_written(index, entries, data)
+            _record_spilled(index, entries, data)
             if len(entries) < ABORTED_PER_WRITE:
                 break
         await file.sync()
@@ -54,7 +54,7 @@ async def spill(disk: Disk, log: PartitionLog) -> None:
         await file.close()
 
 
-def _note_written(index: AbortedIndex, entries: list[Aborted], data: bytes) -> None:
+def _record_spilled(index: AbortedIndex, entries: list[Aborted], data: bytes) -> None:
     before = index.spilled
     end = entries[-1].last + 1
     start = min(index.entries[0].last, end) if index.entries else end

@@ -57,12 +57,12 @@ def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
         return []
     if not log.producers.is_complete:  # an open transaction may be unknown, and its records would replace committed ones
         return []
-    safe_end = log.producers.stable_end(log.safe_end())
+    stable_end = log.producers.stable_end(log.high_watermark())
     settled_ms = now_ms - log.settings.min_compaction_lag_ms
     found = list[Segment]()
     for segment, following in zip(log.segments, log.segments[1:], strict=False):
         is_recent = settled_ms < now_ms and segment.time_ms > settled_ms  # without a lag, future timestamps delay nothing
-        if following.base > safe_end or is_recent:
+        if following.base > stable_end or is_recent:
             break
         found.append(segment)
     if found and found[-1].name == log.uncompactable:
@@ -91,8 +91,8 @@ def _is_late(log: PartitionLog, segment: Segment, first_ms: int, now_ms: int) ->
 
 def _are_tombstones_due(log: PartitionLog, end: int, now_ms: int) -> bool:
     """Return whether every remaining tombstone has expired, and a pass up to `end` would remove some."""
-    old_end = _old_end(log, now_ms)
-    return bool(log.compacted) and old_end == log.compacted[-1].end and _purged_end(log) < min(old_end, end)
+    purgeable_end = _purgeable_end(log, now_ms)
+    return bool(log.compacted) and purgeable_end == log.compacted[-1].end and _purged_end(log) < min(purgeable_end, end)
 
 
 def _purged_end(log: PartitionLog) -> int:
@@ -100,7 +100,7 @@ def _purged_end(log: PartitionLog) -> int:
     return log.compacted[0].end if log.compacted and not log.compacted[0].at_ms else 0
 
 
-def _old_end(log: PartitionLog, now_ms: int) -> int:
+def _purgeable_end(log: PartitionLog, now_ms: int) -> int:
     """Return the offset before which tombstones may be removed."""
     old_ms = now_ms - log.settings.delete_retention_ms if log.is_fully_replicated else 0
     return max([each.end for each in log.compacted if each.at_ms <= old_ms], default=_purged_end(log))
@@ -164,10 +164,10 @@ class Compaction:
         self._newest: dict[bytes, int] = {}  # key → offset
         self._markers: dict[int, int] = {}  # producer → offset of its last marker
         self._open_producers: dict[int, None] = {}  # producers with a retained batch that no marker has followed yet
-        self._old_end = _old_end(log, now_ms)
+        self._purgeable_end = _purgeable_end(log, now_ms)
         self._purged_end = _purged_end(log)
         self._truncations = log.truncations
-        self._has_waiting = False  # a tombstone or commit marker was kept that a later pass may remove
+        self._kept_purgeable = False  # a tombstone or commit marker was kept that a later pass may remove
         self._is_changed = False  # the segment that is being written differs from its sources
         self._seen = 0
 
@@ -187,7 +187,7 @@ class Compaction:
 
     def _finish(self, end: int) -> None:
         if self._log.truncations == self._truncations:  # otherwise these offsets may hold other records by now
-            record_compaction(self._log, end, min(self._old_end, end) if self._has_waiting else end, self._now_ms)
+            record_compaction(self._log, end, min(self._purgeable_end, end) if self._kept_purgeable else end, self._now_ms)
             self._log.producers.forget_aborted(end)
 
     async def _build_offset_map(self, segments: Sequence[Segment]) -> Sequence[Segment]:
@@ -227,7 +227,7 @@ class Compaction:
         async for data, at, batch in self._batches(segment):
             if batch.is_control:
                 self._markers[batch.producer] = batch.base
-            elif (is_dirty or self._purged_end < batch.end <= self._old_end) and not self._is_aborted(batch):
+            elif (is_dirty or self._purged_end < batch.end <= self._purgeable_end) and not self._is_aborted(batch):
                 async for record in self._records(data, at, batch):
                     if record.key is not None and (is_dirty or record.is_tombstone):
                         self._newest[_map_key(record.key)] = batch.base + record.offset
@@ -278,14 +278,14 @@ class Compaction:
 
     async def _filter_batch(self, data: Buffer, at: int, batch: BatchHeader, *, is_boundary: bool) -> Buffer:
         """Return what remains of a batch, or empty bytes. `is_boundary` means that it ends a segment or starts a leader epoch."""
-        is_old = batch.end <= self._old_end
+        is_old = batch.end <= self._purgeable_end
         whole = memoryview(data)[at : at + batch.size]
         if batch.is_control:
             marker = marker_of(data, at)
             is_needed = is_boundary or batch.producer in self._open_producers or self._markers[batch.producer] == batch.base
             self._open_producers.pop(batch.producer, None)
             is_commit = marker is not None and marker.is_commit
-            self._has_waiting = self._has_waiting or (is_commit and not is_old)
+            self._kept_purgeable = self._kept_purgeable or (is_commit and not is_old)
             return b"" if is_old and is_commit and not is_needed else whole
         kept = []
         if not self._is_aborted(batch):
@@ -293,9 +293,11 @@ class Compaction:
                 is_newest = record.key is not None and self._newest.get(_map_key(record.key), -1) <= batch.base + record.offset
                 if is_newest and not (is_old and record.is_tombstone):
                     kept.append(record)
-                    self._has_waiting = self._has_waiting or record.is_tombstone
+                    self._kept_purgeable = self._kept_purgeable or record.is_tombstone
         known = self._log.producers.known.get(batch.producer)
-        if not (kept or is_boundary or (known is not None and known.kept and known.kept[-1].base == batch.base)):
+        if not (
+            kept or is_boundary or (known is not None and known.recent_batches and known.recent_batches[-1].base == batch.base)
+        ):
             return b""
         if batch.is_transactional:
             self._open_producers[batch.producer] = None

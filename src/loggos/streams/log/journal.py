@@ -73,13 +73,13 @@ class SharedJournal:
 
         At least `count_min` blocks are known to have been written. Raises DamageError if any are missing.
         """
-        there = await self._disk.list(self._directory)
+        existing = await self._disk.list(self._directory)
         found = list[list[_Block]]()
         for name in _NAMES:
-            file = await self._disk.open(f"{self._directory}/{name}", create=name not in there)
+            file = await self._disk.open(f"{self._directory}/{name}", create=name not in existing)
             self._files.append(file)
             found.append(_blocks(await file.read(0, await file.size())))
-        if not set(_NAMES) <= set(there):
+        if not set(_NAMES) <= set(existing):
             await self._disk.sync_dir(self._directory)
         if max([0, *[blocks[-1].number for blocks in found if blocks]]) < count_min:
             raise DamageError(self._files[0].path, 0, "the end of the journal is missing")

@@ -45,7 +45,7 @@ def _ignore() -> None:
     pass
 
 
-def _nothing_safe() -> int:
+def _zero_watermark() -> int:
     return 0
 
 
@@ -76,17 +76,17 @@ class PartitionLog:
         self.uncompactable: SegmentName | None = None  # compaction up to this segment failed on an undecodable batch
         self.truncations = 0  # lets background work notice that the log was truncated while it waited
         self.is_fully_replicated = True  # whether every replica is in the ISR
-        self.is_read = True  # whether consumers and followers read from this replica
+        self.has_readers = True  # whether consumers and followers read from this replica
         self.write_error = ""  # why nothing may be appended at the moment
         self.on_write_error: Callable[[], None] = _ignore
         self.on_flushed: Callable[[], None] = _ignore
-        self.safe_end: Callable[[], int] = lambda: self.flushed  # the high watermark, up to which records may be deleted
+        self.high_watermark: Callable[[], int] = lambda: self.flushed  # the high watermark, up to which records may be deleted
 
     def detach(self) -> None:
         """Drop the callbacks into the replica, so that reference counting frees both: full collections are rare in a node.
         Nothing expires or is compacted until another replica attaches."""
         self.on_write_error = self.on_flushed = _ignore
-        self.safe_end = _nothing_safe
+        self.high_watermark = _zero_watermark
 
     @property
     def size(self) -> int:
@@ -204,13 +204,13 @@ class PartitionLog:
         """Whether a truncation or reset has not reached the disk yet. Nothing may be written until it has."""
         return self.truncate_to is not None or self.reset_to is not None
 
-    def has_to_write(self) -> bool:
+    def has_unwritten(self) -> bool:
         """Return whether there are batches that the writer may take."""
         return self.end > self.submitted and not self.has_pending_truncation
 
     def needs_segment(self) -> bool:
         """Return whether the next batch to write needs a new segment."""
-        if not self.has_to_write():
+        if not self.has_unwritten():
             return False
         size = self.segments[-1].size + self.unfiled if self.segments else 0
         if not size:
@@ -241,7 +241,7 @@ class PartitionLog:
 
     def take_unwritten(self) -> Sequence[CachedBatch]:
         """Return the next batches to write, as many as fit into the active segment, and mark them as submitted."""
-        if not self.has_to_write() or not self.segments:
+        if not self.has_unwritten() or not self.segments:
             return ()
         taken = self.recent[self._recent_index(self.submitted) :]
         used = self.segments[-1].size + self.unfiled
@@ -345,7 +345,7 @@ class PartitionLog:
         Returns None if there is no such record. Raises CorruptRecordsError if a batch is damaged.
         """
         offset = self.start
-        while (batch := await self.offset_at(time_ms, until, offset)) is not None:
+        while (batch := await self.batch_at_time(time_ms, until, offset)) is not None:
             found = await self._record_in(batch, time_ms)
             if found is not None:
                 return found
@@ -397,7 +397,7 @@ class PartitionLog:
         """The largest timestamp in the log, or -1 if there is none."""
         return max([-1, *[segment.newest_ms for segment in self.segments], *[batch.newest_ms for batch in self._unfiled()]])
 
-    async def offset_at(self, time_ms: int, until: int, offset: int = 0) -> BatchHeader | None:
+    async def batch_at_time(self, time_ms: int, until: int, offset: int = 0) -> BatchHeader | None:
         """Return the first batch that ends after `offset` and the log start offset, and whose max timestamp is at least
         `time_ms`; None if there is none, or it ends after `until`."""
         offset = max(offset, self.start)
@@ -411,7 +411,7 @@ class PartitionLog:
             except FileNotFoundError:
                 if segment in self.segments:
                     continue
-                return await self.offset_at(time_ms, until, offset)  # compaction may have put another in its place
+                return await self.batch_at_time(time_ms, until, offset)  # compaction may have put another in its place
             if found is not None:
                 return found if found.end <= until else None
         for recent in unfiled:

@@ -59,18 +59,18 @@ _LOST: Final = (BatchMetadata(-1, -1, -1, -1),)
 class ProducerState(NamedTuple):
     """The state of one producer.
 
-    - `kept` has its last batches, oldest first, and `last_ms` is the max timestamp of its latest batch.
-    - `turn` counts the calls of `expire_idle` before its latest batch.
-    - `first` is the first offset of its open transaction, or -1.
-    - `marked` is the number of its last completed transaction and the offset after that marker.
+    - `recent_batches` has its last batches, oldest first, and `last_ms` is the max timestamp of its latest batch.
+    - `expiry_period` counts the calls of `expire_idle` before its latest batch.
+    - `transaction_start` is the first offset of its open transaction, or -1.
+    - `last_marker` is the number of its last completed transaction and the offset after that marker.
     """
 
     epoch: int
-    kept: tuple[BatchMetadata, ...]
+    recent_batches: tuple[BatchMetadata, ...]
     last_ms: int
-    turn: int
-    first: int = -1
-    marked: tuple[int, int] = (-1, -1)
+    expiry_period: int
+    transaction_start: int = -1
+    last_marker: tuple[int, int] = (-1, -1)
 
 
 class CompletedTransaction(NamedTuple):
@@ -86,7 +86,7 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True):
     known: dict[int, ProducerState]
     aborted: list[Aborted]
     ended: list[CompletedTransaction]
-    turn: int
+    expiry_period: int
     forgotten: int
 
 
@@ -103,7 +103,7 @@ class Producers:
         self._undo_floor = 0  # batches up to this offset cannot be undone
         self.truncations = 0
         self.is_complete = True  # False after a truncation that was too deep to undo, until producer_recovery.py has run
-        self._turn = 0
+        self._expiry_period = 0
         self._forgotten = -1  # the highest expired producer id; ids are issued in ascending order
 
     @property
@@ -125,9 +125,9 @@ class Producers:
             known is not None
             and self.is_complete
             and known.epoch == batch.producer_epoch
-            and known.kept
-            and known.kept[-1].last + 1 == batch.sequence
-            and (known.first < 0 or batch.attributes & TRANSACTIONAL)
+            and known.recent_batches
+            and known.recent_batches[-1].last + 1 == batch.sequence
+            and (known.transaction_start < 0 or batch.attributes & TRANSACTIONAL)
         ):
             return None
         return self._check_sequence(batch, known, is_oldest)
@@ -150,12 +150,12 @@ class Producers:
             reason = f"{label} is in epoch {known.epoch}, but the batch has epoch {batch.producer_epoch}"
             raise SequenceError(Code.INVALID_PRODUCER_EPOCH, reason)
         expected = 0
-        if batch.producer_epoch == known.epoch and known.kept:
-            for kept in known.kept:
+        if batch.producer_epoch == known.epoch and known.recent_batches:
+            for kept in known.recent_batches:
                 if (kept.first, kept.last) == (first, last):
                     return kept
-            expected = first if known.kept == _LOST else (known.kept[-1].last + 1) % SEQUENCES
-        if known.first >= 0 and not batch.is_transactional:
+            expected = first if known.recent_batches == _LOST else (known.recent_batches[-1].last + 1) % SEQUENCES
+        if known.transaction_start >= 0 and not batch.is_transactional:
             raise SequenceError(Code.INVALID_TXN_STATE, f"{label} has an open transaction, and sent a batch outside of it")
         if first != expected:
             raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} sent sequence {first}; expected {expected}")
@@ -172,7 +172,9 @@ class Producers:
         self._undo_log.append((end, producer, known))
         if len(self._undo_log) > PRODUCER_CHANGES_MAX:
             self._undo_floor = self._undo_log.popleft()[0]
-        kept, first, marked = (known.kept, known.first, known.marked) if known is not None else ((), -1, (-1, -1))
+        kept, first, last_marker = (
+            (known.recent_batches, known.transaction_start, known.last_marker) if known is not None else ((), -1, (-1, -1))
+        )
         if known is not None and known.epoch != batch.producer_epoch:
             kept = ()
         if attributes & CONTROL:
@@ -182,13 +184,13 @@ class Producers:
             if marker is not None:
                 self._end(batch, first, marker.is_commit)
                 first = -1
-                marked = (marker.number, end)
+                last_marker = (marker.number, end)
         else:
             last = (batch.sequence + batch.last_delta) % SEQUENCES
             kept = (*kept[1 - BATCHES_KEPT :], BatchMetadata(batch.sequence, last, batch.base, end))
             if first < 0 and attributes & TRANSACTIONAL:
                 first = self.open[producer] = batch.base
-        self.known[producer] = ProducerState(batch.producer_epoch, kept, batch.last_ms, self._turn, first, marked)
+        self.known[producer] = ProducerState(batch.producer_epoch, kept, batch.last_ms, self._expiry_period, first, last_marker)
 
     def _end(self, marker: BatchHeader, first: int, is_commit: bool) -> None:
         if self.open.pop(marker.producer, None) is None:
@@ -226,8 +228,8 @@ class Producers:
                 self.known.pop(producer, None)
             else:
                 self.known[producer] = known
-                if known.first >= 0:
-                    self.open[producer] = known.first
+                if known.transaction_start >= 0:
+                    self.open[producer] = known.transaction_start
         self.aborted_index.drop_from(end)
         while self._ended and self._ended[-1].end > end:
             self._ended.pop()
@@ -243,11 +245,15 @@ class Producers:
     def expire_idle(self, start: int = 0) -> None:
         """Expire the producers that have appended nothing since the last call, and the aborted transactions before `start`."""
         self.forget_aborted(start)
-        idle = [producer for producer, known in self.known.items() if known.turn < self._turn and known.first < 0]
+        idle = [
+            producer
+            for producer, known in self.known.items()
+            if known.expiry_period < self._expiry_period and known.transaction_start < 0
+        ]
         for producer in idle:
             del self.known[producer]
         self._forgotten = max([self._forgotten, *idle])
-        self._turn += 1
+        self._expiry_period += 1
 
     def packed(self, end: int) -> bytes | None:
         """Serialise the state as it was at this log end offset, for `unpack`. Return None if it cannot be reconstructed."""
@@ -263,7 +269,7 @@ class Producers:
                 known[producer] = before
         ended = [each for each in self._ended if each.end <= end]
         aborted = self.aborted_index.unspilled(end)
-        return msgspec.msgpack.encode(_Packed(known, aborted, ended, self._turn, self._forgotten))
+        return msgspec.msgpack.encode(_Packed(known, aborted, ended, self._expiry_period, self._forgotten))
 
     def unpack(self, packed: bytes, end: int) -> None:
         """Restore the state at that end of the log. Aborted transactions that were spilled must be loaded first."""
@@ -272,7 +278,7 @@ class Producers:
         self._ended = deque(found.ended)
         for aborted in found.aborted:
             self.aborted_index.add(aborted)
-        self.open = {producer: known.first for producer, known in found.known.items() if known.first >= 0}
-        self._turn = found.turn
+        self.open = {producer: known.transaction_start for producer, known in found.known.items() if known.transaction_start >= 0}
+        self._expiry_period = found.expiry_period
         self._forgotten = found.forgotten
         self._undo_floor = end

@@ -12,7 +12,7 @@ from loggos.protocols.kafka.topic_config import DELETE
 from loggos.streams.log.partition_log import PartitionLog
 
 
-class _Extent(NamedTuple):
+class _RetainedSegment(NamedTuple):
     """A segment as retention sees it. `time_ms` is the time from which its age counts, or -1 if that is unknown."""
 
     end: int
@@ -29,35 +29,35 @@ def start_after_retention(log: PartitionLog, now_ms: int) -> int:
         return start
     oldest_ms = now_ms - settings.retention_ms if settings.retention_ms >= 0 else 0
     size_max = settings.retention_bytes if settings.retention_bytes >= 0 else size
-    safe_end = log.safe_end()
-    for extent in _extents(log):
-        is_expired = 0 <= extent.time_ms < oldest_ms or size - extent.size >= size_max
-        is_deleted = extent.end <= start
-        if extent.end > safe_end or not extent.size or not (is_expired or is_deleted):
+    high_watermark = log.high_watermark()
+    for segment in _retained_segments(log):
+        is_expired = 0 <= segment.time_ms < oldest_ms or size - segment.size >= size_max
+        is_deleted = segment.end <= start
+        if segment.end > high_watermark or not segment.size or not (is_expired or is_deleted):
             break
-        start = max(start, extent.end)
-        size -= extent.size
+        start = max(start, segment.end)
+        size -= segment.size
     return start
 
 
 def count_obsolete(log: PartitionLog) -> int:
     """Return how many segments hold only records before the log start offset."""
     count = 0
-    for extent in _extents(log):
-        if extent.end > log.start or not extent.size:
+    for segment in _retained_segments(log):
+        if segment.end > log.start or not segment.size:
             break
         count += 1
     return count
 
 
-def _extents(log: PartitionLog) -> Iterator[_Extent]:
+def _retained_segments(log: PartitionLog) -> Iterator[_RetainedSegment]:
     """Yield nothing while a truncation has not reached the disk, because the segments do not match the log then."""
     segments = log.segments
     if not segments or log.has_pending_truncation:
         return
     for position in range(1, len(segments)):
         closed = segments[position - 1]
-        yield _Extent(segments[position].base, closed.size, closed.time_ms)
+        yield _RetainedSegment(segments[position].base, closed.size, closed.time_ms)
     active = segments[-1]
     newest_ms = max([active.newest_ms, *[batch.newest_ms for batch in log.pending()]])
-    yield _Extent(log.submitted, active.size + log.unfiled, newest_ms if newest_ms >= 0 else active.time_ms)
+    yield _RetainedSegment(log.submitted, active.size + log.unfiled, newest_ms if newest_ms >= 0 else active.time_ms)

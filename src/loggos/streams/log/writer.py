@@ -195,7 +195,11 @@ class PartitionWriter:
         self._recent_bytes += size
         while self._recent_bytes > self._recent_max:
             log, end, size = self._recent[0]
-            if log.is_read and log.safe_end() < end and self._recent_bytes <= self._recent_max * STREAMS_UNREPLICATED_FACTOR:
+            if (
+                log.has_readers
+                and log.high_watermark() < end
+                and self._recent_bytes <= self._recent_max * STREAMS_UNREPLICATED_FACTOR
+            ):
                 return
             self._recent.popleft()
             self._recent_bytes -= size
@@ -361,7 +365,7 @@ class PartitionWriter:
                 segment = log.segments[-1]
                 await log.reader.index(segment)
                 held = await self._files.acquire(segment.name.path(log.name))
-                held.file.keep_cached = log.is_read
+                held.file.keep_cached = log.has_readers
                 found.append(_SegmentWrite(log, segment, held, log.pending()))
         return found
 

@@ -125,7 +125,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
         if not self._is_greeted:
             own = self._broker.hello()
             hello = decode_hello(body) if kind is ReplicaFrame.HELLO else None
-            if hello is None or (hello.protocol, hello.cell) != (PROTOCOL, own.cell):
+            if hello is None or (hello.protocol, hello.cluster) != (PROTOCOL, own.cluster):
                 raise PeerError("the peer is not a broker of this cluster")
             self._is_greeted = True
             self._frames.size_max = REPLICA_FRAME_BYTES_MAX
@@ -175,7 +175,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
         )
 
     def _append(self, partition_id: PartitionId, rest: memoryview) -> None:
-        follows, safe, records = decode_follows(rest)
+        follows, watermark, records = decode_follows(rest)
         partition = self._broker.partitions[partition_id.key] if self._is_open(partition_id) else None
         if partition is None or follows != partition.log.end:
             self._reject(partition_id)
@@ -190,8 +190,8 @@ class FollowerConnection(asyncio.BufferedProtocol):
             else:
                 log.append(records[at : at + batch.size], batch)
         if log.sparse_end > follows:  # the leader may have compacted all that is committed
-            log.sparse_end = max(log.sparse_end, safe)
-        partition.update_watermark(safe)
+            log.sparse_end = max(log.sparse_end, watermark)
+        partition.update_watermark(watermark)
         self._pending_acks.append(_PendingAck(partition_id, log, log.end, self._count))
         if log.is_in_memory:
             self.send_acks()

@@ -89,8 +89,8 @@ class LeaderState:
         """Return the ISR members with a full disk that are behind a healthy member. This may include the leader, which then
         resigns.
         """
-        able = [each for each in self.row.isr if each in live and each.node not in stalled]
-        ends_with_space = [self._ends.get(each, -1) for each in able if each.node not in full]
+        eligible = [each for each in self.row.isr if each in live and each.node not in stalled]
+        ends_with_space = [self._ends.get(each, -1) for each in eligible if each.node not in full]
         newest = max(ends_with_space, default=-1)
         return [each for each in self.row.isr if each.node in full and self._ends.get(each, -1) < newest]
 

@@ -62,8 +62,8 @@ class ReplicaLink(asyncio.Protocol):
 
     - `address()` returns the node's replication address, or None if its broker is not live.
     - `hello()` returns this broker's greeting.
-    - `reached(replica, remote, end)` is called when the follower acknowledges an offset.
-    - `welcomed(link)` is called when `is_full` may have changed.
+    - `on_ack(replica, remote, end)` is called when the follower acknowledges an offset.
+    - `on_status(link)` is called when `is_full` may have changed.
     - `throttle(node, remote, size)` charges `size` bytes of catch-up traffic, and returns the seconds to wait.
     """
 
@@ -73,8 +73,8 @@ class ReplicaLink(asyncio.Protocol):
         node: int,
         address: Callable[[], tuple[str, int] | None],
         hello: Callable[[], BrokerHello],
-        reached: Callable[[Replica, RemoteReplica, int], None],
-        welcomed: Callable[[ReplicaLink], None],
+        on_ack: Callable[[Replica, RemoteReplica, int], None],
+        on_status: Callable[[ReplicaLink], None],
         throttle: Callable[[int, RemoteReplica, int], float] = lambda node, remote, size: 0.0,
     ) -> None:
         self.node = node
@@ -89,8 +89,8 @@ class ReplicaLink(asyncio.Protocol):
         self._env = env
         self._address = address
         self._hello = hello
-        self._reached = reached
-        self._on_welcome = welcomed
+        self._on_ack = on_ack
+        self._on_status = on_status
         self._throttle = throttle
         self._catching_up = asyncio.Semaphore(REPLICA_CATCH_UP_PARTITIONS)
         self._progress = asyncio.Event()  # set when an acknowledgement arrives or the connection breaks
@@ -204,7 +204,7 @@ class ReplicaLink(asyncio.Protocol):
             self._error = self.unreachable = ""
         self._has_progressed = False
         if self.is_full != was_full:
-            self._on_welcome(self)
+            self._on_status(self)
 
     def _on_idle(self) -> None:
         self._idle_checks += 1
@@ -229,7 +229,7 @@ class ReplicaLink(asyncio.Protocol):
             if kind is ReplicaFrame.REFUSED:
                 remote.open()
             else:
-                self._reached(self._replica_of(remote), remote, decode_end(rest))
+                self._on_ack(self._replica_of(remote), remote, decode_end(rest))
                 remote.on_opened(decode_end(rest))
         else:
             raise PeerError(f"a follower sent {kind.name}")
@@ -241,12 +241,12 @@ class ReplicaLink(asyncio.Protocol):
         was = self._replicas
         self._is_up = True
         self.lost_s = None
-        self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.part)
+        self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.broker_epoch)
         self._needs_aligned_start = not welcome.starts_inside_batches
         for remote in list(self.remotes.values()) if self._replicas != was else ():
             remote.open()
         self._reports_full = welcome.is_full
-        self._on_welcome(self)
+        self._on_status(self)
 
     def _replica_of(self, remote: RemoteReplica) -> Replica:
         assert self._replicas is not None
@@ -267,7 +267,7 @@ class ReplicaLink(asyncio.Protocol):
         self._progress.set()
         for remote, end in reached.items():
             if remote.sent is not None and self.remotes.get(remote.partition_id.key) is remote:
-                self._reached(self._replica_of(remote), remote, end)
+                self._on_ack(self._replica_of(remote), remote, end)
         if self.has_capacity() and not had_capacity:  # replicas wait only while the window is full
             for remote in list(self.remotes.values()):
                 remote.feed()
@@ -288,12 +288,12 @@ class ReplicaLink(asyncio.Protocol):
     def open(self, remote: RemoteReplica) -> None:
         if self._is_up:
             log = remote.log
-            remote.announced = log.start, log.safe_end()
+            remote.announced = log.start, log.high_watermark()
             remote.needs_aligned_start = self._needs_aligned_start
             self._send_frame(
                 ReplicaFrame.OPEN,
                 remote.partition_id.packed(),
-                encode_leader_log(remote.start, log.end, log.safe_end(), log.epochs),
+                encode_leader_log(remote.start, log.end, log.high_watermark(), log.epochs),
             )
 
     def has_capacity(self) -> bool:
@@ -305,7 +305,7 @@ class ReplicaLink(asyncio.Protocol):
         self._sent_bytes += size
         self._sent_count += 1
         self._send_frame(
-            ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.safe_end()), *chunks
+            ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.high_watermark()), *chunks
         )
 
     def read_later(self, remote: RemoteReplica) -> None:
@@ -325,10 +325,10 @@ class ReplicaLink(asyncio.Protocol):
                 await asyncio.sleep(min(wait_s, 1.0))  # the rate may be reconfigured
                 continue
             async with self._catching_up:
-                await self._read_run(remote)
+                await self._send_consecutive_pieces(remote)
         del self._reading[remote]
 
-    async def _read_run(self, remote: RemoteReplica) -> None:
+    async def _send_consecutive_pieces(self, remote: RemoteReplica) -> None:
         """Send consecutive pieces of one partition, reading each while the follower writes the one before. Taking turns piece by
         piece would reopen a file on both brokers for every piece, once there are more partitions than open files."""
         transport = self._transport

@@ -113,7 +113,7 @@ class PartitionContext(Protocol):
 class LocalReplica:
     """The local replica of one partition. `row` is its row in the state machine, and `leader_state` is None unless it leads."""
 
-    LEADING: ClassVar[type[LeaderState]] = LeaderState
+    LEADER_STATE: ClassVar[type[LeaderState]] = LeaderState
 
     def __init__(self, broker: PartitionContext, row: Row, log: PartitionLog, min_isr: int) -> None:
         self._broker = broker
@@ -137,9 +137,9 @@ class LocalReplica:
         self._readers: dict[Callable[[], None], None] = {}
         self._truncated_epoch = 0  # the leader epoch for which the log has been truncated to match its leader's
         self._follower_watermark = log.start  # the high watermark as the leaders reported it
-        log.on_flushed = self._flushed
+        log.on_flushed = self._on_flushed
         log.on_write_error = lambda: self._fail_waiters(Code.KAFKA_STORAGE_ERROR)
-        log.safe_end = lambda: self._follower_watermark if self.leader_state is None else self.leader_state.watermark
+        log.high_watermark = lambda: self._follower_watermark if self.leader_state is None else self.leader_state.watermark
 
     # --- leadership and the ISR -------------------------------------------------------------------------------------------------
 
@@ -148,8 +148,8 @@ class LocalReplica:
         self.row = row
         self._broker_epoch = broker_epoch
         self.log.is_fully_replicated = len(row.isr) == len(row.replicas)
-        leads = row.leader == self.node and broker_epoch != 0 and row.leader_part == broker_epoch
-        self.log.is_read = leads
+        leads = row.leader == self.node and broker_epoch != 0 and row.leader_broker_epoch == broker_epoch
+        self.log.has_readers = leads
         if not leads:
             self._stop_leading()
         elif self.leader_state is not None and self.leader_state.epoch == row.leader_epoch:
@@ -158,9 +158,9 @@ class LocalReplica:
             self._on_watermark_moved()
         else:
             self._stop_leading()
-            self.leader_state = self.LEADING(self.node, row, self.log.end, self._follower_watermark)
+            self.leader_state = self.LEADER_STATE(self.node, row, self.log.end, self._follower_watermark)
             self._update_remotes(row)
-            self._flushed()
+            self._on_flushed()
         self.review_isr()
 
     def _update_remotes(self, row: Row) -> None:
@@ -213,7 +213,7 @@ class LocalReplica:
             self.log.truncate(end)
             self.log.delete_before(leader_log.start)
         self._follower_watermark = min(self._follower_watermark, self.log.end)
-        self.update_watermark(leader_log.safe)
+        self.update_watermark(leader_log.watermark)
         return self.log.end
 
     def _is_compacted_beyond(self, end: int) -> bool:
@@ -233,9 +233,9 @@ class LocalReplica:
         for remote in self._remotes.values():
             remote.feed()
         if self.log.is_in_memory:
-            self._flushed()
+            self._on_flushed()
 
-    def reached(self, replica: Replica, end: int) -> None:
+    def on_follower_ack(self, replica: Replica, end: int) -> None:
         """Record that a follower has acknowledged the log up to `end`."""
         if self.leader_state is not None:
             self.leader_state.on_flushed(replica, end)
@@ -275,7 +275,9 @@ class LocalReplica:
         # A follower that was removed for lagging keeps that reason until it rejoins the ISR.
         lagging += [stall.node for stall in self._stalls if stall.why == _LAG_REASON and stall.node not in ends]
         reasons = {node: links[node].problem or remote.failure for node, remote in self._remotes.items()}
-        self._report(tuple([Stall(node, reason or _LAG_REASON) for node, reason in reasons.items() if reason or node in lagging]))
+        self._report_stalls(
+            tuple([Stall(node, reason or _LAG_REASON) for node, reason in reasons.items() if reason or node in lagging])
+        )
         end, checks = self._quiet
         self._quiet = self.log.end, checks + 1 if end == self.log.end else 0
         for remote in self._remotes.values():
@@ -284,7 +286,7 @@ class LocalReplica:
             elif self._quiet[1] >= REPLICA_QUIET_CHECKS:
                 remote.announce()
 
-    def _report(self, stalls: tuple[Stall, ...]) -> None:
+    def _report_stalls(self, stalls: tuple[Stall, ...]) -> None:
         """Log what has changed, and store it in the partition's row, where `loggos topic why` finds it on every node."""
         row = self.row
         if stalls != self._stalls:
@@ -296,9 +298,9 @@ class LocalReplica:
             self._stalls = stalls
         if stalls != row.stalls and not self._is_reporting and self._broker.level >= STALLS_LEVEL:
             self._is_reporting = True
-            self._broker.propose(ReportStalls(*row.key, row.leader_epoch, stalls), self._reported)
+            self._broker.propose(ReportStalls(*row.key, row.leader_epoch, stalls), self._on_stalls_reported)
 
-    def _reported(self, outcome: Outcome | None) -> None:
+    def _on_stalls_reported(self, outcome: Outcome | None) -> None:
         self._is_reporting = False
 
     def _report_log_end(self) -> None:
@@ -307,7 +309,7 @@ class LocalReplica:
         topics = self._broker.topics
         log = self.log
         is_member = self.node in row.in_sync and self._broker_epoch != 0
-        has_reported = any((each.node, each.part) == (self.node, self._broker_epoch) for each in row.offered)
+        has_reported = any((each.node, each.broker_epoch) == (self.node, self._broker_epoch) for each in row.reported_ends)
         if not is_member or has_reported or self._is_proposing or any(map(topics.is_replica_live, row.isr)):
             return
         self._is_proposing = True
@@ -399,7 +401,7 @@ class LocalReplica:
         waiting.insert(bisect_right(waiting, end, key=lambda each: each[0]), (end, base, on_done))
         self._complete_waiters(acks)
 
-    def _flushed(self) -> None:
+    def _on_flushed(self) -> None:
         if self.leader_state is not None:
             self._complete_waiters(1)
             self.leader_state.on_flushed(self.leader_state.own, self.log.durable_end)

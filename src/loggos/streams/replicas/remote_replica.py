@@ -101,7 +101,7 @@ class RemoteReplica:
 
         The follower's retention needs them, and they otherwise travel only with records.
         """
-        if self.sent == self.log.end and self.announced != (self.log.start, self.log.safe_end()):
+        if self.sent == self.log.end and self.announced != (self.log.start, self.log.high_watermark()):
             self.open()
 
     def on_read(self, generation: int, chunks: list[Buffer], end: int) -> None:

@@ -53,16 +53,16 @@ class BrokerHello(msgspec.Struct, frozen=True):
     """The body of HELLO and WELCOME.
 
     - `directory` is the id of the sender's data directory, and `is_full` means that it cannot write there at the moment.
-    - `part` is its broker epoch, or 0 while it is not registered.
+    - `broker_epoch` is its broker epoch, or 0 while it is not registered.
     - `starts_inside_batches` means that its replicas accept a log start offset inside a batch. Those of release 0.1 do not.
     """
 
     protocol: int
-    cell: str
+    cluster: str = msgspec.field(name="cell")
     node: int
     directory: int
     is_full: bool = False
-    part: int = 0
+    broker_epoch: int = msgspec.field(default=0, name="part")
     starts_inside_batches: bool = False
 
 
@@ -78,11 +78,11 @@ class PartitionId(NamedTuple):
 
 
 class LeaderLog(NamedTuple):
-    """The leader's log as OPEN describes it. `safe` is the high watermark."""
+    """The leader's log as OPEN describes it. `watermark` is the high watermark."""
 
     start: int
     end: int
-    safe: int
+    watermark: int
     epochs: tuple[LeaderEpoch, ...]
 
 
@@ -112,29 +112,29 @@ def decode_end(rest: Buffer) -> int:
     return int(_unpack(_END, rest)[0])
 
 
-def encode_follows(follows: int, safe: int) -> bytes:
+def encode_follows(follows: int, watermark: int) -> bytes:
     """Encode the preceding offset and the high watermark of RECORDS."""
-    return _FOLLOWS.pack(follows, safe)
+    return _FOLLOWS.pack(follows, watermark)
 
 
 def decode_follows(rest: memoryview) -> tuple[int, int, memoryview]:
     """Return the preceding offset, the high watermark and the batches of RECORDS."""
-    follows, safe = _unpack(_FOLLOWS, rest[: _FOLLOWS.size])
-    return follows, safe, rest[_FOLLOWS.size :]
+    follows, watermark = _unpack(_FOLLOWS, rest[: _FOLLOWS.size])
+    return follows, watermark, rest[_FOLLOWS.size :]
 
 
-def encode_leader_log(start: int, end: int, safe: int, epochs: Sequence[LeaderEpoch]) -> bytes:
+def encode_leader_log(start: int, end: int, watermark: int, epochs: Sequence[LeaderEpoch]) -> bytes:
     """Encode the leader's log for OPEN."""
-    return _RANGE.pack(start, end, safe) + b"".join([_EPOCH.pack(*epoch) for epoch in epochs])
+    return _RANGE.pack(start, end, watermark) + b"".join([_EPOCH.pack(*epoch) for epoch in epochs])
 
 
 def decode_leader_log(rest: memoryview) -> LeaderLog:
     """Decode the leader's log from OPEN."""
-    start, end, safe = _unpack(_RANGE, rest[: _RANGE.size])
+    start, end, watermark = _unpack(_RANGE, rest[: _RANGE.size])
     epochs = rest[_RANGE.size :]
     if len(epochs) % _EPOCH.size:
         raise PeerError("a broker's list of leader epochs is truncated")
-    return LeaderLog(start, end, safe, tuple([LeaderEpoch(*each) for each in _EPOCH.iter_unpack(epochs)]))
+    return LeaderLog(start, end, watermark, tuple([LeaderEpoch(*each) for each in _EPOCH.iter_unpack(epochs)]))
 
 
 def decode_count(body: Buffer) -> int:

@@ -12,7 +12,7 @@ from typing import Final
 from loggos.base.table import Table
 from loggos.protocols.kafka.topic_config import FOREVER
 from loggos.streams.topics.records import BrokerSettings, Setting
-from loggos.streams.topics.settings import KNOWN, InvalidSettingError, Range, SettingDefinition, check_settings
+from loggos.streams.topics.settings import TOPIC_SETTINGS, InvalidSettingError, Range, SettingDefinition, check_settings
 
 ALL_BROKERS: Final = 0  # in place of a node id
 TOPIC_NAMES: Final[Mapping[str, str]] = {
@@ -41,7 +41,7 @@ _THROTTLE_DESCRIPTION: Final = (
     "The maximum rate, in bytes per second, at which the replicas that their topics list as throttled catch up."
 )
 BROKER_SETTINGS: Final[Mapping[str, SettingDefinition]] = {
-    **{name: KNOWN[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
+    **{name: TOPIC_SETTINGS[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
     **{
         name: SettingDefinition(name, int, str(FOREVER), Range(0, FOREVER), _THROTTLE_DESCRIPTION)
         for name in ("leader.replication.throttled.rate", "follower.replication.throttled.rate")

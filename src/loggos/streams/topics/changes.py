@@ -20,18 +20,18 @@ STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be prop
 
 
 class AddPartitions(Command, frozen=True, tag=6):
-    """Add partitions to a topic that has `had` of them. `assignment` lists the replicas of each added partition."""
+    """Add partitions to a topic that has `previous_count` of them. `assignment` lists the replicas of each added partition."""
 
     topic: TopicId
-    had: int
+    previous_count: int
     assignment: tuple[tuple[int, ...], ...]
 
 
 class ChangeSettings(Command, frozen=True, tag=7):
-    """Replace a topic's settings, if they still equal `was`."""
+    """Replace a topic's settings, if they still equal `expected`."""
 
     topic: TopicId
-    was: tuple[Setting, ...]
+    expected: tuple[Setting, ...]
     settings: tuple[Setting, ...]
 
 
@@ -72,10 +72,10 @@ class DeleteBefore(Command, frozen=True, tag=11):
 
 
 class ChangeBrokerSettings(Command, frozen=True, tag=12):
-    """Replace the dynamic settings of one broker, or of all brokers if `node` is 0, if they still equal `was`."""
+    """Replace the dynamic settings of one broker, or of all brokers if `node` is 0, if they still equal `expected`."""
 
     node: int
-    was: tuple[Setting, ...]
+    expected: tuple[Setting, ...]
     settings: tuple[Setting, ...]
 
 
@@ -118,7 +118,7 @@ class TopicChanges:
 
     def _add_partitions(self, command: AddPartitions, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
-        if topic.partitions != command.had:
+        if topic.partitions != command.previous_count:
             raise CommandRejectedError(f"topic {topic.name} has {topic.partitions} partitions already")
         self._topics.check_assignment(command.assignment)
         self._topics.topics.put(replace(topic, partitions=topic.partitions + len(command.assignment)))
@@ -127,7 +127,7 @@ class TopicChanges:
 
     def _change_settings(self, command: ChangeSettings, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
-        if topic.settings != command.was:
+        if topic.settings != command.expected:
             raise CommandRejectedError(f"the settings of topic {topic.name} were changed concurrently: retry")
         if (IN_MEMORY in topic.settings) != (IN_MEMORY in command.settings):
             raise CommandRejectedError(f"{IN_MEMORY.name} cannot be changed after a topic is created: create another topic")
@@ -136,7 +136,7 @@ class TopicChanges:
 
     def _change_broker_settings(self, command: ChangeBrokerSettings, index: Index, stamps: Stamps) -> int:
         found = self._topics.broker_settings.get(command.node)
-        if (found.settings if found is not None else ()) != command.was:
+        if (found.settings if found is not None else ()) != command.expected:
             raise CommandRejectedError("the broker settings were changed concurrently: retry")
         if command.settings:
             self._topics.broker_settings.put(BrokerSettings(command.node, command.settings))

@@ -57,9 +57,9 @@ def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic:
     return [first, *_add_partition_commands(topic, PARTITIONS_PER_COMMAND_MAX, assignment[PARTITIONS_PER_COMMAND_MAX:])]
 
 
-def _add_partition_commands(topic: TopicId, had: int, assignment: Assignment) -> list[Command]:
+def _add_partition_commands(topic: TopicId, previous_count: int, assignment: Assignment) -> list[Command]:
     step = PARTITIONS_PER_COMMAND_MAX
-    return [AddPartitions(topic, had + at, assignment[at : at + step]) for at in range(0, len(assignment), step)]
+    return [AddPartitions(topic, previous_count + at, assignment[at : at + step]) for at in range(0, len(assignment), step)]
 
 
 def plan_partitions(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import field
+
 from loggos.base.table import Record
 
 TopicId = bytes
@@ -54,7 +56,7 @@ class Replica(Record, frozen=True):
 
     node: int
     directory: int
-    life: int = 0
+    broker_epoch: int = field(default=0, name="life")
 
 
 class ReportedLogEnd(Record, frozen=True):
@@ -65,8 +67,8 @@ class ReportedLogEnd(Record, frozen=True):
     """
 
     node: int
-    part: int
-    last: int
+    broker_epoch: int = field(name="part")
+    last_epoch: int = field(name="last")
     end: int
 
 
@@ -81,7 +83,7 @@ class PartitionRow(Record, frozen=True):
     """The replicas and leadership of a partition.
 
     - `replicas` are node ids, with the preferred leader first.
-    - `leader` is 0 if there is none. It leads only while its broker epoch equals `leader_part`.
+    - `leader` is 0 if there is none. It leads only while its broker epoch equals `leader_broker_epoch`.
     - `leader_epoch` increases with each election, and `epoch` with each change of leader, replicas or ISR.
     - During a reassignment, `replicas` has both the old and the new nodes. Those in `removing` are dropped once those in `adding`
       are in sync.
@@ -94,13 +96,13 @@ class PartitionRow(Record, frozen=True):
     replicas: tuple[int, ...]
     isr: tuple[Replica, ...]
     leader: int = 0
-    leader_part: int = 0
+    leader_broker_epoch: int = field(default=0, name="leader_part")
     leader_epoch: int = 0
     epoch: int = 0
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     start: int = 0
-    offered: tuple[ReportedLogEnd, ...] = ()
+    reported_ends: tuple[ReportedLogEnd, ...] = field(default=(), name="offered")
     stalls: tuple[Stall, ...] = ()  # reported by the current leader
 
     @property

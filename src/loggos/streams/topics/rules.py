@@ -87,8 +87,8 @@ class ReportLogEnd(Command, frozen=True, tag=13):
     number: int
     leader_epoch: int
     node: int
-    part: int
-    last: int
+    broker_epoch: int
+    last_epoch: int
     end: int
 
 
@@ -141,12 +141,12 @@ class Topics:
     def has_leader(self, partition: PartitionRow) -> bool:
         """Return whether the partition's leader is live in the broker epoch in which it was elected."""
         broker = self.brokers.get(partition.leader)
-        return broker is not None and broker.epoch == partition.leader_part
+        return broker is not None and broker.epoch == partition.leader_broker_epoch
 
     def is_replica_live(self, replica: Replica) -> bool:
         """Return whether an ISR member's broker is live and still has the data that put it in the ISR."""
         broker = self.brokers.get(replica.node)
-        return broker is not None and broker.directory == replica.directory and replica.life in (0, broker.epoch)
+        return broker is not None and broker.directory == replica.directory and replica.broker_epoch in (0, broker.epoch)
 
     def live_replicas(self, topic: TopicId) -> dict[Replica, int]:
         """Return the ISR entry that each live broker would have for this topic, mapped to its broker epoch."""
@@ -178,14 +178,14 @@ class Topics:
 
     def _longest_log(self, partition: PartitionRow) -> int:
         """Return the ISR member with the longest reported log, or 0 until all have reported in their current broker epochs."""
-        offered = {each.node: each for each in partition.offered}
+        reports = {each.node: each for each in partition.reported_ends}
         for replica in partition.isr:
             broker = self.brokers.get(replica.node)
-            offer = offered.get(replica.node)
-            if broker is None or offer is None or (broker.epoch, broker.directory) != (offer.part, replica.directory):
+            report = reports.get(replica.node)
+            if broker is None or report is None or (broker.epoch, broker.directory) != (report.broker_epoch, replica.directory):
                 return 0
-        members = [offered[replica.node] for replica in partition.isr]
-        return max(members, key=lambda each: (each.last, each.end)).node if members else 0
+        members = [reports[replica.node] for replica in partition.isr]
+        return max(members, key=lambda each: (each.last_epoch, each.end)).node if members else 0
 
     def _with_clean_leader(self, partition: PartitionRow) -> PartitionRow | None:
         """Return the partition with a leader from its ISR, or None if no member is eligible.
@@ -194,10 +194,10 @@ class Topics:
         """
         present = [replica for replica in partition.isr if self.is_replica_live(replica)]
         staying = [replica.node for replica in present if not self.brokers[replica.node].is_draining]
-        able = [node for node in partition.replicas if node in (staying or [replica.node for replica in present])]
-        if self.has_leader(partition) and partition.leader in able:
+        eligible = [node for node in partition.replicas if node in (staying or [replica.node for replica in present])]
+        if self.has_leader(partition) and partition.leader in eligible:
             return partition
-        return self.with_leader(partition, able[0], present) if able else None
+        return self.with_leader(partition, eligible[0], present) if eligible else None
 
     def with_leader(self, partition: PartitionRow, node: int, isr: Sequence[Replica]) -> PartitionRow:
         """Return the partition led by `node` in the next leader epoch. An empty `isr` makes that node the only member."""
@@ -206,19 +206,19 @@ class Topics:
             partition,
             isr=tuple(isr) or (self._live_replica(partition.topic, node),),
             leader=node,
-            leader_part=broker.epoch,
+            leader_broker_epoch=broker.epoch,
             leader_epoch=partition.leader_epoch + 1,
             epoch=partition.epoch + 1,
-            offered=(),
+            reported_ends=(),
             stalls=(),
         )
 
     def can_elect_preferred(self, partition: PartitionRow) -> bool:
         """Return whether the preferred leader is eligible but does not lead."""
         first = partition.replicas[0]
-        is_able = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
+        is_eligible = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
         leads = partition.leader == first and self.has_leader(partition)
-        return is_able and not leads and not self.brokers[first].is_draining
+        return is_eligible and not leads and not self.brokers[first].is_draining
 
     # --- events from other state machines ---------------------------------------------------------------------------------------
 
@@ -282,9 +282,9 @@ class Topics:
         changed = 0
         for topic, number, epoch in command.partitions:
             partition = self.partitions.get((topic, number))
-            elect = self.elect(partition) if partition is not None and partition.epoch == epoch else None
-            if elect is not None:
-                self.partitions.put(elect)
+            elected = self.elect(partition) if partition is not None and partition.epoch == epoch else None
+            if elected is not None:
+                self.partitions.put(elected)
                 changed += 1
         return changed
 
@@ -304,11 +304,11 @@ class Topics:
                 )
             else:
                 members.append(self._live_replica(command.topic, node))
-        leads_on = partition.leader in [replica.node for replica in members]
-        if not leads_on and not any(map(self.is_replica_live, members)):
+        leader_stays = partition.leader in [replica.node for replica in members]
+        if not leader_stays and not any(map(self.is_replica_live, members)):
             raise CommandRejectedError("the leader can leave the ISR only if another member can lead")
         changed = replace(partition, isr=tuple(members), epoch=partition.epoch + 1)
-        changed = (self.elect(changed) if changed.is_reassigning or not leads_on else None) or changed
+        changed = (self.elect(changed) if changed.is_reassigning or not leader_stays else None) or changed
         self.partitions.put(changed)
         return changed.epoch
 
@@ -316,9 +316,9 @@ class Topics:
         partition = self.partitions.get((command.topic, command.number))
         if partition is None or partition.leader_epoch != command.leader_epoch or self.has_leader(partition):
             raise CommandRejectedError("the partition already has a leader")
-        others = [each for each in partition.offered if each.node != command.node]
-        reported = ReportedLogEnd(command.node, command.part, command.last, command.end)
-        changed = replace(partition, offered=(*others, reported))
+        others = [each for each in partition.reported_ends if each.node != command.node]
+        reported = ReportedLogEnd(command.node, command.broker_epoch, command.last_epoch, command.end)
+        changed = replace(partition, reported_ends=(*others, reported))
         self.partitions.put(self.elect(changed) or changed)
         return 0
 

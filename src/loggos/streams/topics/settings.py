@@ -158,14 +158,15 @@ def format_value(value: Any) -> str:
     return ",".join(value) if isinstance(value, tuple) else str(value)
 
 
-KNOWN: Final[Mapping[str, SettingDefinition]] = _definitions()
+TOPIC_SETTINGS: Final[Mapping[str, SettingDefinition]] = _definitions()
 
 
-def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDefinition] = KNOWN) -> Any:
+def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDefinition] = TOPIC_SETTINGS) -> Any:
     """Parse the value of a setting. Raises InvalidSettingError if the setting is unknown or the value is invalid."""
     definition = definitions.get(name)
     if definition is None:
-        raise InvalidSettingError(f"there is no setting {name!r} for {'topics' if definitions is KNOWN else 'running brokers'}")
+        resource = "topics" if definitions is TOPIC_SETTINGS else "running brokers"
+        raise InvalidSettingError(f"there is no setting {name!r} for {resource}")
     value = _value(definition, "" if text is None else text.strip())
     if text is None or value is None:
         raise InvalidSettingError(f"{name} must be {allowed_values(definition)}, not {'null' if text is None else repr(text)}")
@@ -240,7 +241,7 @@ def check_topic_settings(wanted: Iterable[tuple[str, str | None]]) -> tuple[Sett
 
 
 def check_settings(
-    settings: Iterable[tuple[str, str | None]], definitions: Mapping[str, SettingDefinition] = KNOWN
+    settings: Iterable[tuple[str, str | None]], definitions: Mapping[str, SettingDefinition] = TOPIC_SETTINGS
 ) -> tuple[Setting, ...]:
     """Validate settings, and return them normalised and sorted. Raises InvalidSettingError for an invalid or repeated one."""
     found: dict[str, Setting] = {}

@@ -49,22 +49,28 @@ class TransactionVerifier:
     def __init__(
         self,
         env: Environment,
-        log: Transactions,
+        tables: Transactions,
         barrier: Callable[[], Awaitable[Code]],
         join: Callable[[str, ProducerIdentity, PartitionKey], Awaitable[Code]],
     ) -> None:
         self._env = env
-        self._log = log
+        self._tables = tables
         self._barrier = barrier
         self._join = join
         self._waiting: dict[tuple[PartitionKey, ProducerIdentity], Waiting] = {}
 
     def produce(
-        self, partition: LocalReplica, records: memoryview, append: Append, on_done: AppendCallback, name: str, joins: bool
+        self,
+        partition: LocalReplica,
+        records: memoryview,
+        append: Append,
+        on_done: AppendCallback,
+        name: str,
+        adds_partition: bool,
     ) -> None:
         """Call `append` once the batch is verified, or else `on_done` with the error.
 
-        `name` is the transactional id. `joins` means that the client does not send AddPartitionsToTxn.
+        `name` is the transactional id. `adds_partition` means that the client does not send AddPartitionsToTxn.
         """
         if not name:
             reason = "the request has a transactional batch, but no transactional id"
@@ -75,17 +81,17 @@ class TransactionVerifier:
         waiting = self._waiting.get((key, identity))
         if waiting is not None:
             waiting.append((append, on_done))
-        elif partition.leader_state is None or self._log.may_write(*key, identity):
+        elif partition.leader_state is None or self._tables.may_write(*key, identity):
             append()
         else:
             self._waiting[key, identity] = deque([(append, on_done)])
-            self._env.spawner.spawn(self._verify_later(partition, identity, name, joins), "admit-transaction")
+            self._env.spawner.spawn(self._verify_later(partition, identity, name, adds_partition), "admit-transaction")
 
-    async def _verify_later(self, partition: LocalReplica, identity: ProducerIdentity, name: str, joins: bool) -> None:
+    async def _verify_later(self, partition: LocalReplica, identity: ProducerIdentity, name: str, adds_partition: bool) -> None:
         key = partition.row.key
-        error = await (self._join(name, identity, key) if joins else self._barrier())
-        if error == Code.NONE and not self._log.may_write(*key, identity):
-            error = self._log.error(name, identity) or Code.TRANSACTION_ABORTABLE
+        error = await (self._join(name, identity, key) if adds_partition else self._barrier())
+        if error == Code.NONE and not self._tables.may_write(*key, identity):
+            error = self._tables.error(name, identity) or Code.TRANSACTION_ABORTABLE
         for append, on_done in self._waiting.pop((key, identity)):
             if error == Code.NONE:
                 append()

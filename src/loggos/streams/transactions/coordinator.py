@@ -49,16 +49,16 @@ class TransactionCoordinator:
         context = broker.context
         self._context = context
         self._loop = context.env.loop
-        self.log: Transactions = broker.machine.transactions
+        self.tables: Transactions = broker.machine.transactions
         self.ids = ProducerIds(context.propose)
-        self._markers = MarkerWriter(context.env, broker, self.log)
+        self._markers = MarkerWriter(context.env, broker, self.tables)
         join = lambda name, identity, partition: self.add_to_transaction(name, identity, (partition,), (), None)
-        self.produce = TransactionVerifier(context.env, self.log, self.barrier, join).produce
+        self.produce = TransactionVerifier(context.env, self.tables, self.barrier, join).produce
         self.check_partition = self._markers.check_partition
         self._partitions = broker.partitions
         self._expired_s = self._loop.time()
         self._rebuilding: dict[PartitionLog, None] = {}
-        self._changed = self.log.ids.watch()
+        self._changed = self.tables.ids.watch()
         self._waiting: dict[str, list[asyncio.Future[None]]] = {}  # requests that wait for a transaction to complete
         # the transactional ids that each connection has used
         self._connections: WeakKeyDictionary[KafkaConnection, set[str]] = WeakKeyDictionary()
@@ -88,9 +88,9 @@ class TransactionCoordinator:
     def tick(self) -> None:
         """Retry marker reports, expire idle producers, and rebuild incomplete producer state. Call this periodically."""
         self._markers.tick()
-        is_time = self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000
+        is_expiry_due = self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000
         logs = [each.log for each in self._partitions.values()]
-        for log in logs if is_time else ():
+        for log in logs if is_expiry_due else ():
             log.producers.expire_idle(log.start)
             self._expired_s = self._loop.time()
         for log in logs:
@@ -103,7 +103,7 @@ class TransactionCoordinator:
         del self._rebuilding[log]
 
     def _is_ending(self, name: str) -> bool:
-        row = self.log.ids.get(name)
+        row = self.tables.ids.get(name)
         return row is not None and row.state.is_decided
 
     async def _await_completion(self, name: str, until: float) -> bool:
@@ -153,11 +153,13 @@ class TransactionCoordinator:
             return error
         until = self._loop.time() + TRANSACTION_END_WAIT_MS / 1000
         while await self._await_completion(name, until):
-            mark = await self._execute(InitProducer(name, timeout_ms, await self.ids.allocate(), expected, connection_id, token))
-            if mark > 0:
-                return unpack_identity(mark)
-            if mark not in (ABORTED_FIRST, -Code.CONCURRENT_TRANSACTIONS):
-                return Code(-mark)
+            result = await self._execute(
+                InitProducer(name, timeout_ms, await self.ids.allocate(), expected, connection_id, token)
+            )
+            if result > 0:
+                return unpack_identity(result)
+            if result not in (ABORTED_FIRST, -Code.CONCURRENT_TRANSACTIONS):
+                return Code(-result)
         return Code.CONCURRENT_TRANSACTIONS
 
     async def _bind(self, path: str, token: int) -> Code:
@@ -187,16 +189,16 @@ class TransactionCoordinator:
             return Code.INVALID_REQUEST
         until = self._loop.time() + TRANSACTION_END_WAIT_MS / 1000
         while await self._await_completion(name, until):
-            mark = await self._execute(AddToTxn(name, identity, partitions, groups, connection_id))
-            if mark != -Code.CONCURRENT_TRANSACTIONS:
-                return Code(-mark)
+            result = await self._execute(AddToTxn(name, identity, partitions, groups, connection_id))
+            if result != -Code.CONCURRENT_TRANSACTIONS:
+                return Code(-result)
         return Code.CONCURRENT_TRANSACTIONS
 
-    async def commit_offsets(self, name: str, identity: ProducerIdentity, commit: OffsetCommit, joins: bool) -> Code:
+    async def commit_offsets(self, name: str, identity: ProducerIdentity, commit: OffsetCommit, adds_group: bool) -> Code:
         """Add offsets that are committed with the transaction, and return the error code."""
         if not name:
             return Code.INVALID_REQUEST
-        return Code(-await self._execute(TxnOffsetCommit(name, identity, commit, joins)))
+        return Code(-await self._execute(TxnOffsetCommit(name, identity, commit, adds_group)))
 
     async def end(
         self, name: str, identity: ProducerIdentity, is_commit: bool, connection_id: ConnectionId | None
@@ -208,9 +210,9 @@ class TransactionCoordinator:
         """
         if not name:
             return Code.INVALID_REQUEST
-        fresh = await self.ids.allocate() if connection_id is None else -1
-        mark = await self._execute(EndTxn(name, identity, is_commit, fresh, connection_id))
-        if mark < 0:
-            return Code(-mark)
+        spare_producer_id = await self.ids.allocate() if connection_id is None else -1
+        result = await self._execute(EndTxn(name, identity, is_commit, spare_producer_id, connection_id))
+        if result < 0:
+            return Code(-result)
         await self._await_completion(name, self._loop.time() + TRANSACTION_END_WAIT_MS / 1000)
-        return unpack_identity(mark) if connection_id is None else identity
+        return unpack_identity(result) if connection_id is None else identity

@@ -41,10 +41,10 @@ class MarkerContext(Protocol):
 class MarkerWriter:
     """Writes the due transaction markers of one broker, and reports them to the cluster log."""
 
-    def __init__(self, env: Environment, broker: MarkerContext, log: Transactions) -> None:
+    def __init__(self, env: Environment, broker: MarkerContext, tables: Transactions) -> None:
         self._env = env
         self._broker = broker
-        self._log = log
+        self._tables = tables
         self._in_flight: dict[MarkerKey, None] = {}  # markers that are written but not yet recorded in the cluster log
         self._replicated: list[MarkerKey] = []  # markers that are waiting to be reported
         self._failed: dict[PartitionKey, None] = {}  # partitions whose report failed or has an unknown outcome
@@ -55,7 +55,7 @@ class MarkerWriter:
         failed, self._failed = self._failed, {}
         for partition in failed:
             self.check_partition(partition)
-        if self._log.first_live_producer:
+        if self._tables.first_live_producer:
             for key, replica in self._broker.partitions.items():
                 self._abort_orphans(key, replica)
 
@@ -64,7 +64,7 @@ class MarkerWriter:
         if partition.leader_state is None or not producers.is_complete:
             return
         for producer in list(producers.open):
-            if producer < self._log.first_live_producer and (*key, producer) not in self._log.joined:
+            if producer < self._tables.first_live_producer and (*key, producer) not in self._tables.joined:
                 epoch = producers.known[producer].epoch
                 marker = marker_batch(producer, epoch, Marker(False, 0), self._env.clock.wall_ms())
                 # If the marker is lost, the next leader finds the transaction open and writes another.
@@ -72,17 +72,17 @@ class MarkerWriter:
 
     def check_transaction(self, name: str) -> None:
         """Write the due markers of a transactional id whose transaction may have been decided."""
-        row = self._log.ids.get(name)
-        for key in self._log.partitions_of.of(name) if row is not None and row.state.is_decided else ():
-            self._write_if_needed(self._log.joined[key])
+        row = self._tables.ids.get(name)
+        for key in self._tables.partitions_of.of(name) if row is not None and row.state.is_decided else ():
+            self._write_if_needed(self._tables.joined[key])
 
     def check_partition(self, partition: PartitionKey) -> None:
         """Write the due markers of a partition whose leader may have changed."""
-        for key in self._log.joined_in.of(partition):
-            self._write_if_needed(self._log.joined[key])
+        for key in self._tables.joined_in.of(partition):
+            self._write_if_needed(self._tables.joined[key])
 
     def _write_if_needed(self, joined: TransactionPartition) -> None:
-        row = self._log.ids[joined.name]
+        row = self._tables.ids[joined.name]
         partition = self._broker.partitions.get((joined.topic, joined.partition))
         due = (*joined.key, row.number)
         if row.state.is_decided and partition is not None and partition.leader_state is not None and due not in self._in_flight:
@@ -95,15 +95,15 @@ class MarkerWriter:
         number = row.number % MARKER_NUMBERS
         known = partition.log.producers.known.get(producer)
         if known is not None and self._has_marker(producer, known, number):
-            partition.await_ack(known.marked[1] - 1, known.marked[1], ACKS_INTERNAL, on_done)
+            partition.await_ack(known.last_marker[1] - 1, known.last_marker[1], ACKS_INTERNAL, on_done)
             return
         marker = Marker(row.state is TransactionState.COMMITTING, number)
         partition.append_internal(marker_batch(producer, row.marker.epoch, marker, self._env.clock.wall_ms()), on_done)
 
     def _has_marker(self, producer: int, known: ProducerState, number: int) -> bool:
-        if producer < self._log.first_live_producer:  # a later transaction may be open, which this marker must not commit
-            return known.marked[0] >= number
-        return known.marked[0] == number and known.first < 0
+        if producer < self._tables.first_live_producer:  # a later transaction may be open, which this marker must not commit
+            return known.last_marker[0] >= number
+        return known.last_marker[0] == number and known.transaction_start < 0
 
     def _on_written(self, due: MarkerKey, result: AppendResult) -> None:
         if result.error != Code.NONE:

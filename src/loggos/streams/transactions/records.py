@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from msgspec import field
+
 from loggos.base.table import Record
 from loggos.streams.topics.records import TopicId
 
@@ -28,13 +30,13 @@ class TransactionState(IntEnum):
 
 
 class ConnectionId(Record, frozen=True):
-    """Identifies a client's connection.
+    """Identifies a Kafka client's connection within the cluster.
 
-    `part` is the broker epoch, and `number` is higher for later connections to that broker. `is_known` means that the connection
-    has used this transactional id before.
+    `broker_epoch` identifies the broker, and `number` is higher for later connections to that broker. `is_known` means that the
+    connection has used the request's transactional id before.
     """
 
-    part: int
+    broker_epoch: int = field(name="part")
     number: int
     is_known: bool = False
 
@@ -50,11 +52,11 @@ class TransactionRow(Record, frozen=True):
     """The state of one transactional id.
 
     - `number` counts its transactions.
-    - `was` is the previous identity, if its holder may retry the request that replaced it.
+    - `previous_identity` is the previous identity, if its holder may retry the request that replaced it.
     - `marker` is the identity in the latest transaction's markers.
     - `groups` are those whose offsets the transaction commits.
     - `changed_ms` is the cluster time at which the transaction began or ended.
-    - `speaker` is the latest connection that used the id.
+    - `connection` is the latest connection that used the id.
     - `token` is the fencing token of the lock that the id is bound to.
     """
 
@@ -63,12 +65,12 @@ class TransactionRow(Record, frozen=True):
     timeout_ms: int
     state: TransactionState = TransactionState.EMPTY
     number: int = 0
-    was: ProducerIdentity | None = None
+    previous_identity: ProducerIdentity | None = field(default=None, name="was")
     marker: ProducerIdentity | None = None
     groups: tuple[str, ...] = ()
     changed_ms: int = 0
     began_wall_ms: int = 0
-    speaker: ConnectionId | None = None
+    connection: ConnectionId | None = field(default=None, name="speaker")
     token: int = 0
 
 

@@ -58,16 +58,17 @@ ABORTED_FIRST: Final = 0  # InitProducer had to abort a transaction; retry once 
 
 
 class InitProducer(Command, frozen=True, tag=40):
-    """Start a producer for a transactional id. The result is its packed identity, or ABORTED_FIRST.
+    """The command for InitProducerId: fence a transactional id's previous producer, and issue the next producer id and epoch.
 
-    `fresh` is an unused producer id, in case one is needed. `expected` is the client's current identity, if it has one.
+    The result is that pair as `pack_identity` encodes it, or ABORTED_FIRST if an open transaction had to be aborted first.
+    `spare_producer_id` is an unused producer id, in case one is needed. `expected` is the client's current id and epoch, if any.
     """
 
     name: str
     timeout_ms: int
-    fresh: int
+    spare_producer_id: int
     expected: ProducerIdentity | None = None
-    speaker: ConnectionId | None = None
+    connection: ConnectionId | None = None
     token: int = 0
 
 
@@ -78,30 +79,30 @@ class AddToTxn(Command, frozen=True, tag=41):
     identity: ProducerIdentity
     partitions: tuple[tuple[TopicId, int], ...] = ()
     groups: tuple[str, ...] = ()
-    speaker: ConnectionId | None = None
+    connection: ConnectionId | None = None
 
 
 class TxnOffsetCommit(Command, frozen=True, tag=42):
-    """Add offsets that take effect if the transaction commits. With `joins`, this also adds the group to the transaction."""
+    """Add offsets that take effect if the transaction commits. With `adds_group`, this also adds the group to the transaction."""
 
     name: str
     identity: ProducerIdentity
     commit: OffsetCommit
-    joins: bool = False
+    adds_group: bool = False
 
 
 class EndTxn(Command, frozen=True, tag=43):
     """Commit or abort a transaction at its producer's request.
 
-    `fresh` is an unused producer id if the client wants a new identity for its next transaction, and -1 otherwise. In the first
-    case the result is that identity, packed.
+    For a client that gets a new epoch with each transaction (KIP-890), `spare_producer_id` is an unused producer id in case the
+    epochs run out, and the result is the next producer id and epoch (see `pack_identity`). For other clients it is -1.
     """
 
     name: str
     identity: ProducerIdentity
     is_commit: bool
-    fresh: int = -1
-    speaker: ConnectionId | None = None
+    spare_producer_id: int = -1
+    connection: ConnectionId | None = None
 
 
 class AbortTimedOut(Command, frozen=True, tag=44):
@@ -127,9 +128,9 @@ def pack_identity(identity: ProducerIdentity) -> int:
     return ((identity.producer + 1) << 16) + identity.epoch
 
 
-def unpack_identity(mark: int) -> ProducerIdentity:
+def unpack_identity(result: int) -> ProducerIdentity:
     """Decode the result of `pack_identity`."""
-    return ProducerIdentity((mark >> 16) - 1, mark & 0xFFFF)
+    return ProducerIdentity((result >> 16) - 1, result & 0xFFFF)
 
 
 class Transactions:
@@ -180,18 +181,18 @@ class Transactions:
             return Code.INVALID_PRODUCER_ID_MAPPING
         return Code.NONE if row.identity == identity else Code.PRODUCER_FENCED
 
-    def _is_stale_connection(self, row: TransactionRow, speaker: ConnectionId | None) -> bool:
+    def _is_stale_connection(self, row: TransactionRow, connection: ConnectionId | None) -> bool:
         """Return whether a later connection has used the id, or this connection's broker has been fenced.
 
         Connections to different brokers cannot be ordered by number. One that has used the id before is then the older one,
         because another has used it since.
         """
-        newest = row.speaker
-        if speaker is None or newest is None:
+        newest = row.connection
+        if connection is None or newest is None:
             return False
-        if speaker.part == newest.part:
-            return speaker.number < newest.number
-        return speaker.is_known or all(broker.epoch != speaker.part for broker in self._topics.brokers)
+        if connection.broker_epoch == newest.broker_epoch:
+            return connection.number < newest.number
+        return connection.is_known or all(broker.epoch != connection.broker_epoch for broker in self._topics.brokers)
 
     # --- initialising producers -------------------------------------------------------------------------------------------------
 
@@ -200,9 +201,9 @@ class Transactions:
             return -Code.PRODUCER_FENCED
         row = self.ids.get(command.name)
         if row is None:
-            row = TransactionRow(command.name, ProducerIdentity(command.fresh, -1), command.timeout_ms)
+            row = TransactionRow(command.name, ProducerIdentity(command.spare_producer_id, -1), command.timeout_ms)
             command = replace(command, expected=None)
-        elif command.expected is not None and command.expected not in (row.identity, row.was):
+        elif command.expected is not None and command.expected not in (row.identity, row.previous_identity):
             return -Code.PRODUCER_FENCED
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
@@ -210,9 +211,11 @@ class Transactions:
             self._decide(_fenced(row, command.expected), TransactionState.ABORTING, stamps)
             return ABORTED_FIRST
         if command.expected is None or command.expected == row.identity or row.identity.epoch > EPOCH_LAST:
-            row = replace(row, identity=_next_identity(row.identity, command.fresh), was=command.expected)
+            row = replace(
+                row, identity=_next_identity(row.identity, command.spare_producer_id), previous_identity=command.expected
+            )
         row = replace(row, timeout_ms=command.timeout_ms, token=command.token, changed_ms=stamps.cluster_ms)
-        self.ids.put(replace(row, state=TransactionState.EMPTY, speaker=command.speaker))
+        self.ids.put(replace(row, state=TransactionState.EMPTY, connection=command.connection))
         return pack_identity(row.identity)
 
     def _holds_lock(self, command: InitProducer) -> bool:
@@ -227,14 +230,14 @@ class Transactions:
         if error != Code.NONE:
             return -error
         row = self.ids[command.name]
-        if self._is_stale_connection(row, command.speaker):
+        if self._is_stale_connection(row, command.connection):
             return STALE_CONNECTION
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
         if row.state is not TransactionState.ONGOING:
             row = self._begin(row, stamps)
         groups = tuple(dict.fromkeys((*row.groups, *command.groups)))
-        row = replace(row, groups=groups, speaker=command.speaker or row.speaker)
+        row = replace(row, groups=groups, connection=command.connection or row.connection)
         if row != self.ids[command.name]:
             self.ids.put(row)
         for key in command.partitions:
@@ -243,7 +246,9 @@ class Transactions:
         return 0
 
     def _begin(self, row: TransactionRow, stamps: Stamps) -> TransactionRow:
-        began = replace(row, state=TransactionState.ONGOING, number=row.number + 1, was=None, marker=None, groups=())
+        began = replace(
+            row, state=TransactionState.ONGOING, number=row.number + 1, previous_identity=None, marker=None, groups=()
+        )
         return replace(began, changed_ms=stamps.cluster_ms, began_wall_ms=stamps.wall_ms)
 
     def _txn_offset_commit(self, command: TxnOffsetCommit, index: Index, stamps: Stamps) -> int:
@@ -254,7 +259,7 @@ class Transactions:
         group = command.commit.group
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
-        if not command.joins and (row.state is not TransactionState.ONGOING or group not in row.groups):
+        if not command.adds_group and (row.state is not TransactionState.ONGOING or group not in row.groups):
             return -Code.INVALID_TXN_STATE
         producer = row.identity.producer
         more = sum([(producer, group, one.topic, one.partition) not in self.pending for one in command.commit.positions])
@@ -265,7 +270,7 @@ class Transactions:
             return -Code.ILLEGAL_GENERATION  # producers abort on this code, but treat an unexpected one as fatal
         if error != Code.NONE:
             return -error
-        if command.joins:
+        if command.adds_group:
             self._add_to_txn(AddToTxn(row.name, row.identity, groups=(group,)), index, stamps)
         for one in command.commit.positions:
             self.pending.put(PendingOffset(producer, group, one.topic, one.partition, one.offset, one.leader_epoch, one.metadata))
@@ -284,16 +289,16 @@ class Transactions:
 
     def _end_txn(self, command: EndTxn, index: Index, stamps: Stamps) -> int:
         row = self.ids.get(command.name)
-        wants_next = command.fresh >= 0
+        wants_new_epoch = command.spare_producer_id >= 0
         if command.is_commit:
             decided = (TransactionState.COMMITTING, TransactionState.COMMITTED)
         else:
             decided = (TransactionState.ABORTING, TransactionState.ABORTED)
         # Ending a transaction raises such a client's epoch, so a retry carries the previous identity.
-        has_previous_identity = row is not None and wants_next and row.was == command.identity
+        has_previous_identity = row is not None and wants_new_epoch and row.previous_identity == command.identity
         if row is not None and has_previous_identity and row.state in decided:
             if row.identity.epoch > EPOCH_LAST and stamps.level >= RESUMES_FROM_LEVEL:  # the abort used up the last epoch
-                row = replace(row, identity=ProducerIdentity(command.fresh, 0))
+                row = replace(row, identity=ProducerIdentity(command.spare_producer_id, 0))
                 self.ids.put(row)
             return pack_identity(row.identity)  # the producer has missed the response, or its transaction timed out
         is_retry = row is not None and has_previous_identity and row.state is not TransactionState.EMPTY
@@ -302,19 +307,24 @@ class Transactions:
         error = self.error(command.name, command.identity)
         if row is None or error != Code.NONE:
             return -error
-        if self._is_stale_connection(row, command.speaker):
+        if self._is_stale_connection(row, command.connection):
             return STALE_CONNECTION
-        if not wants_next and row.state in decided:
+        if not wants_new_epoch and row.state in decided:
             return 0
         if row.state.is_decided:
-            return -(Code.CONCURRENT_TRANSACTIONS if wants_next else Code.INVALID_TXN_STATE)
-        if row.state is not TransactionState.ONGOING and (command.is_commit or not wants_next):
+            return -(Code.CONCURRENT_TRANSACTIONS if wants_new_epoch else Code.INVALID_TXN_STATE)
+        if row.state is not TransactionState.ONGOING and (command.is_commit or not wants_new_epoch):
             return -Code.INVALID_TXN_STATE
-        if wants_next:
+        if wants_new_epoch:
             marker = ProducerIdentity(row.identity.producer, row.identity.epoch + 1)
-            row = replace(row, identity=_next_identity(row.identity, command.fresh), was=row.identity, marker=marker)
-        self._decide(replace(row, speaker=command.speaker or row.speaker), decided[0], stamps)
-        return pack_identity(row.identity) if wants_next else 0
+            row = replace(
+                row,
+                identity=_next_identity(row.identity, command.spare_producer_id),
+                previous_identity=row.identity,
+                marker=marker,
+            )
+        self._decide(replace(row, connection=command.connection or row.connection), decided[0], stamps)
+        return pack_identity(row.identity) if wants_new_epoch else 0
 
     def _decide(self, row: TransactionRow, state: TransactionState, stamps: Stamps) -> None:
         """Decide a transaction, and commit or discard its pending offsets."""
@@ -396,11 +406,17 @@ class Transactions:
         return True
 
 
-def _next_identity(identity: ProducerIdentity, fresh: int) -> ProducerIdentity:
-    return ProducerIdentity(identity.producer, identity.epoch + 1) if identity.epoch < EPOCH_LAST else ProducerIdentity(fresh, 0)
+def _next_identity(identity: ProducerIdentity, spare_producer_id: int) -> ProducerIdentity:
+    return (
+        ProducerIdentity(identity.producer, identity.epoch + 1)
+        if identity.epoch < EPOCH_LAST
+        else ProducerIdentity(spare_producer_id, 0)
+    )
 
 
-def _fenced(row: TransactionRow, by: ProducerIdentity | None = None) -> TransactionRow:
-    """Return the row with its epoch raised. `by` is the identity that may retry and learn the new one."""
+def _fenced(row: TransactionRow, may_retry: ProducerIdentity | None = None) -> TransactionRow:
+    """Return the row with its epoch raised. `may_retry` is the identity that may retry and learn the new one."""
     fenced = ProducerIdentity(row.identity.producer, min(row.identity.epoch + 1, EPOCH_LAST + 1))
-    return replace(row, identity=fenced, was=by, marker=None if row.state is TransactionState.ONGOING else row.marker)
+    return replace(
+        row, identity=fenced, previous_identity=may_retry, marker=None if row.state is TransactionState.ONGOING else row.marker
+    )

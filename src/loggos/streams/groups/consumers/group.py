@@ -72,12 +72,12 @@ class ConsumerGroup(BaseGroup):
     """A group that uses the consumer protocol."""
 
     def __init__(
-        self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
+        self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
     ) -> None:
-        super().__init__(name, log, propose, now_ms)
+        super().__init__(name, tables, propose, now_ms)
         self._topics = topics
         self._patterns = patterns
-        self._rows = log.consumers
+        self._rows = tables.consumers
         self._session_deadlines: dict[str, int] = {}  # by member id
         self._revoke_deadlines: dict[str, int] = {}  # for members that must revoke partitions
         self._answer: Callable[[HeartbeatResult], None] | None = None  # of the heartbeat that waits for a command
@@ -233,10 +233,10 @@ class ConsumerGroup(BaseGroup):
         rows = {each.id: each for each in (*self._rows.members_in(self.name), *members) if each.id not in gone}
         votes = Counter(row.assignor for row in rows.values() if row.assignor)
         assignor = max(votes, key=lambda name: votes[name], default="uniform")
-        wants = {name: self._subscribed_topics(row) for name, row in sorted(rows.items())}
-        partitions = {topic: self._topics.topics[topic].partitions for topics in wants.values() for topic in topics}
-        has = {key: name for name, row in rows.items() for key in partition_keys(row.target)}
-        given = ASSIGNORS[assignor or ""](wants, partitions, has)
+        subscriptions = {name: self._subscribed_topics(row) for name, row in sorted(rows.items())}
+        partitions = {topic: self._topics.topics[topic].partitions for topics in subscriptions.values() for topic in topics}
+        owners = {key: name for name, row in rows.items() for key in partition_keys(row.target)}
+        given = ASSIGNORS[assignor or ""](subscriptions, partitions, owners)
         targets = tuple([(name, group_by_topic(given[name])) for name in rows])
         command = BumpGroupEpoch(self.name, self._stored.generation, reason, assignor or "", members, tuple(gone), targets)
         if len(command.encoded()) > COMMAND_BYTES_MAX:
@@ -261,8 +261,8 @@ class ConsumerGroup(BaseGroup):
         rows = self._rows.members_in(self.name)
         wanted = {topic for row in rows for topic in self._subscribed_topics(row)}
         counts = {topic: self._topics.topics[topic].partitions for topic in wanted}
-        there: set[PartitionKey] = {(topic, number) for topic, count in counts.items() for number in range(count)}
-        if there != {key for row in rows for key in partition_keys(row.target)}:
+        existing: set[PartitionKey] = {(topic, number) for topic, count in counts.items() for number in range(count)}
+        if existing != {key for row in rows for key in partition_keys(row.target)}:
             self._bump_epoch("its subscribed topics have changed", (), (), lambda: None)
 
     # --- deadlines --------------------------------------------------------------------------------------------------------------
@@ -279,12 +279,14 @@ class ConsumerGroup(BaseGroup):
         if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was paused, which is not the members' fault
             self._load_members()
         silent = [name for name, until_ms in self._session_deadlines.items() if until_ms <= self._now_ms]
-        holding = [name for name, until_ms in self._revoke_deadlines.items() if until_ms <= self._now_ms and name not in silent]
+        late_to_revoke = [
+            name for name, until_ms in self._revoke_deadlines.items() if until_ms <= self._now_ms and name not in silent
+        ]
         self.due_ms = NEVER_MS
-        if silent or holding:
+        if silent or late_to_revoke:
             reasons = [f"{name} sent no heartbeat for {CONSUMER_SESSION_MS} ms" for name in silent]
-            reasons += [f"{name} did not revoke its partitions in time" for name in holding]
-            self._bump_epoch("; ".join(reasons), (), (*silent, *holding), lambda: None)
+            reasons += [f"{name} did not revoke its partitions in time" for name in late_to_revoke]
+            self._bump_epoch("; ".join(reasons), (), (*silent, *late_to_revoke), lambda: None)
         self.due_ms = min([NEVER_MS, *self._session_deadlines.values(), *self._revoke_deadlines.values()])
 
     @property

@@ -24,14 +24,14 @@ from loggos.streams.topics.records import PartitionKey
 
 
 class BumpGroupEpoch(Command, frozen=True, tag=30):
-    """Start the group epoch after `was`.
+    """Start the group epoch after `previous`.
 
     `members` are those that joined or changed their subscription, and `gone` those that left. `targets` has the target assignment
     of every member.
     """
 
     group: str
-    was: int
+    previous: int
     why: str
     assignor: str
     members: tuple[ConsumerMember, ...] = ()
@@ -137,8 +137,8 @@ class ConsumerGroups:
 
     def _bump_epoch(self, command: BumpGroupEpoch, index: Index, stamps: Stamps) -> int:
         group = self._groups.get(command.group) or Group(command.group)
-        if group.generation != command.was:
-            raise CommandRejectedError(f"group {command.group} is in epoch {group.generation}, not {command.was}")
+        if group.generation != command.previous:
+            raise CommandRejectedError(f"group {command.group} is in epoch {group.generation}, not {command.previous}")
         if group.kind is GroupType.CLASSIC and group.leader:
             raise CommandRejectedError(f"group {command.group} has members that use the classic protocol")
         present = {key[1] for key in self.members_of.of(command.group)} - {*command.gone} | {each.id for each in command.members}
