@@ -36,9 +36,12 @@ def glob_entries(
     are entered only if `follow_links` is set. A pattern with several ANY_DEPTH levels may yield an entry twice. Raises OSError if
     a directory cannot be listed or a link forms a cycle.
     """
-    if not pattern or pattern[0] == ANY_DEPTH:
-        yield from glob_entries(fs, top, pattern[1:], accept_name, follow_links, visited_links) if pattern else (top,)
-    if not pattern or top["type"] != "directory":
+    if not pattern:
+        yield top
+        return
+    if pattern[0] == ANY_DEPTH:  # it also matches no level at all
+        yield from glob_entries(fs, top, pattern[1:], accept_name, follow_links, visited_links)
+    if top["type"] != "directory":
         return
     if top.get("islink"):
         if not follow_links:
@@ -48,8 +51,9 @@ def glob_entries(
                 errno.ELOOP, "a symbolic link points to one of its own parent directories: remove the link", top["name"]
             )
         visited_links = (*visited_links, real)
+    pattern_below = pattern if pattern[0] == ANY_DEPTH else pattern[1:]
     for listed in fs.ls(top["name"], detail=True):
         info = {**listed, "name": listed["name"].rstrip("/")}
         if info["name"] != top["name"].rstrip("/") and accept_name(name_of(info)) and fnmatchcase(name_of(info), pattern[0]):
             info = {**fs.info(info["name"]), "name": info["name"]} if info.get("islink") else info
-            yield from glob_entries(fs, info, pattern[pattern[0] != ANY_DEPTH :], accept_name, follow_links, visited_links)
+            yield from glob_entries(fs, info, pattern_below, accept_name, follow_links, visited_links)

@@ -21,7 +21,7 @@ IN_FLIGHT_SLOTS_MAX: Final = 8  # slots proposed and not yet chosen
 # at most this much of the time between two ticks counts towards timeouts; the rest is this node's own pause, during which replies
 # went unread. It is far above a tick (10 ms), so that a busy node still notices silent peers
 PAUSE_COUNTED_MS_MAX: Final = 100
-TURN_MS_MAX: Final = 20  # checked after each Ready: the rest of a long backlog waits for the next turn
+TURN_MS_MAX: Final = 20  # consensus work per turn: the rest of a long backlog waits for the next turn
 # while a slot is in flight, the next batch keeps growing, unless it has reached this size or the last slot is this old (checked
 # within a tick). Nearby disks and links do best with few large slots, distant ones with many in parallel
 EARLY_SLOT_BYTES: Final = 16 << 10
@@ -30,10 +30,10 @@ EARLY_SLOT_MS: Final = 2
 # slot is back, but no longer than this time
 GROUP_COMMIT_WAIT_SHARE: Final = 0.75
 GROUP_COMMIT_WAIT_MS: Final = 1
-GROUP_COMMIT_SKIPS_MAX: Final = 63  # slots that skip the wait after a useless one: 1, 3, 7, … up to this
+GROUP_COMMIT_SKIPS_MAX: Final = 63  # slots that skip the wait after a wait that gained nothing: 1, 3, 7, … up to this
 WINDOW_SLOTS: Final = 64  # Paxos's alpha: a proposer works only this far beyond its chosen prefix (safety rule 4)
 BATCH_BYTES_MAX: Final = 1 << 20  # payload of one slot, unless a single command is larger; bounds one disk write
-COMMAND_BYTES_MAX: Final = (1 << 20) + 4096  # one client frame with its run header
+COMMAND_BYTES_MAX: Final = (1 << 20) + 4096  # one ZooKeeper request, plus the header of the command that carries it
 MESSAGE_ENTRIES_BYTES_MAX: Final = 4 << 20  # entries in one peer message
 # entries per catch-up reply, unless one is larger. A heartbeat may queue behind it (85 ms at 6 MB/s), and one reply per round
 # trip is still 5 MB/s at 100 ms
@@ -58,7 +58,7 @@ FIRST_SEGMENT_BYTES: Final = 1 << 20  # smaller, so that a new node need not wri
 SNAPSHOT_JOURNAL_BYTES: Final = 64 << 20
 SNAPSHOT_JITTER_STEPS: Final = 1_000  # each node picks one of this many points between half and all of that
 SNAPSHOT_LOW_DIVISOR: Final = 8  # on a nearly full disk, SNAPSHOT_JOURNAL_BYTES is divided by this
-SNAPSHOT_SLICE_BYTES: Final = 256 << 10  # one slice: about 2 ms of encoding
+SNAPSHOT_SLICE_BYTES: Final = 256 << 10  # one chunk of a snapshot: about 2 ms of encoding
 SNAPSHOTS_KEPT: Final = 2
 SNAPSHOT_CHUNKS_AHEAD: Final = 16  # chunks sent and not yet stored by the receiver: about 4 MB
 # a transfer without progress on either side for this long is abandoned; the receiver then requests it again
@@ -334,7 +334,7 @@ CONTAINER_TRIES_MAX: Final = 5  # attempts when a container znode is reaped befo
 FOREIGN_NODES_CHECKED_MAX: Final = 8  # sequential znodes of unknown libraries that are checked for being lock contenders
 ACL_TABLE_MAX: Final = 4_096  # distinct access control lists shared between znodes; a cache, emptied when full
 RESTORE_STEP_ITEMS: Final = 500  # items restored from a snapshot per step: about 1 ms
-SNAPSHOT_SLICE_ITEMS: Final = 2_000  # items per snapshot slice: about 2 ms, even if they are small
+SNAPSHOT_SLICE_ITEMS: Final = 2_000  # items per snapshot chunk: about 2 ms, even if they are small
 MIRROR_TRANSACTION_RECORDS: Final = 2_000  # records per transaction; a group may receive this many again after it moves
 TOPIC_IN_FLIGHT_MAX: Final = 100_000  # unacknowledged records of one send_all: as many as librdkafka queues
 TABLE_PAGE_ROWS: Final = 682  # the capacity of a dict with 1,024 slots; copying it during a walk takes 3 µs
@@ -359,7 +359,7 @@ CENSUS_REST_US: Final = 30  # per counted znode, until monitoring triggers a rec
 CENSUS_WAITING_MAX: Final = 1_024  # counts of more than one step that may be queued on one node
 CLIENT_OUTPUT_COUNT_BYTES: Final = 16 << 10  # from this size on, a client's unread replies count towards the total
 CLIENT_OUTPUT_PAUSE_BYTES: Final = 1 << 20  # unread replies per client; beyond it the server stops reading from it
-REQUESTS_PER_COMMAND_MAX: Final = 1_000  # requests in one run: bounds one apply to about 5 ms (safety rule 16)
+REQUESTS_PER_COMMAND_MAX: Final = 1_000  # ZooKeeper requests in one command: bounds one apply to about 5 ms (safety rule 16)
 SESSION_BUCKET_MS: Final = 100  # session deadlines are rounded up to this, so that a tick has no cost per session
 # samples of the log's progress kept for leases: 100 s of them, or more with longer steps if session timeouts are longer
 SESSION_MARKS_MAX: Final = 1_024
@@ -474,7 +474,7 @@ FLEET_CHANGES_KEPT: Final = 65_536  # node changes that candidate lists can repl
 FLEET_MIX_CLASSES_MAX: Final = 256  # task classes in the workload that fragmentation is measured against, the most frequent ones
 FLEET_MEMO_MAX: Final = 200_000  # node states whose fragmentation is remembered: about 100 MB
 FLEET_VICTIM_SETS_MAX: Final = 2_000  # sets of victims tried per node before the search falls back to a greedy one: about 5 ms
-FLEET_VICTIM_NODES_MAX: Final = 64  # nodes searched for victims, those with the fewest in sight first
+FLEET_VICTIM_NODES_MAX: Final = 64  # nodes searched for tasks to evict, starting with those that may need the fewest
 FLEET_EVICTIONS_PER_ROUND_MAX: Final = 1_000  # further evictions continue in the next round
 FLEET_MOVES_PER_ROUND_MAX: Final = 100  # default number of moves per rebalancing round
 FLEET_REASONS_MAX: Final = 8  # per explanation; the first ones are the most informative

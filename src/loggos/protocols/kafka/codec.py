@@ -186,7 +186,7 @@ def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
         return lambda source: bytes(source.take(UUID_BYTES))
     length = _length_reader(_INT16 if kind == "string" else _INT32, is_flexible)
     kinds: dict[str, Callable[[Buffer], Any]] = {"string": lambda data: str(data, "utf-8"), "bytes": bytes, "records": memoryview}
-    made = kinds[kind]
+    convert = kinds[kind]
     size_max = KAFKA_STRING_BYTES_MAX if kind == "string" else KAFKA_FRAME_BYTES_MAX
 
     def read_sized(source: Cursor) -> Any:
@@ -195,7 +195,7 @@ def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
             return None
         if size > size_max:
             raise FrameError(f"a {kind} of {size} bytes; the limit is {size_max}")
-        return made(source.take(size))
+        return convert(source.take(size))
 
     return read_sized
 
@@ -266,7 +266,8 @@ def _record_writer(fields: Sequence[Field], version: int, is_flexible: bool) -> 
 
 def _differs_from_default(value: Any, default: Any) -> bool:
     """Return whether a tagged field must be written. An omitted one has its default value."""
-    return value != default and not (default == () and value is not None and not value)
+    are_both_empty = default == () and value is not None and not value  # an empty list or dict does not equal ()
+    return value != default and not are_both_empty
 
 
 def _field_writer(field: Field, version: int, is_flexible: bool) -> Write:

@@ -89,8 +89,8 @@ def _fields(lines: list[tuple[int, list[str]]], indent: int, whole: range) -> It
                 tag = int(option[1:])
             else:
                 default = option[1:]
-        kind, _, null = kind.partition("?")
-        null_from = int(null) if null else versions.start if _ else None
+        kind, question_mark, first_nullable = kind.partition("?")
+        null_from = int(first_nullable or versions.start) if question_mark else None
         is_array = kind.startswith("[]")
         kind = kind.removeprefix("[]") or "{}"
         inner = tuple(_fields(lines, indent + 2, versions)) if kind == "{}" else ()
@@ -109,4 +109,6 @@ def _default(kind: str, is_array: bool, text: str | None) -> Any:
         return ()  # for a record, this stands for the defaults of its fields
     if text is None:
         return _EMPTY.get(kind, 0)
-    return text == "true" if kind == "bool" else text if kind == "string" else int(text, 0)
+    if kind == "bool":
+        return text == "true"
+    return text if kind == "string" else int(text, 0)

@@ -98,13 +98,12 @@ class ClassicGroup(BaseGroup):
         row = self._stored
         rows = self._tables.members_in(self.name)
         self.members = {each.id: ClassicMember.from_row(each, row.protocol_type, row.protocol) for each in rows}
-        self._enter_phase(
-            ClassicGroupState.EMPTY
-            if not rows
-            else ClassicGroupState.STABLE
-            if row.is_assigned
-            else ClassicGroupState.COMPLETING_REBALANCE
-        )
+        if not rows:
+            self._enter_phase(ClassicGroupState.EMPTY)
+        elif row.is_assigned:
+            self._enter_phase(ClassicGroupState.STABLE)
+        else:
+            self._enter_phase(ClassicGroupState.COMPLETING_REBALANCE)
         for member in self.members.values():
             self._renew_session(member)
 

@@ -54,9 +54,8 @@ class GroupCoordinator(BaseLogListener):
         self._view = 0  # incremented when the set of live brokers changes
         self._ready: asyncio.Future[Code | None] = self._loop.create_future()  # resolves to None if the view has changed since
         self._commits = OffsetCommitBatcher(context, self.tables)
-        self._last_request: dict[
-            str, asyncio.Event
-        ] = {}  # the last request in `coordinator_error` of each group; set when it returns
+        # by group: the event that the latest call of `coordinator_error` sets when it returns
+        self._last_request: dict[str, asyncio.Event] = {}
         context.log.subscribe(context.machine.ID, self)
         self._on_brokers_changed()
         self._loop.call_later(GROUP_REVIEW_MS / 1000, self._clean_up)
@@ -236,7 +235,7 @@ class GroupCoordinator(BaseLogListener):
         self._context.log.read_barrier(lambda index: None if barrier.done() else barrier.set_result(index))
         await barrier  # the broker that sent the client here may be further ahead in the cluster log
         until_ms = self.now_ms() + GROUP_COORDINATOR_WAIT_MS
-        # no event signals this
+        # Poll, because nothing notifies the coordinator when this broker's lease is confirmed.
         while self._is_assigned_here(name) and not self.is_ours(name) and self.now_ms() < until_ms:  # noqa: ASYNC110
             await asyncio.sleep(GROUP_TICK_MS / 1000)
         error = await self.ready()

@@ -34,7 +34,9 @@ async def list_groups(broker: Broker, request: Request) -> Response:
         if groups.is_ours(group.name):
             state = groups.state(group.name)
             kind = group.kind.name.lower()
-            if state.lower() in (states or [state.lower()]) and kind in (types or [kind]):
+            matches_state = not states or state.lower() in states
+            matches_type = not types or kind in types
+            if matches_state and matches_type:
                 named = {"group_id": group.name, "protocol_type": group.protocol_type}
                 found.append({**named, "group_state": state, "group_type": kind})
     return {"error_code": error, "groups": found}

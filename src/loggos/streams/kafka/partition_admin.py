@@ -191,7 +191,7 @@ def _leader_replica(broker: Broker, name: str, number: int, epoch: int = -1) -> 
     replica = broker.partitions.get(row.key)
     if replica is None or replica.leader_state is None:
         raise KafkaError(Code.NOT_LEADER_OR_FOLLOWER, "this broker is not the partition's leader")
-    if 0 <= epoch != replica.leader_state.epoch:
+    if epoch >= 0 and epoch != replica.leader_state.epoch:
         code = Code.FENCED_LEADER_EPOCH if epoch < replica.leader_state.epoch else Code.UNKNOWN_LEADER_EPOCH
         raise KafkaError(code, f"the partition's leader epoch is {replica.leader_state.epoch}")
     return replica

@@ -47,9 +47,8 @@ def _filter(components: Iterable[Any]) -> dict[str, str | None]:
             raise KafkaError(Code.INVALID_REQUEST, f"the filter names {each.entity_type} twice")
         if each.match_type not in list(QuotaMatch) or (each.match_type == QuotaMatch.EXACT) != (each.match is not None):
             raise KafkaError(Code.INVALID_REQUEST, f"match type {each.match_type} with {each.match!r} is not a valid filter")
-        wanted[each.entity_type] = (
-            each.match if each.match_type == QuotaMatch.EXACT else (DEFAULT_ENTITY, None)[each.match_type - 1]
-        )
+        # `match` is a name for EXACT, and None for ANY
+        wanted[each.entity_type] = DEFAULT_ENTITY if each.match_type == QuotaMatch.DEFAULT else each.match
     if EntityType.ADDRESS in wanted and len(wanted) > 1:
         raise KafkaError(Code.INVALID_REQUEST, "ip cannot be combined with other entity types")
     return wanted

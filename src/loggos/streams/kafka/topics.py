@@ -98,7 +98,9 @@ async def _delete(broker: Broker, name: str | None, topic_id: bytes, times: int)
     try:
         if times > 1:
             raise KafkaError(Code.INVALID_REQUEST, f"the request names a topic {times} times")
-        if (name is not None) == any(topic_id):
+        has_name = name is not None
+        has_id = any(topic_id)  # an absent id is empty or all zeros
+        if has_name == has_id:
             raise KafkaError(Code.INVALID_REQUEST, "give either the name of a topic or its id, and leave the other null")
         topic = named(broker, name, topic_id)
         await broker.execute([DropTopic(topic.id)], Code.UNKNOWN_TOPIC_OR_PARTITION)

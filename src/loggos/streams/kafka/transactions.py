@@ -14,7 +14,7 @@ from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
 
 FENCED_FROM = 2  # the first version whose clients know PRODUCER_FENCED, except for InitProducerId
-INIT_FENCED_FROM = 4
+INIT_FENCED_FROM = 4  # the same for InitProducerId
 ABORTABLE_FROM = 4  # the first TxnOffsetCommit version whose clients know TRANSACTION_ABORTABLE
 OWN_EPOCH_FROM = 5  # the first EndTxn and TxnOffsetCommit version with one epoch per transaction (KIP-890)
 

@@ -119,7 +119,8 @@ def record_compaction(log: PartitionLog, end: int, purged_end: int, now_ms: int)
     expired = [each for each in passes if each.at_ms <= now_ms - retention_ms]
     passes = passes[max(len(expired) - 1, 0) :]
     if end > (passes[-1].end if passes else purged_end):
-        at_ms = max(now_ms + -now_ms % max(retention_ms // COMPACTIONS_REMEMBERED, 1), 1)
+        step_ms = max(retention_ms // COMPACTIONS_REMEMBERED, 1)
+        at_ms = max(now_ms + -now_ms % step_ms, 1)  # rounded up to a step; 0 is reserved for purged tombstones
         passes = [*[each for each in passes if each.at_ms < at_ms], CompactionPass(at_ms, end)]
     log.compacted = (CompactionPass(0, purged_end), *passes) if purged_end else tuple(passes)
 
@@ -295,9 +296,8 @@ class Compaction:
                     kept.append(record)
                     self._kept_purgeable = self._kept_purgeable or record.is_tombstone
         known = self._log.producers.known.get(batch.producer)
-        if not (
-            kept or is_boundary or (known is not None and known.recent_batches and known.recent_batches[-1].base == batch.base)
-        ):
+        is_producers_latest = known is not None and known.recent_batches and known.recent_batches[-1].base == batch.base
+        if not (kept or is_boundary or is_producers_latest):
             return b""
         if batch.is_transactional:
             self._open_producers[batch.producer] = None

@@ -72,7 +72,7 @@ class PartitionLog:
         self.truncate_to: int | None = None  # a truncation that has not reached the disk yet
         self.reset_to: int | None = None  # a reset that has not reached the disk yet
         self.compacted: tuple[CompactionPass, ...] = ()  # oldest first
-        self.sparse_end = 0  # records may be missing here because a replica compacted them in favor of ones before this offset
+        self.sparse_end = 0  # compaction on some replica may have removed records in favor of later ones, up to this offset
         self.uncompactable: SegmentName | None = None  # compaction up to this segment failed on an undecodable batch
         self.truncations = 0  # lets background work notice that the log was truncated while it waited
         self.is_fully_replicated = True  # whether every replica is in the ISR

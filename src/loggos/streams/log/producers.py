@@ -52,7 +52,7 @@ class BatchMetadata(NamedTuple):
     end: int
 
 
-# Stands for the batches that were deleted or expired before a marker was seen: their sequence numbers are unknown.
+# Stands for a producer's batches that were deleted or expired before its marker was seen: their sequence numbers are unknown.
 _LOST: Final = (BatchMetadata(-1, -1, -1, -1),)
 
 
@@ -172,11 +172,14 @@ class Producers:
         self._undo_log.append((end, producer, known))
         if len(self._undo_log) > PRODUCER_CHANGES_MAX:
             self._undo_floor = self._undo_log.popleft()[0]
-        kept, first, last_marker = (
-            (known.recent_batches, known.transaction_start, known.last_marker) if known is not None else ((), -1, (-1, -1))
-        )
-        if known is not None and known.epoch != batch.producer_epoch:
-            kept = ()
+        kept: tuple[BatchMetadata, ...] = ()
+        first = -1
+        last_marker = (-1, -1)
+        if known is not None:
+            first = known.transaction_start
+            last_marker = known.last_marker
+            if known.epoch == batch.producer_epoch:
+                kept = known.recent_batches
         if attributes & CONTROL:
             if known is None and not self.is_new(producer):
                 kept = _LOST

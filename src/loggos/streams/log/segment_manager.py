@@ -27,7 +27,7 @@ class SegmentManager:
         self._files = files
         self._checkpoint = checkpoint
         self.version = 0
-        self._obsolete: list[str] = []  # files that no log uses any more; they outlast a change that ran out of space
+        self._obsolete: list[str] = []  # unused files to delete; the list survives a truncation that ran out of space
 
     async def roll(self, logs: Sequence[PartitionLog]) -> None:
         """Start a new segment in each log, at the next offset that it will write.

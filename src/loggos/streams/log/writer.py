@@ -82,7 +82,7 @@ class PartitionWriter:
         self._recent: deque[tuple[PartitionLog, int, int]] = deque()  # the cached writes: (log, end offset, bytes)
         self._recent_bytes = 0
         self._journaled: dict[PartitionLog, None] = {}  # logs with entries in the journal's active file
-        self._claimed: dict[str, None] = {}  # by name: a partition that returns to this node waits for its old files to go
+        self._claimed: dict[str, None] = {}  # by name, so that a re-added partition waits until its old files are deleted
         self._rolls: list[tuple[Sequence[PartitionLog], asyncio.Event]] = []  # requested; each event is set when it is done
         self._released = asyncio.Event()
         self._out_of_space: dict[PartitionLog, None] = {}  # logs whose accepted batches did not fit on the disk

@@ -83,9 +83,8 @@ class FollowerConnection(asyncio.BufferedProtocol):
         self._broker = broker
         self._on_closed = on_closed
         self._opened: dict[PartitionKey, PartitionId] = {}
-        self._early: dict[
-            PartitionKey, tuple[PartitionId, LeaderLog]
-        ] = {}  # OPENs for leader epochs that the local state does not show yet
+        # OPEN messages for leader epochs that the local metadata does not show yet
+        self._early: dict[PartitionKey, tuple[PartitionId, LeaderLog]] = {}
         self._pending_acks: deque[_PendingAck] = deque()
         self._count = 0
         self._is_greeted = False

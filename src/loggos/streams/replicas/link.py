@@ -98,7 +98,7 @@ class ReplicaLink(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._is_up = False
         self.lost_s: float | None = None  # the monotonic time at which the connection was lost; None once it is back
-        # the follower's identity for synced topics and for in-memory topics
+        # the follower's ISR entry, for topics with loggos.durability=synced and for those with loggos.durability=replicated
         self._replicas: tuple[Replica, Replica] | None = None
         self._sent: deque[_Sent] = deque()
         self._sent_bytes = self._sent_count = self._flushed_count = 0
@@ -195,8 +195,8 @@ class ReplicaLink(asyncio.Protocol):
         """
         was_full = self.is_full
         is_expected = bool(self.remotes) and self._address() is not None
-        waits = not self._is_up or bool(self._sent) or any(remote.sent is None for remote in self.remotes.values())
-        if is_expected and waits and not self._has_progressed:
+        is_waiting = not self._is_up or bool(self._sent) or any(remote.sent is None for remote in self.remotes.values())
+        if is_expected and is_waiting and not self._has_progressed:
             self._on_idle()
         else:
             self._idle_checks = 0
@@ -238,12 +238,12 @@ class ReplicaLink(asyncio.Protocol):
         welcome = decode_hello(body) if kind is ReplicaFrame.WELCOME else None
         if welcome is None or welcome.node != self.node or welcome.protocol != PROTOCOL:
             raise PeerError("the peer is not the expected broker")
-        was = self._replicas
+        previous = self._replicas
         self._is_up = True
         self.lost_s = None
         self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.broker_epoch)
         self._needs_aligned_start = not welcome.starts_inside_batches
-        for remote in list(self.remotes.values()) if self._replicas != was else ():
+        for remote in list(self.remotes.values()) if self._replicas != previous else ():
             remote.open()
         self._reports_full = welcome.is_full
         self._on_status(self)

@@ -37,9 +37,8 @@ def throttle_rates(topics: Topics, settings: TopicSettings, row: PartitionRow, f
     ):
         rate = _configured_rate(topics.broker_settings, node, name)
         if rate < FOREVER and ("*" in throttled or f"{row.number}:{node}" in throttled):
-            found.append(
-                ThrottleRate(name, node, max(rate / (_count_leaders(topics, node) if name == FOLLOWER_RATE else 1), 1.0))
-            )
+            senders = _count_leaders(topics, node) if name == FOLLOWER_RATE else 1
+            found.append(ThrottleRate(name, node, max(rate / senders, 1.0)))
     return found
 
 

@@ -46,9 +46,10 @@ class LeaderBalancer:
         is_due = self._due_ms is not None and cluster_ms >= self._due_ms
         if is_due or self._due_ms is None:
             self._due_ms = cluster_ms + LEADERS_REVIEW_MS
-        return _batch_commands(
-            ElectPreferred, filter(self._topics.can_elect_preferred, self._topics.partitions)
-        ) if is_due else [], self._due_ms
+        if not is_due:
+            return [], self._due_ms
+        electable = filter(self._topics.can_elect_preferred, self._topics.partitions)
+        return _batch_commands(ElectPreferred, electable), self._due_ms
 
 
 def _batch_commands(kind: type[ElectLeaders] | type[ElectPreferred], partitions: Iterable[PartitionRow]) -> list[Command]:

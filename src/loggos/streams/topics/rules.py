@@ -194,7 +194,8 @@ class Topics:
         """
         present = [replica for replica in partition.isr if self.is_replica_live(replica)]
         staying = [replica.node for replica in present if not self.brokers[replica.node].is_draining]
-        eligible = [node for node in partition.replicas if node in (staying or [replica.node for replica in present])]
+        candidates = staying or [replica.node for replica in present]
+        eligible = [node for node in partition.replicas if node in candidates]  # in order of preference
         if self.has_leader(partition) and partition.leader in eligible:
             return partition
         return self.with_leader(partition, eligible[0], present) if eligible else None
@@ -308,7 +309,8 @@ class Topics:
         if not leader_stays and not any(map(self.is_replica_live, members)):
             raise CommandRejectedError("the leader can leave the ISR only if another member can lead")
         changed = replace(partition, isr=tuple(members), epoch=partition.epoch + 1)
-        changed = (self.elect(changed) if changed.is_reassigning or not leader_stays else None) or changed
+        if changed.is_reassigning or not leader_stays:
+            changed = self.elect(changed) or changed
         self.partitions.put(changed)
         return changed.epoch
 

@@ -21,7 +21,7 @@ from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ProducerIdentity
 from loggos.streams.transactions.rules import Transactions
 
-_ATTRIBUTES_AT: Final = 22  # the low byte
+_ATTRIBUTES_AT: Final = 22  # the position of the low byte of a batch header's attributes
 _PRODUCER: Final = struct.Struct(">qh")
 _PRODUCER_AT: Final = 43
 
