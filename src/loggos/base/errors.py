@@ -17,7 +17,7 @@ class InternalError(LoggosError):
 
 
 class StorageError(InternalError):
-    """A write or an fsync failed. An fsync is never retried, so the node stops; the other voters hold the acknowledged data."""
+    """A write or an fsync failed. An fsync is never retried, so the node stops; the other nodes hold the acknowledged data."""
 
 
 class DamageError(StorageError):
@@ -43,7 +43,7 @@ class InputError(LoggosError):
 
 
 class PeerError(LoggosError):
-    """Another node violated the peer protocol. Its connection is closed."""
+    """Another node violated the node-to-node protocol. Its connection is closed."""
 
 
 class ClientError(LoggosError):

@@ -1,11 +1,11 @@
-"""Events: the small records that one state machine on the log passes to another.
+"""Events: the small records that one replicated state machine passes to another on the same log.
 
-A state machine never reads another one's state. Instead it declares the event types that it emits and those that it consumes. The
-registry delivers each event at the index of the command that emitted it, in a fixed order (safety rule 17). A consumer cannot
+A state machine never reads another one's state. Instead it declares the event types that it emits and those that it consumes.
+Each event is delivered at the log index of the command that emitted it, in a fixed order (safety rule 17). A consumer cannot
 reject an event. An event type without consumers is not emitted.
 
-Events are also sent over the local socket to processes that mirror a state machine. Their encoding follows from their fields, and
-so does `signature`, which lets two releases detect that they define an event differently.
+Events are also sent over a local socket to the node's other processes that keep a copy of a state machine. An event's encoding
+follows from its fields, and so does `signature`, which lets two releases detect that they define an event differently.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ EventType = type[Event]
 
 
 class LockBound(Event, frozen=True, tag="LockBound"):
-    """A lock was bound: from here on, the actions of `holder` may be tied to the znode `czxid` at `path`, until it is deleted."""
+    """A service has tied something of its own, such as a transactional producer, to a ZooKeeper-style lock that is held.
+
+    The lock is the znode at `path` with the creation zxid `czxid`. The tie lasts until that znode is deleted (`LockReleased`).
+    """
 
     path: bytes
     czxid: int  # the lock's fencing token
@@ -39,14 +42,16 @@ class LockReleased(Event, frozen=True, tag="LockGone"):
 
 
 class SessionEnded(Event, frozen=True, tag="SessionEnded"):
-    """A session was closed or has expired."""
+    """A ZooKeeper client session was closed or has expired."""
 
     session: int
 
 
 class RegistrationLive(Event, frozen=True, tag="PartLive"):
-    """A process of a node started serving. `part` is its kind, `epoch` the epoch of its registration, and `directory` the id of
-    its data directory.
+    """A process of a node, such as the one that runs the broker, has registered with the cluster and started serving.
+
+    `part` names the kind of process, such as "data". `epoch` identifies this registration, like a Kafka broker epoch, and
+    `directory` is the id of the process's data directory.
     """
 
     node: int
@@ -56,7 +61,7 @@ class RegistrationLive(Event, frozen=True, tag="PartLive"):
 
 
 class RegistrationDraining(Event, frozen=True, tag="PartDraining"):
-    """A registered process is about to leave. It gets no further work, and other processes take over what it has."""
+    """A registered process, such as a broker, is shutting down. It gets no further work, and others take over its work."""
 
     node: int
     part: str
@@ -64,7 +69,7 @@ class RegistrationDraining(Event, frozen=True, tag="PartDraining"):
 
 
 class RegistrationFenced(Event, frozen=True, tag="PartFenced"):
-    """A registered process exited or is presumed dead. Every later command that carries this epoch is rejected."""
+    """A registered process, such as a broker, exited or is presumed dead. Later commands that carry its `epoch` are rejected."""
 
     node: int
     part: str
@@ -72,13 +77,13 @@ class RegistrationFenced(Event, frozen=True, tag="PartFenced"):
 
 
 def signature(kind: EventType) -> str:
-    """Return the event type's tag and fields as text. It is equal in two releases if they define the event alike."""
+    """Return an event type's tag and fields as text, so that two releases can check that they define the event alike."""
     types = get_type_hints(kind)
     return f"{kind.__struct_config__.tag}({', '.join(f'{name}: {types[name].__name__}' for name in kind.__struct_fields__)})"
 
 
 def signatures(kinds: Iterable[EventType]) -> tuple[str, ...]:
-    """Return the signatures of several event types, sorted."""
+    """Return the `signature` (tag and fields as text) of each of these event types, sorted."""
     return tuple(sorted(signature(kind) for kind in kinds))
 
 

@@ -18,7 +18,7 @@ ANY_DEPTH: Final = "**"
 
 
 def name_of(info: FileInfo) -> str:
-    """Return the last path component of a listing entry."""
+    """Return the last path component of an entry in an fsspec directory listing."""
     return posixpath.basename(str(info["name"]))
 
 
@@ -33,8 +33,8 @@ def glob_entries(
     """Yield the entries below `top` that match `pattern`, which has one glob per directory level.
 
     Names that `accept_name` rejects are neither returned nor entered. A link is treated as its target, but links to directories
-    are entered only if `follow_links` is set. A pattern with several ANY_DEPTH levels may yield an entry twice. Raises OSError if
-    a directory cannot be listed or a link forms a cycle.
+    are entered only if `follow_links` is set. A pattern with several "**" levels may yield an entry twice. Raises OSError if a
+    directory cannot be listed or a link forms a cycle.
     """
     if not pattern:
         yield top

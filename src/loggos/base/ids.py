@@ -23,7 +23,7 @@ NO_NODE = NodeId(0)
 
 
 def make_ballot(round_number: int, node: NodeId) -> Ballot:
-    """Return the ballot of `node` in round `round_number`, which starts at 1."""
+    """Return the Paxos ballot number made of a round number, which starts at 1, and the proposing node's id."""
     assert 0 < node <= NODE_ID_MAX and round_number > 0, (round_number, node)
     return Ballot(round_number << NODE_BITS | node)
 
@@ -34,15 +34,16 @@ def ballot_node(ballot: Ballot) -> NodeId:
 
 
 def ballot_round(ballot: Ballot) -> int:
-    """Return the round of a ballot, or 0 for NO_BALLOT."""
+    """Return the round number that is encoded in a Paxos ballot, or 0 for NO_BALLOT."""
     return ballot >> NODE_BITS
 
 
 class Stamps(NamedTuple):
-    """The values that the leader stamps on every batch.
+    """The times and the feature level that the leader records in every batch of the log, so that all nodes apply it alike.
 
-    `wall_ms` is for display only. `cluster_ms` is the cluster time, which every deadline uses (safety rule 14). `level` is the
-    feature level, which selects the rules for applying the batch (safety rule 15, node/feature_levels.py).
+    - `wall_ms` is the leader's wall-clock time, for display only.
+    - `cluster_ms` is the cluster time: a monotonic clock that continues across leaders. Every deadline uses it (safety rule 14).
+    - `level` is the feature level: the version of the rules by which the batch is applied (safety rule 15).
     """
 
     wall_ms: int

@@ -1,4 +1,4 @@
-"""The interfaces between Loggos and its environment, and between services and the log.
+"""The interfaces between Loggos and its environment (disk, network, clock), and between services and the replicated log.
 
 The environment has two implementations: `host` for real systems and `sim.environment` for simulation. One conformance suite,
 tests/ports/, checks that both keep these rules:
@@ -67,14 +67,17 @@ class File(Protocol):
         ...
 
     def read_cached(self, offset: int, size_bytes: int) -> Buffer | None:
-        """Return exactly these bytes, without blocking, if they are in the page cache. Otherwise return None. Never raises."""
+        """Return `size_bytes` from `offset`, without blocking, if they are all in the page cache.
+
+        Otherwise return None. Never raises.
+        """
         ...
 
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
         """Write the chunks consecutively from `offset` and fdatasync them. The result completes when they are durable.
 
-        This is the hot path, with one call per journal batch. The write starts at the call, not when it is awaited, and writes on
-        one `Disk` start in call order. The chunks must not change until the write completes.
+        This is the hot path, with one call per batch of the write-ahead log. The write starts at the call, not when it is
+        awaited, and writes on one `Disk` start in call order. The chunks must not change until the write completes.
         """
         ...
 
@@ -126,7 +129,10 @@ class Disk(Protocol):
         ...
 
     def allocate_buffer(self, size_bytes: int) -> memoryview:
-        """Return an uninitialised buffer that the caller owns. Whole pages at its end can be written without being copied."""
+        """Return an uninitialised I/O buffer that the caller owns.
+
+        A large one ends on a page boundary, so direct I/O needs no copy.
+        """
         ...
 
 
@@ -143,7 +149,7 @@ class Network(Protocol):
     """TCP connections, and local sockets between processes of one user on one host. A local socket's address is a path."""
 
     async def listen(self, host: str, port: int, factory: ProtocolFactory) -> Server:
-        """Listen on a TCP port, with a protocol from `factory` per connection. Port 0 picks a free port.
+        """Listen on a TCP port, with an asyncio protocol from `factory` for each connection. Port 0 picks a free port.
 
         Raises OSError if the port is in use.
         """
@@ -188,7 +194,7 @@ class ChildProcess(Protocol):
         ...
 
     def stop(self) -> None:
-        """Ask the process to exit. Its program is cancelled and may clean up."""
+        """Ask the process to exit gracefully: its main coroutine is cancelled, and may clean up."""
         ...
 
     def kill(self) -> None:
@@ -202,14 +208,14 @@ class ProcessLauncher(Protocol):
     async def start(self, program: Program, arguments: bytes, directory: str) -> ChildProcess:
         """Run `program(env, arguments)` in a child process. `program` must be a module-level function.
 
-        The child exits when the program returns, and when this process exits for any reason. A process that an earlier run left
-        on `directory` is killed first. Raises OSError if the process cannot be started.
+        The child exits when the program returns, and when this process exits for any reason. `directory` is the child's data
+        directory; a leftover process that still uses it is killed first. Raises OSError if the process cannot be started.
         """
         ...
 
 
 class Environment(Protocol):
-    """Everything that one process of a node needs from the outside. The composition root creates it."""
+    """The clock, randomness, disk, network and task spawner of one process of a node. They are either real or simulated."""
 
     clock: Clock
     entropy: Entropy
@@ -231,47 +237,56 @@ Program = Callable[[Environment, bytes], Coroutine[Any, Any, None]]
 
 
 class LogListener(Protocol):
-    """The callbacks through which the log notifies a service.
+    """The callbacks through which the replicated log notifies a service of what happens to the service's state machine.
 
     All calls are made on the event loop, in log order, and must return quickly.
     """
 
     def wants_reply(self, command: bytes) -> bool:
-        """Return whether a client of this node waits for the command's replies. If so, the state machine encodes them."""
+        """Return whether a client of this node waits for the replies to this command.
+
+        Only then does the state machine encode them.
+        """
         ...
 
     def has_waiters(self) -> bool:
-        """Return whether a client or a watch on this node is waiting for the log.
+        """Return whether a client request or a watch on this node is waiting for log entries to be applied.
 
-        This is polled periodically. A node without waiters may learn of chosen entries slightly later.
+        This is polled periodically. A node without waiters may learn of committed entries slightly later.
         """
         ...
 
     def needs_every_command(self) -> bool:
-        """Return whether `applied` must be called for every command. This is checked again after each callback.
+        """Return whether `applied` must be called for every command. The log asks again after each callback.
 
-        If not, the state machine's fast path may be used: successful fast-path commands of other nodes are not reported, and
-        those of this node are reported through `applied_fast`.
+        If not, the state machine may apply its most common command by an optimised method (`apply_fast`). A command that succeeds
+        that way is reported through `applied_fast` if this node proposed it, and otherwise not at all.
         """
         ...
 
     def applied_fast(self, index: Index, result: Any) -> None:
-        """Called when a command of this node succeeded on the fast path. `result` is what the state machine returned."""
+        """Called instead of `applied` when a command from this node succeeded in the state machine's optimised `apply_fast`.
+
+        `result` is what `apply_fast` returned.
+        """
         ...
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
-        """Called when a command of this state machine was applied.
+        """Called when the service's state machine has applied a command.
 
-        `index` is the index of its last operation, and `outcome` is what the state machine returned.
+        `index` is the log index of the command's last operation, and `outcome` is what the state machine returned.
         """
         ...
 
     def batch_done(self, index: Index) -> None:
-        """Called when a whole batch has been applied. This is the time to flush what `applied` has buffered."""
+        """Called when all commands of one log entry have been applied.
+
+        The listener should flush any output that it has buffered.
+        """
         ...
 
     def interrupted(self) -> None:
-        """Called when the outcome of every pending proposal becomes unknown (safety rule 12).
+        """Called when the outcome of every pending proposal becomes unknown, for example after a leader change (safety rule 12).
 
         Such a proposal may still be applied later, but it is never sent again.
         """
@@ -282,21 +297,24 @@ class LogListener(Protocol):
         ...
 
     def restored(self) -> None:
-        """Called when a snapshot has replaced the state. The skipped indices produced no callbacks and no events."""
+        """Called when a snapshot has replaced the state.
+
+        The commands that the snapshot covers cause no callbacks and no events.
+        """
         ...
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         """Called with a message that the same service on another node sent with `Log.send_to_peer`.
 
-        Messages arrive at most once and are not ordered with the log. A child process receives them only if it mirrors the state
-        machine.
+        Messages arrive at most once and are not ordered with the log. A child process receives them only if it keeps a copy of
+        the service's state machine.
         """
         ...
 
 
 @runtime_checkable
 class EventListener(Protocol):
-    """An optional extension of `LogListener`, for a service whose state machine consumes events."""
+    """An optional extension of `LogListener`, for a service whose state machine consumes events of other state machines."""
 
     def on_event(self, index: Index, event: Event) -> None:
         """Called when the state machine consumed an event that changed its state."""
@@ -313,7 +331,10 @@ class ExpiryListener(Protocol):
 
 
 class Priority(IntEnum):
-    """The priority of a proposal. Higher priorities (lower values) go first, and are still accepted when others are rejected."""
+    """The priority of a command that is proposed to the log.
+
+    Higher priorities (lower values) go first, and are still accepted when an overloaded log rejects others.
+    """
 
     MEMBERS = 0  # membership and leadership changes, which an overloaded cluster needs in order to recover
     METADATA = 1
@@ -321,13 +342,14 @@ class Priority(IntEnum):
 
 
 class Log(Protocol):
-    """The replicated log as a service sees it, whether in the control process or over the local socket."""
+    """The replicated log as a service sees it, whether in the node's main process or from a child process over a local socket."""
 
     def propose(self, machine: int, command: bytes, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> None:
-        """Propose a command. Commands of one node and one priority keep their order.
+        """Propose a command for the state machine with the id `machine`. Commands of one node and one priority keep their order.
 
-        The outcome arrives through `LogListener.applied`, unless `interrupted` is called first. If `until_ms` is set and the
-        cluster time has passed it, the command has no effect and an `ExpiryListener` is notified.
+        The outcome arrives through `LogListener.applied`, unless `interrupted` is called first. `until_ms` is an optional
+        deadline on the clock of `cluster_ms`: a command that reaches the log later has no effect, and an `ExpiryListener` is
+        notified.
 
         Raises OverloadedError if the queue is full (see `when_writable`), and NotReadyError if the feature level that the command
         needs is not active yet. In both cases nothing was queued.
@@ -335,7 +357,7 @@ class Log(Protocol):
         ...
 
     def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
-        """Call `callback` once, when the log accepts more commands of this priority. That is soon, unless it is overloaded."""
+        """Call `callback` once, as soon as the log's proposal queue has space for more commands of this priority."""
         ...
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
@@ -343,17 +365,23 @@ class Log(Protocol):
         ...
 
     def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
-        """Send a message to the same service on `node`, which may be this node. It bypasses the log and may be lost."""
+        """Send a message to the service of state machine `machine` on `node`, which may be this node.
+
+        It bypasses the log and may be lost.
+        """
         ...
 
     @property
     def index(self) -> Index:
-        """The last applied index on this node."""
+        """The log index of the last operation that this node has applied."""
         ...
 
     @property
     def level(self) -> int:
-        """The active feature level (safety rule 15). It never decreases. Commands of a later level must not be proposed."""
+        """The active feature level: the version of the commands and rules that all nodes support, like Kafka's metadata.version.
+
+        It never decreases. Commands that need a higher level must not be proposed (safety rule 15).
+        """
         ...
 
     @property
@@ -363,13 +391,16 @@ class Log(Protocol):
 
     @property
     def cluster_ms(self) -> int:
-        """The cluster time (safety rule 14): the next batch's stamp on the leader, and the last applied one elsewhere."""
+        """The cluster time in milliseconds: a monotonic clock that the leader writes into every log entry (safety rule 14).
+
+        On the leader this is the current value. On other nodes it is the value in the last applied entry.
+        """
         ...
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
         """Call `done(index)` once this node has applied every write that was acknowledged anywhere before this call.
 
-        This makes reads linearizable and implements `sync`. On a timeout, `done(None)` is called. All barriers of one event loop
-        iteration share one quorum round (safety rule 8).
+        This makes reads linearizable and implements ZooKeeper's `sync`. On a timeout, `done(None)` is called. All barriers of one
+        event loop iteration share one quorum round (safety rule 8).
         """
         ...

@@ -1,8 +1,8 @@
-"""Lease tracking in cluster time (safety rule 14), used for client sessions and for registered processes.
+"""Tracks when leases expire. It is used for client sessions and for registered processes such as brokers.
 
 - Only the leader expires leases, because it receives all heartbeats. A new leader grants every holder a full lease.
-- Leases run on cluster time minus the time for which the leader's process was stalled (`LeaseClock`). So neither a jump of the
-  wall clock nor a pause of the leader expires a lease.
+- Leases run on cluster time, the monotonic clock that the log replicates (safety rule 14), minus the time for which the leader's
+  process was stalled (`LeaseClock`). So neither a jump of the wall clock nor a pause of the leader expires a lease.
 - Deadlines are grouped in buckets. A heartbeat moves its holder to a later bucket, and a tick examines only the due buckets.
 
 This module does no I/O and does not know what the holders are.
@@ -27,15 +27,18 @@ class HasTimeout(Protocol):
 
 
 class ClusterClock(Protocol):
-    """A source of cluster time, such as the `Log` interface."""
+    """A source of cluster time, the monotonic clock that is replicated through the log. The `Log` interface is one."""
 
     @property
     def cluster_ms(self) -> int:
-        """The cluster time in milliseconds."""
+        """The monotonic clock that is replicated through the log, in milliseconds."""
 
 
 class LeaseClock:
-    """Cluster time, excluding the stalls of this process. Call `tick` every HEARTBEAT_MS."""
+    """The clock on which leases expire: the cluster's replicated clock, minus the time for which this process was paused.
+
+    Call `tick` every HEARTBEAT_MS, so that pauses are detected.
+    """
 
     def __init__(self, log: ClusterClock) -> None:
         self._log = log
@@ -44,11 +47,14 @@ class LeaseClock:
         self.stalls = 0
 
     def now_ms(self) -> int:
-        """Return the lease time in milliseconds."""
+        """Return the time in milliseconds against which leases are measured. It excludes the pauses of this process."""
         return self._log.cluster_ms - self._stalled_ms
 
     def tick(self, monotonic_ms: int) -> None:
-        """Record a tick. If it is more than LOOP_STALL_MS after the previous one, the delay counts as a stall."""
+        """Record a periodic tick.
+
+        A gap of more than LOOP_STALL_MS since the previous one is a pause, and does not count against leases.
+        """
         if self._last_tick_ms is not None and monotonic_ms - self._last_tick_ms > LOOP_STALL_MS:
             self._stalled_ms += monotonic_ms - self._last_tick_ms - HEARTBEAT_MS
             self.stalls += 1
@@ -56,7 +62,7 @@ class LeaseClock:
 
 
 class Leases(Generic[Holder]):
-    """Lease deadlines, rounded up to buckets of `bucket_ms` so that no lease expires early."""
+    """The deadlines of a set of leases. Each is rounded up to a multiple of `bucket_ms`, so that no lease expires early."""
 
     def __init__(self, bucket_ms: int = SESSION_BUCKET_MS) -> None:
         self._bucket_ms = bucket_ms
@@ -82,7 +88,7 @@ class Leases(Generic[Holder]):
             holders[holder] = None
 
     def grant_all(self, holders: Mapping[Holder, HasTimeout], now_ms: int) -> None:
-        """Replace all leases with a full lease for each of `holders`."""
+        """Discard all leases, and give each of `holders` a lease of its full timeout, starting at `now_ms`."""
         buckets: dict[int, dict[Holder, None]] = {}
         bucket_of: dict[Holder, int] = {}
         for holder, state in holders.items():

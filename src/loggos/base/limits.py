@@ -1,4 +1,4 @@
-"""Every limit on a queue, buffer, loop or retry, with its unit and its reason. No other module defines such numbers.
+"""The limits on queues, buffers, loops and retries, each with its unit and its reason.
 
 A name ends in its unit. A "turn" is one iteration of the event loop. Tests pass smaller limits as constructor arguments.
 """

@@ -1,5 +1,4 @@
-"""The old import paths of public modules that have moved (docs/reference/compatibility.md). An old path imports the module at its
-present path.
+"""Keeps the old import paths of public modules working after they have moved (docs/reference/compatibility.md).
 
 `import loggos` loads this module, so it imports nothing that the interpreter has not loaded already.
 """
@@ -50,22 +49,28 @@ MOVED_MODULES = {
 
 
 class MovedModuleFinder:
-    """A finder and loader for `sys.meta_path`. It comes first, so that a submodule of a moved package is not loaded twice."""
+    """An import hook (`sys.meta_path`) that resolves the old import paths of modules that have moved.
+
+    It is installed before the other finders, so that a submodule of a moved package is not loaded twice.
+    """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Return a spec if `name` is the old path of a moved module, otherwise None."""
         return ModuleSpec(name, self) if name in MOVED_MODULES else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """Let the import system create the placeholder that `exec_module` replaces."""
+        """Return None, so that the import system creates an empty placeholder module, which `exec_module` replaces."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Replace the placeholder with the module at its present path."""
+        """Import the moved module from its present path, and put it in `sys.modules` under its old name."""
         sys.modules[module.__name__] = import_module(MOVED_MODULES[module.__name__])
 
 
 def moved_submodule(package: str, name: str) -> ModuleType:
-    """Return a moved submodule for a package's `__getattr__`. Raises AttributeError if there was none of this name."""
+    """Import and return the submodule that used to be `package.name`, for the package's `__getattr__`.
+
+    Raises AttributeError if no module has moved from that path.
+    """
     if f"{package}.{name}" not in MOVED_MODULES:
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
     return import_module(f"{package}.{name}")

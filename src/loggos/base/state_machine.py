@@ -1,4 +1,4 @@
-"""A base class for state machines whose whole state is tables. It provides snapshots, restores and digests.
+"""A base class for replicated state machines that keep all their state in tables. It provides snapshots, restores and digests.
 
 A subclass defines only its commands and their handlers:
 
@@ -58,9 +58,10 @@ _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class Command(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
-    """The base class of commands. `tag` is the command's permanent number.
+    """The base class of state machine commands. A subclass's `tag` identifies it in the log, and must never change.
 
-    A field may be added only at the end, with a default, and together with a feature level.
+    A field may be added only at the end, with a default, and may be used only from a higher feature level on, so that no node of
+    an older release receives it.
     """
 
     def encoded(self) -> bytes:
@@ -69,7 +70,7 @@ class Command(msgspec.Struct, frozen=True, gc=False, array_like=True, forbid_unk
 
 
 class CommandRejectedError(Exception):
-    """A handler rejected a command. The message gives the reason."""
+    """A state machine's command handler rejected a command, and changed nothing. The message gives the reason."""
 
 
 class Outcome(msgspec.Struct, array_like=True):
@@ -89,13 +90,13 @@ class Outcome(msgspec.Struct, array_like=True):
 
 
 class TableOutcomeCodec:
-    """The `OutcomeCodec` (node/remote/codec.py) that sends an `Outcome` to other processes."""
+    """Encodes and decodes the `Outcome` of a command for the node's other processes. It is an `OutcomeCodec`."""
 
     def __init__(self) -> None:
         self._decoder = msgspec.msgpack.Decoder(Outcome)
 
     def encode(self, outcome: Outcome, replies: bool) -> bytes:
-        """Encode an outcome. It has no separate replies, so `replies` is ignored."""
+        """Encode a command's outcome as MessagePack. `replies` is ignored, because these outcomes carry no client replies."""
         return _ENCODER.encode(outcome)
 
     def decode(self, data: bytes) -> Outcome:
@@ -107,7 +108,7 @@ CommandHandler = Callable[[Any, Index, Stamps], int]
 
 
 class TableStateMachine:
-    """A state machine made of `tables`, in their permanent order, and one handler per command type.
+    """A replicated state machine made of `tables`, whose order must never change, and one handler per command type.
 
     A subclass's constructor must take no arguments and must create all tables.
     """
@@ -136,7 +137,10 @@ class TableStateMachine:
         return Outcome([DONE], [mark])
 
     def emit(self, event: Event) -> None:
-        """Emit an event. State machines that consume its type receive it at the index of the current command."""
+        """Emit an event for other state machines.
+
+        Those that consume its type receive it at the log index of the current command.
+        """
         self._emitted.append(event)
 
     def events(self, outcome: Outcome, kinds: Collection[EventType]) -> list[Event]:
@@ -146,7 +150,10 @@ class TableStateMachine:
     # --- snapshots and digests --------------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
-        """Yield the state, as of the first chunk, in chunks of bounded size. An empty state yields no chunks."""
+        """Yield the encoded state in chunks of bounded size. An empty state yields no chunks.
+
+        All chunks show the state at the time when the first one was requested, even if commands are applied in between.
+        """
         walks = [table.walk() for table in self.tables]
         counts = [len(table) for table in self.tables]
         for number, walk in enumerate(walks):
@@ -158,7 +165,9 @@ class TableStateMachine:
             yield bytes((_COUNTS,)) + _ENCODER.encode(counts)
 
     def restore_steps(self, chunks: Iterable[bytes]) -> Steps:
-        """Build the state from the chunks of `snapshot`, in steps, and return a function that makes it the current state.
+        """Rebuild the state from the chunks of `snapshot`, as a generator that yields between bounded pieces of work.
+
+        The generator returns a function that makes the rebuilt state the current one.
 
         Raises InternalError if the snapshot is incomplete or was written by an incompatible release.
         """
@@ -176,11 +185,14 @@ class TableStateMachine:
         return replace
 
     def digest(self) -> int:
-        """Return a 64-bit digest of the whole state."""
+        """Return a 64-bit hash of the whole state, which nodes compare to detect divergence."""
         return run_steps(self._hash_rows([iter(table) for table in self.tables]))
 
     def digest_steps(self) -> DigestSteps:
-        """Compute `digest` in bounded steps. The first step only fixes the state that is hashed."""
+        """Compute the hash of the whole state, as a generator that yields between bounded pieces of work and returns the hash.
+
+        The hash covers the state as of the first `next` call, even if commands are applied afterwards.
+        """
         walks = [table.walk() for table in self.tables]
         yield
         return (yield from self._hash_rows(walks))
@@ -204,7 +216,10 @@ class TableStateMachine:
 
 
 def _encode_chunk(walk: Iterator[Record], items_max: int, table: int) -> bytearray:
-    """Encode a bounded number of the next rows as one chunk. Return an empty chunk when no rows are left."""
+    """Encode up to `items_max` rows from the iterator `walk` as one snapshot chunk of table number `table`.
+
+    Returns an empty chunk when no rows are left.
+    """
     chunk = bytearray(_CHUNK.size)
     count = 0
     encode_into = _ENCODER.encode_into

@@ -1,7 +1,10 @@
 """Long-running work as a generator that yields wherever the event loop may run other tasks.
 
+A step is the work between two yields.
+
 A caller that needs the result at once runs all steps with `run_steps`. A task on the event loop pauses between steps. Input that
-arrives gradually is passed through a `ChunkFeed`. A `Steps` generator returns a function that installs its result.
+arrives gradually is passed through a `ChunkFeed`. A generator of the type `Steps` builds a state, and returns a function that
+makes that state the current one.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ DigestSteps = Generator[None, None, int | None]  # returns a digest, or None if 
 
 
 def run_steps(steps: Generator[None, None, Result]) -> Result:
-    """Run all steps without pausing, and return the result."""
+    """Run a generator to its end without pausing at its yields, and return its return value."""
     while True:
         try:
             next(steps)
@@ -27,9 +30,10 @@ def run_steps(steps: Generator[None, None, Result]) -> Result:
 
 
 class ChunkFeed(Iterator[bytes]):
-    """An iterator that passes chunks to steps which consume at most one chunk each.
+    """An iterator through which a generator receives chunks of bytes that arrive asynchronously.
 
-    The driver supplies each chunk just before it is needed, so at most two chunks are in memory.
+    The generator must yield after each chunk that it takes. The caller then supplies the next one with `put`, so at most two
+    chunks are in memory.
     """
 
     def __init__(self) -> None:
@@ -65,7 +69,10 @@ async def run_steps_on_chunks(
     chunks: AsyncIterator[bytes],
     pause: Callable[[], Awaitable[None]],
 ) -> Result:
-    """Run the steps of `make(feed)` as `chunks` arrive, awaiting `pause` after each step, and return the result."""
+    """Feed `chunks`, as they arrive, to the generator that `make` creates, and return the generator's return value.
+
+    `make` receives an iterator over the chunks. `pause` is awaited after each yield, so that other tasks can run.
+    """
     feed = ChunkFeed()
     steps = make(feed)
     try:

@@ -9,9 +9,9 @@
 
 - A record is never modified, only replaced. So holding references to the records preserves the state at that moment.
 - Rows are stored in pages, in insertion order, and a replaced row keeps its position. That order is the same on every node,
-  regardless of restores and walks, so a state machine may depend on it.
-- Pages are copy-on-write: a page that a `walk` has seen is copied before it changes. So a walk starts quickly on a table of any
-  size, several walks may run at once, and an abandoned walk costs nothing.
+  regardless of snapshots and restores, so a state machine may depend on it.
+- Pages are copy-on-write: `walk` iterates over a point-in-time view, and a page in such a view is copied before it changes. So a
+  walk starts quickly on a table of any size, several walks may run at once, and an abandoned walk costs nothing.
 - The key index is a single dict. At a million rows, resizing it takes about 30 ms.
 - A field with its default value is in neither the snapshot nor the digest. So a newer release may add a field, and agrees with
   older releases until the field is used. An older release rejects a snapshot with a field that it does not know.
@@ -46,9 +46,10 @@ _VALUES: Final = (inspect.IntType, inspect.BoolType, inspect.StrType, inspect.By
 
 
 class _Page(Generic[Key, Row]):
-    """One page of rows. `walks` is the number of walks that had started when `rows` was created.
+    """One copy-on-write page of a table's rows.
 
-    If more have started since, one of them holds `rows`, which must then be copied before it changes.
+    `walks` is the number of point-in-time iterations (`Table.walk`) that had started when `rows` was created. If more have
+    started since, one of them refers to `rows`, which must then be copied before it changes.
     """
 
     __slots__ = ("rows", "walks")
@@ -66,11 +67,11 @@ class SecondaryIndex(Generic[Group, Key]):
         self._keys: dict[Group, dict[Key, None]] = {}
 
     def of(self, group: Group) -> list[Key]:
-        """Return the keys in a group, sorted so that their order is the same on every node."""
+        """Return the primary keys of the rows whose indexed value is `group`, sorted so that all nodes see the same order."""
         return sorted(self._keys.get(group, ()))  # type: ignore[type-var]
 
     def count(self, group: Group) -> int:
-        """Return the number of rows in a group."""
+        """Return the number of rows whose indexed value is `group`."""
         return len(self._keys.get(group, ()))
 
     def row_changed(self, key: Key, old: Record | None, new: Record | None) -> None:
@@ -130,12 +131,12 @@ class Table(Generic[Key, Row]):
         return self._page_of.keys()
 
     def walk(self) -> Iterator[Row]:
-        """Iterate over the rows as they are at this call. The table may change during the iteration."""
+        """Iterate over a point-in-time view of the rows, as they are at this call. The table may change during the iteration."""
         self._walks += 1
         return iter(self)
 
     def group(self, by: Callable[[Row], Group]) -> SecondaryIndex[Group, Key]:
-        """Add a secondary index on the value of `by`. The table must still be empty."""
+        """Add and return a secondary index on the value `by(row)`. The table must still be empty."""
         assert not self._page_of, "an index must be added while the table is empty"
         groups: SecondaryIndex[Group, Key] = SecondaryIndex(by)
         self._groups.append(groups)
@@ -144,7 +145,7 @@ class Table(Generic[Key, Row]):
     def watch(self) -> dict[Key, None]:
         """Return a dict that collects the key of every row that is put or dropped from here on.
 
-        The caller removes the keys that it has handled. Rows that a restore replaces are not reported.
+        The caller removes the keys that it has handled. Rows that are replaced by restoring a snapshot are not reported.
         """
         changed: dict[Key, None] = {}
         self._change_sets.append(changed)
@@ -190,7 +191,7 @@ class Table(Generic[Key, Row]):
         return self._pages[-1]
 
     def _merge(self, number: int) -> None:
-        """Merge a nearly empty page with its neighbours if they are small too, so that the page count follows the row count."""
+        """Merge the nearly empty page `number` with its neighbours if they are small too, so that deletions free their pages."""
         if not self._pages[number].rows:
             del self._pages[number]
             return
@@ -218,7 +219,10 @@ class Table(Generic[Key, Row]):
         return other
 
     def replace_contents(self, other: Table[Key, Row]) -> None:
-        """Take over the rows of `other`, which must not be used afterwards. Existing indexes and watches stay valid."""
+        """Replace this table's rows with those of `other`, which must not be used afterwards.
+
+        Secondary indexes and the dicts that `watch` has returned stay valid.
+        """
         self._page_of = other._page_of
         self._pages = other._pages
         self._walks = other._walks
@@ -232,7 +236,8 @@ class Table(Generic[Key, Row]):
 def check_immutable(kind: type[Record]) -> None:
     """Raise TypeError if a field of the record type can hold a mutable value, or has an unsuitable default.
 
-    A default must always be the same object. Otherwise one node would store the field and another would omit it.
+    Snapshots omit a field whose value is its default, which msgspec tests by identity. So a default must be a singleton such as 0
+    or (); otherwise one node would store the field and another would omit it.
     """
     seen: list[type] = []
 

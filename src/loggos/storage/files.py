@@ -1,4 +1,4 @@
-"""File helpers that the journal, the snapshots and the identity share. They do not depend on any file format."""
+"""File helpers for the journal, the snapshots and the identity file. They do not depend on any file format."""
 
 from __future__ import annotations
 
@@ -51,7 +51,10 @@ async def read_whole(disk: Disk, path: str) -> bytes:
 
 
 async def read_sparse(disk: Disk, path: str) -> Contents:
-    """Read a large file that may be mostly zeros. Zero regions take no memory, and the rest is freed with the result."""
+    """Read a whole file that may be large and mostly zeros, such as a preallocated segment.
+
+    A large file is read into an anonymous memory map, in which the zero regions take no memory.
+    """
     file = await disk.open(path)
     try:
         size_bytes = await file.size()
@@ -68,7 +71,7 @@ async def read_sparse(disk: Disk, path: str) -> Contents:
 
 
 def release_pages(contents: Contents, end: int) -> None:
-    """Free the memory of the contents before `end`, which must not be read again."""
+    """Free the memory of the bytes before offset `end` in a result of `read_sparse`. Those bytes must not be read again."""
     pages = end // mmap.PAGESIZE * mmap.PAGESIZE
     if pages and isinstance(contents, mmap.mmap):
         contents.madvise(mmap.MADV_DONTNEED, 0, pages)
@@ -82,19 +85,22 @@ async def fill_with_zeros(file: File, start: int, end: int) -> None:
 
 
 async def make_directory(disk: Disk, directory: str) -> None:
-    """Create a directory directly inside the data directory, and make its name durable."""
+    """Create a directory directly inside the data directory, and sync the data directory so that it survives a crash."""
     await disk.make_directory(directory)
     await disk.sync_dir("")
 
 
 async def remove(disk: Disk, path: str) -> None:
-    """Remove a file if it still exists. A cleaner of temporary directories may have removed it already."""
+    """Remove a file if it still exists.
+
+    A cleaner of temporary directories, such as systemd-tmpfiles, may have removed it already.
+    """
     with suppress(FileNotFoundError):
         await disk.remove(path)
 
 
 async def write_new(disk: Disk, path: str, data: bytes) -> None:
-    """Create a file and sync its contents, but not its name. If the disk is full, the file is removed again."""
+    """Create a file and sync its contents, but not its directory entry. If the disk is full, the file is removed again."""
     file = await disk.open(path, create=True)
     try:
         await file.write(0, [data])

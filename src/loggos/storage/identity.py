@@ -4,15 +4,17 @@ It is written before anything else, and is only ever replaced atomically. A node
 another cluster, another node, another set of voters or a newer format. Cluster names are easily reused, so a cluster is also
 identified by a random cluster id, which is stored under the key `founding`.
 
-Every journal segment holds a copy (`encode_owner`), because cleaners of temporary directories remove files by age and this file
-is never rewritten. The copy is used if the file is missing or corrupt, since an intact journal holds everything that its
-incarnation promised. A valid file takes precedence, because only the file records that promises were lost. An incarnation is
-never guessed.
+The file also holds the node's incarnation: a number that changes whenever the node loses its data, and with it the promises that
+it made as a Paxos acceptor. An incarnation is never guessed.
 
-If the file is unreadable, or is missing while data exists, and the journal has no copy, the directory counts as damaged: the
-owner of its promises is unknown, so they count as lost. Damaged journals and snapshots are never deleted; `quarantine_damaged`
-moves them to `damaged-N/`. Before the first file moves, the identity is marked `is_lost`. From then on, even after a crash, the
-node must rejoin with another incarnation (safety rule 6).
+Every journal segment holds a copy of the identity (`encode_owner`), because cleaners of temporary directories remove files by age
+and this file is rarely rewritten. The copy is used if the file is missing or corrupt, since an intact journal holds all the
+promises. A valid file takes precedence, because only the file records that promises were lost.
+
+If the file is unreadable, or is missing while data exists, and the journal has no copy, the directory counts as damaged and its
+promises as lost. Damaged journals and snapshots are never deleted; `quarantine_damaged` moves them to `damaged-N/`. Before the
+first file moves, the identity is marked `is_lost`. From then on, even after a crash, the node must rejoin with another
+incarnation (safety rule 6).
 """
 
 from __future__ import annotations
@@ -44,7 +46,10 @@ _TEMPORARY: Final = "identity.json.tmp"
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """The identity of one incarnation of a node's data directory. The JSON keys are stored, so they must not change."""
+    """The contents of `identity.json`: the cluster and node that a data directory belongs to. The JSON keys must not change.
+
+    `incarnation` changes when the node loses its data, so that its earlier Paxos votes do not count for the empty disk.
+    """
 
     cluster: str = msgspec.field(name="cell")
     node: NodeId
@@ -67,24 +72,24 @@ class _Version(msgspec.Struct):
 
 
 def encode(identity: Identity) -> bytes:
-    """Encode an identity as JSON, with its checksum."""
+    """Encode a data directory's identity as JSON, with its checksum."""
     text = msgspec.json.encode(msgspec.structs.replace(identity, format=FORMAT_VERSION, checksum=0))
     return msgspec.json.encode(msgspec.structs.replace(identity, format=FORMAT_VERSION, checksum=crc32c(text)))
 
 
 def encode_owner(identity: Identity) -> bytes:
-    """Return the copy of the identity that is stored in the journal."""
+    """Encode the backup copy of a data directory's identity that is stored in every journal segment."""
     return encode(msgspec.structs.replace(identity, has_journal=True, is_lost=False))
 
 
 async def load(
     disk: Disk, *, cluster: str | None = None, node: NodeId | None = None, voters: Sequence[int] | None = None
 ) -> Identity | None:
-    """Return the identity of the data directory, or None if it has none yet.
+    """Return the cluster and node that the data directory belongs to, from `identity.json`, or None for a new directory.
 
     Raises ConfigError if the directory has a newer format, is not a Loggos data directory, or belongs to another cluster, node or
     set of voters than the given ones. Raises DamageError if the file is unreadable, or is missing while a journal or snapshot
-    exists, and the journal has no copy.
+    exists, and the journal has no backup copy of it.
     """
     try:
         identity = await _read(disk)
@@ -98,7 +103,7 @@ async def load(
 
 
 async def _read(disk: Disk) -> Identity | None:
-    """Read the identity file. Return None if there is neither a file nor any data."""
+    """Read `identity.json`. Return None if the data directory has neither that file nor a journal or snapshot."""
     names = await disk.list("")
     if RECOVERED in names and PATH in await disk.list(RECOVERED):
         raise ConfigError("`loggos recover` was interrupted in the data directory: run it again")
@@ -124,7 +129,7 @@ async def _copy_in_journal(disk: Disk) -> Identity | None:
 
 
 async def repair(disk: Disk, identity: Identity) -> bool:
-    """Rewrite the file from `identity` if it is missing or corrupt. Return whether it was rewritten."""
+    """Rewrite `identity.json` from `identity` if the file is missing or corrupt. Return whether it was rewritten."""
     with suppress(DamageError):
         if await _read(disk) is not None:
             return False
@@ -181,7 +186,9 @@ async def has_data(disk: Disk) -> bool:
 
 
 async def quarantine_damaged(disk: Disk, identity: Identity) -> str:
-    """Mark the identity as lost, move the journal and snapshots durably to `damaged-N/`, and return that directory's name.
+    """Move a corrupt journal and its snapshots durably to a directory `damaged-N/`, and return that directory's name.
+
+    `identity.json` first records that the node has lost its data, so that the node does not vote until it has rejoined.
 
     It is safe to repeat after a crash. Nothing is overwritten, except an identity file that could not be read.
     """
@@ -196,7 +203,7 @@ async def quarantine_damaged(disk: Disk, identity: Identity) -> str:
 
 
 async def quarantine_directories(disk: Disk) -> list[str]:
-    """Return the directories that `quarantine_damaged` has created, newest first."""
+    """Return the `damaged-N` directories, to which corrupt journals and snapshots were moved, newest first."""
     numbers = [name.removeprefix(f"{DAMAGED}-") for name in await disk.list("") if name.startswith(f"{DAMAGED}-")]
     return [f"{DAMAGED}-{number}" for number in sorted([int(number) for number in numbers if number.isdecimal()], reverse=True)]
 

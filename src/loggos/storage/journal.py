@@ -1,8 +1,10 @@
-"""The journal: the write-ahead log that holds one acceptor's hard state and entries.
+"""The journal: the write-ahead log of one Paxos acceptor.
+
+It holds the accepted log entries and the hard state, which is the promised ballot and the slot up to which entries are chosen.
 
 1. `persist` writes one batch, with one write and one fdatasync. When it completes, that batch and all earlier ones are durable.
 2. Only one batch is in flight at a time (safety rule 7). The caller awaits each `persist` before the next, and the journal's own
-   batches (marker, seal, floor) take the same write lock. So a crash can tear only the last batch; see `recovery.py`.
+   bookkeeping batches (points 3, 4 and 6) take the same write lock. So a crash can tear only the last batch; see `recovery.py`.
 3. A batch never spans two segments. A segment is preallocated with zeros, and it and its name are synced before use. A full
    segment is sealed by a batch of its own once its successor exists. Every segment begins with the hard state and the owner's
    identity, so that older segments can be removed.
@@ -12,8 +14,8 @@
    ("fsyncgate"). The one exception is a copy-on-write file system (btrfs, ZFS) that lacks the space to overwrite. There the whole
    batch is written again, unchanged and at the same offset; all earlier batches are durable, and nothing is written in between.
 6. A crash combined with corruption of exactly the last acknowledged batch is a double fault: it looks like a torn tail and is
-   truncated. `close` and every start write a marker after that batch, so this takes an unclean stop and corruption before the
-   next start.
+   truncated. `close` and every start write a batch without entries after it, so this takes an unclean stop and corruption before
+   the next start.
 
 The record format is described in `records.py`. Payloads are opaque.
 """
@@ -53,7 +55,7 @@ _DONE: Final = _Done()
 
 
 class Journal:
-    """An open journal, created by `open_journal`. All methods must be called from one event loop."""
+    """An open write-ahead log, created by `open_journal`. All methods must be called from one event loop."""
 
     def __init__(
         self,
@@ -98,18 +100,18 @@ class Journal:
 
     @property
     def bytes_held(self) -> int:
-        """The total size of all segment files."""
+        """The total size in bytes of all segment files."""
         held = sum([segment.size_bytes for segment in self._segments])
         return held + (self._blank.size_bytes if self._blank is not None else 0)
 
     @property
     def segments(self) -> int:
-        """The number of segments that hold at least one batch."""
+        """The number of segment files that contain records, which excludes the preallocated next one."""
         return len(self._segments)
 
     @property
     def failure(self) -> str | None:
-        """The reason why the journal is disabled, or None while it works."""
+        """The reason why the journal rejects all further writes, such as a failed fsync, or None while it works."""
         return self._failure
 
     @property
@@ -120,7 +122,11 @@ class Journal:
     # --- persisting ---
 
     async def start(self) -> None:
-        """Reopen the last segment and write a marker, unless the disk is full. `open_journal` calls this once."""
+        """Reopen the last segment for writing. `open_journal` calls this once.
+
+        Unless the disk is full, it appends a batch without log entries, so that later corruption of the recovered data cannot be
+        mistaken for a torn write.
+        """
         if not self._is_sealed:
             self._file = await self.disk.open(segment_path(self.directory, self._segments[-1].number))
         try:
@@ -134,13 +140,13 @@ class Journal:
             self._next_wanted.set()
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool) -> Awaitable[None]:
-        """Make the hard state (None if unchanged) and the entries durable, as one batch. Await the result before the next call.
+        """Make the hard state (promised ballot and chosen slot; None if unchanged) and the log entries durable, in one write.
 
-        The write starts at once if the batch fits in the current segment. With sync=False, no entries and an unchanged promise,
-        the hard state is only a hint and is written with the next batch.
+        Await the result before the next call. The write starts at once if it fits in the current segment. With sync=False, no
+        entries and an unchanged promise, nothing is written: the chosen slot is only a hint, and goes with the next write.
 
-        Raises StorageError if the journal is disabled. Raises OutOfSpaceError if nothing was written, in which case the call may
-        be repeated.
+        Raises StorageError after an earlier write has failed. Raises OutOfSpaceError if nothing was written, in which case the
+        call may be repeated.
         """
         self._raise_if_failed()
         assert not self._is_persisting, "one batch in flight at a time"
@@ -171,14 +177,17 @@ class Journal:
             self._is_persisting = False
 
     async def _persist_locked(self, entries: Sequence[Entry]) -> None:
-        """Persist on the slow path: wait for one of the journal's own batches, or switch to the next segment."""
+        """Write the entries when `persist` cannot start at once: another write holds the lock, or the current segment is full."""
         try:
             await self._write_locked(entries)
         finally:
             self._is_persisting = False
 
     async def _write_marker(self) -> None:
-        """Write a batch that holds only the hard state and the floor, after the batch in flight."""
+        """Write a batch without log entries, once any write in progress has finished.
+
+        The batch holds only the promised ballot, the chosen slot and the number of the oldest segment that must exist.
+        """
         await self._write_locked((), is_marker=True)
 
     async def _write_locked(self, entries: Sequence[Entry], *, is_marker: bool = False) -> None:
@@ -192,7 +201,7 @@ class Journal:
             self._release_write_lock()
 
     async def _write(self, entries: Sequence[Entry]) -> None:
-        """Write one batch. The caller holds the write lock."""
+        """Write the entries as one batch, in the next segment if the current one is full. The caller holds the write lock."""
         self._raise_if_failed()
         if not entries and not self._is_hard_state_pending:
             return  # the batch that this one waited for has saved the hard state
@@ -211,7 +220,7 @@ class Journal:
         await self._begin(self._items(entries, opens=True), entries)
 
     def _fits(self, size_bytes: int) -> bool:
-        """Return whether a batch with entries of this size, and a seal after it, fit in the current segment."""
+        """Return whether the current segment has space for `size_bytes` of entries, and for the record that ends the segment."""
         if self._is_sealed:
             return False
         end = records.next_sector(self._position + records.HARD_BYTES + size_bytes)
@@ -226,11 +235,11 @@ class Journal:
         return items
 
     def _opening_hard_state(self) -> HardState:
-        """Return the hard state that a segment begins with. It repeats that of older segments, so that they can be removed."""
+        """Return the promised ballot and chosen slot to repeat at the start of a segment, so that older ones can be removed."""
         return self._hard_state
 
     def _begin(self, items: Sequence[records.Item], entries: Sequence[Entry]) -> Awaitable[None]:
-        """Start writing one batch, and return an awaitable for its completion."""
+        """Start writing the records `items` as one batch, and return an awaitable that completes when they are durable."""
         assert self._file is not None and self._write_lock is not None and self._failure is None
         segment = self._segments[-1]
         chunks, size_bytes = records.encode_batch(segment.number, self._position, self._batch, items)
@@ -293,7 +302,7 @@ class Journal:
         return True
 
     async def _await_durable(self, write: Awaitable[None]) -> None:
-        """Nothing is acknowledged before this returns."""
+        """Wait until a write is durable. It is a method of its own so that a test can override it to acknowledge too early."""
         await write
 
     def _fail(self, error: LoggosError) -> StorageError:
@@ -366,7 +375,7 @@ class Journal:
         await self._sync_directory()
 
     async def _sync_directory(self) -> None:
-        """Make the names of segments durable."""
+        """Sync the journal's directory, so that the creation and removal of segment files survive a crash."""
         await self.disk.sync_dir(self.directory)
 
     async def _next_segment(self, size_bytes: int) -> tuple[Segment, File]:
@@ -382,7 +391,10 @@ class Journal:
         return segment, file
 
     async def _grow(self, segment: Segment, file: File, size_bytes: int) -> None:
-        """Enlarge the preallocated segment. If the disk is full, remove it, unless a seal already records that it exists."""
+        """Enlarge the preallocated next segment to `size_bytes`. Raises OutOfSpaceError if the disk is full.
+
+        The segment is then removed, unless the previous segment already names it as its successor.
+        """
         try:
             await files.fill_with_zeros(file, segment.size_bytes, size_bytes)
             await file.sync()
@@ -395,7 +407,7 @@ class Journal:
         segment.size_bytes = size_bytes
 
     async def _seal(self, successor: Segment) -> None:
-        """Seal the current segment. Its successor must exist."""
+        """End the current segment with a SEAL record that names the next segment, `successor`, whose file must already exist."""
         if self._is_sealed:
             return
         await self._begin([records.seal_item(successor.number, successor.size_bytes)], ())
@@ -424,7 +436,7 @@ class Journal:
             self._is_removing = False
 
     async def _make_floor_durable(self, floor: int) -> None:
-        """Record that segments below `floor` may be missing, in the next batch or in a batch of its own."""
+        """Durably record that the segments numbered below `floor` may be deleted, so that recovery does not expect them."""
         self._floor = max(self._floor, floor)
         self._is_hard_state_pending = True
         while self._floor_durable < floor:
@@ -434,7 +446,10 @@ class Journal:
                 await asyncio.wait((self._write_lock,))
 
     async def close(self) -> None:
-        """Close the file after a final marker, which keeps corruption of the last batch from looking like a torn tail."""
+        """Close the journal.
+
+        A final batch without entries keeps corruption of the last real batch from looking like a torn write.
+        """
         self._may_wait = False
         while self._write_lock is not None:
             await asyncio.wait((self._write_lock,))
@@ -452,10 +467,10 @@ class Journal:
 
 @dataclass(frozen=True, slots=True)
 class RecoveredJournal:
-    """The result of `open_journal`.
+    """The result of `open_journal`: the open write-ahead log, and the acceptor state that was read from it.
 
-    `entries` holds the latest entry of each slot, unordered and possibly with gaps. To save memory, the entries from the snapshot
-    up to `deferred_upto` are left on disk. `replay` reads them in order, and must be called before anything is persisted.
+    `entries` holds the latest entry of each slot, unordered and possibly with gaps. To save memory, it omits the entries from the
+    snapshot up to the slot `deferred_upto`. `replay` reads those from disk in order, and must be called before any write.
     """
 
     journal: Journal
@@ -484,9 +499,10 @@ async def open_journal(
 ) -> RecoveredJournal:
     """Recover the journal and open it for writing.
 
-    `observe_sync` is called with the duration of each write in seconds, and requires `clock`. `owner` is the identity to store in
-    every segment. With `must_exist`, a missing journal counts as damage. A snapshot covers the slots up to `covered`; of the
-    chosen entries after it, at most `kept_bytes_max` are returned in `entries` and the rest through `replay`.
+    `observe_sync` is called with the duration of each write in seconds, and requires `clock`. `owner` is the node's encoded
+    identity, to store in every segment. With `must_exist`, a missing journal counts as damage. A snapshot covers the slots up to
+    `covered`; of the chosen entries after it, at most `kept_bytes_max` bytes are returned in the result's `entries`, and the rest
+    through its `replay`.
 
     Raises DamageError, with nothing modified, for corruption that a torn tail cannot explain, and ConfigError for a newer format.
     It may also raise StorageError or OutOfSpaceError.

@@ -15,8 +15,9 @@ the body's checksum. So a header can be verified even if its body is torn, a mis
 length can be trusted before the body is read.
 
 `batch bytes` is the total size of the batch's records, so a batch is either complete or discarded. Batches are numbered
-consecutively across segments, and each starts on a sector boundary. `floor` is the oldest segment that must exist. All bytes
-after a segment's last batch are zero.
+consecutively across segments, and each starts on a sector boundary. `floor` is the oldest segment that must exist. `promised` is
+the acceptor's promised ballot, `chosen` the slot up to which all entries are chosen, and `origin` the ballot that first proposed
+an entry. All bytes after a segment's last batch are zero.
 
 This module does no I/O. A payload is checksummed once and is not copied for writing.
 """
@@ -57,7 +58,7 @@ ENTRY_BYTES: Final = HEADER_BYTES + _ENTRY_BODY.size  # without the payload
 
 
 class Item(NamedTuple):
-    """One record to be written. Its body is `fixed` followed by `payload`."""
+    """One journal record to be written. Its body is the packed fixed-size fields, `fixed`, followed by `payload`."""
 
     kind: int
     fixed: bytes
@@ -65,7 +66,7 @@ class Item(NamedTuple):
 
 
 class Header(NamedTuple):
-    """A record header whose checksum is valid."""
+    """The decoded header of a journal record, whose checksum has been verified."""
 
     body_crc: int
     length: int
@@ -77,32 +78,35 @@ class Header(NamedTuple):
 
 
 class MalformedError(ValueError):
-    """A record body has a valid checksum but does not match its kind."""
+    """The body of a journal record has a valid checksum, but not the layout that its record type requires."""
 
 
 def next_sector(offset: int) -> int:
-    """Return the first sector boundary at or after `offset`, where a batch may start."""
+    """Return the first disk sector boundary at or after `offset`. Every journal write starts at such a boundary."""
     return -(-offset // JOURNAL_SECTOR_BYTES) * JOURNAL_SECTOR_BYTES
 
 
 def opening_item(segment_bytes: int, hard_state: HardState, floor: int) -> Item:
-    """Return the OPENING record of a segment."""
+    """Return the OPENING record, with which every journal segment begins.
+
+    `hard_state` is the promised ballot and chosen slot, and `floor` is the number of the oldest segment that must exist.
+    """
     return Item(OPENING, _OPENING_BODY.pack(FORMAT_VERSION, segment_bytes, hard_state.promised, hard_state.chosen, floor))
 
 
 def hard_item(hard_state: HardState, floor: int) -> Item:
-    """Return a HARD record."""
+    """Return the HARD record that stores the promised ballot and chosen slot, and `floor`: the oldest segment that must exist."""
     return Item(HARD, _HARD_BODY.pack(hard_state.promised, hard_state.chosen, floor))
 
 
 def entry_item(entry: Entry) -> Item:
-    """Return the ENTRY record for a log entry."""
+    """Return the journal record (type ENTRY) that stores a Paxos log entry."""
     slot, ballot, origin, kind, payload = entry
     return Item(ENTRY, _ENTRY_BODY.pack(slot, ballot, origin, kind), payload)
 
 
 def owner_entry(identity: bytes) -> Entry:
-    """Return the pseudo-entry that stores the identity of the journal's owner."""
+    """Return a log entry for the unused slot 0 that carries a backup copy of the node's `identity.json`."""
     return Entry(OWNER_SLOT, NO_BALLOT, NO_BALLOT, EntryKind.NOOP, identity)
 
 
@@ -112,12 +116,15 @@ def seal_item(next_segment: int, next_bytes: int) -> Item:
 
 
 def entries_bytes(entries: Sequence[Entry]) -> int:
-    """Return the total size of the records for these entries."""
+    """Return the size in bytes that these log entries take as journal records."""
     return len(entries) * ENTRY_BYTES + sum([len(entry.payload) for entry in entries])
 
 
 def encode_batch(segment: int, offset: int, batch: int, items: Sequence[Item]) -> tuple[list[Buffer], int]:
-    """Return the chunks of one batch, to be written consecutively at `offset`, and their total size in bytes."""
+    """Encode `items` as the batch with the number `batch`, for position `offset` of a journal segment.
+
+    Returns the buffers to write consecutively, and their total size in bytes.
+    """
     assert items and offset % JOURNAL_SECTOR_BYTES == 0, (items, offset)
     batch_bytes = sum([HEADER_BYTES + len(fixed) + len(payload) for _, fixed, payload in items])
     chunks: list[Buffer] = []
@@ -132,7 +139,10 @@ def encode_batch(segment: int, offset: int, batch: int, items: Sequence[Item]) -
 
 
 def parse_header(data: Buffer, at: int) -> Header | None:
-    """Return the header at `at`, or None if it is invalid. The caller checks that it belongs at that position."""
+    """Return the journal record header at position `at`, or None if it is truncated or fails its checksum.
+
+    A header contains its own segment number and offset. The caller must compare those with where it was found.
+    """
     if len(data) - at < HEADER_BYTES:
         return None
     magic, header_crc = _START.unpack_from(data, at)
@@ -145,7 +155,11 @@ def parse_header(data: Buffer, at: int) -> Header | None:
 
 
 def decode_opening(body: memoryview) -> tuple[int, int, HardState, int]:
-    """Return the format version, segment size, hard state and floor. For a newer format only the version is meaningful."""
+    """Decode the OPENING record at the start of a segment. For a newer format only the version is meaningful.
+
+    Returns the format version, the segment's size in bytes, the hard state (promised ballot and chosen slot), and the number of
+    the oldest segment that must exist.
+    """
     if len(body) < 2:
         raise MalformedError("an opening record without a version")
     version = int.from_bytes(body[:2], "big")
@@ -158,7 +172,7 @@ def decode_opening(body: memoryview) -> tuple[int, int, HardState, int]:
 
 
 def decode_hard(body: memoryview) -> tuple[HardState, int]:
-    """Return the hard state and the floor from a HARD record."""
+    """Decode a HARD record: the promised ballot and chosen slot, and the number of the oldest segment that must exist."""
     if len(body) != _HARD_BODY.size:
         raise MalformedError("a hard state of the wrong size")
     promised, chosen, floor = _HARD_BODY.unpack(body)
@@ -166,7 +180,7 @@ def decode_hard(body: memoryview) -> tuple[HardState, int]:
 
 
 def decode_entry(body: memoryview) -> Entry:
-    """Return the entry from an ENTRY record. Raises MalformedError if it is invalid."""
+    """Return the Paxos log entry in the body of an ENTRY record. Raises MalformedError if it is invalid."""
     if len(body) < _ENTRY_BODY.size:
         raise MalformedError("an entry of the wrong size")
     slot, ballot, origin, kind = _ENTRY_BODY.unpack_from(body)
@@ -177,7 +191,7 @@ def decode_entry(body: memoryview) -> Entry:
 
 
 def decode_seal(body: memoryview) -> tuple[int, int]:
-    """Return the number of the next segment, and its size when this segment was sealed."""
+    """Decode the SEAL record that ends a segment: the next segment's number, and that file's size in bytes at the time."""
     if len(body) != _SEAL_BODY.size:
         raise MalformedError("a seal of the wrong size")
     next_segment, next_bytes = _SEAL_BODY.unpack(body)

@@ -5,7 +5,7 @@
 2. A batch is recovered completely or not at all. A torn batch is overwritten with zeros, which are synced before that space is
    reused.
 3. What was read may exist only in the page cache, so the last segment and the directory are synced before the node relies on
-   them. The journal then writes a marker, so that later corruption of acknowledged data cannot look like a torn tail.
+   them. The journal then writes an empty batch, so that later corruption of acknowledged data cannot look like a torn tail.
 4. A crash combined with corruption of exactly the last acknowledged batch is a double fault. It looks like a torn tail and is
    truncated.
 5. Entries that a snapshot covers are not kept in memory, and of the chosen entries only the newest are. The others are deferred
@@ -52,7 +52,7 @@ class Segment:
 
 @dataclass(slots=True)
 class ScanResult:
-    """What a scan of the journal found."""
+    """What recovery found in the journal: the acceptor's state and entries, the segments, and where writing continues."""
 
     hard_state: HardState = NO_HARD_STATE
     entries: dict[Slot, Entry] = field(default_factory=dict)  # the latest entry of each slot
@@ -71,7 +71,7 @@ class ScanResult:
 
     @property
     def is_fresh(self) -> bool:
-        """Whether no batch was found: the journal never held anything, or its directory was lost."""
+        """Whether the journal has no records: it was never written to, or its directory was lost."""
         return not self.segments
 
 
@@ -81,7 +81,7 @@ def segment_path(directory: str, number: int) -> str:
 
 
 class JournalRecovery:
-    """One recovery run over one journal directory."""
+    """Reads and verifies the segments of one journal directory at startup, and truncates a torn last write."""
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int) -> None:
         self.disk = disk
@@ -103,12 +103,16 @@ class JournalRecovery:
         }
 
     def limit_memory(self, covered: Slot, kept_bytes_max: int) -> None:
-        """Before a scan: skip the slots up to `covered`, and keep at most `kept_bytes_max` of later chosen entries."""
+        """Limit the entries that `scan` keeps in memory. Call this before the scan.
+
+        Slots up to `covered` are in a snapshot and are skipped. Of the later chosen entries, the newest `kept_bytes_max` bytes
+        stay.
+        """
         self.found.deferred_upto = covered
         self._kept_bytes_max = kept_bytes_max
 
     def prepare_replay(self, covered: Slot, last: Slot) -> None:
-        """Before a second scan: read only the entries that the first scan deferred, from `covered` + 1 to `last`."""
+        """Make `scan_deferred` yield the entries of slots `covered` + 1 to `last`, which an earlier scan left on disk."""
         self.limit_memory(covered, 0)
         self._last_slot = last
 
@@ -119,7 +123,7 @@ class JournalRecovery:
         return self.found
 
     async def scan_deferred(self) -> AsyncGenerator[list[Entry], None]:
-        """Scan like `scan`, and yield the deferred entries in slot order."""
+        """Read and verify all segments, and yield, in slot order, lists of the chosen entries that exceed the memory limit."""
         numbers = self._segment_numbers(await self.disk.list(self.directory))
         for number in numbers:
             path = segment_path(self.directory, number)
@@ -128,7 +132,7 @@ class JournalRecovery:
         self._check_ends(numbers)
 
     def _defer_oldest(self) -> list[Entry]:
-        """Remove and return the oldest chosen entries until the rest fits in the memory limit."""
+        """Remove the oldest chosen entries from the scan result until the rest fits in the memory limit, and return them."""
         found = self.found
         deferred = []
         while self._kept_bytes > self._kept_bytes_max and found.deferred_upto < found.hard_state.chosen:
@@ -155,7 +159,7 @@ class JournalRecovery:
         return numbers
 
     def _read_segment(self, number: int, path: str, data: files.Contents) -> Generator[list[Entry], None, None]:
-        """Read a segment's batches and check the bytes after them. Yield the deferred entries."""
+        """Read one segment and check the bytes after its last batch. Yield the old entries that exceed the memory limit."""
         if self._ended:
             self.check_no_later_batch(number, path, data, 0, None)
             self._add_blank(number, data)
@@ -184,7 +188,10 @@ class JournalRecovery:
         self._blanks.append((Segment(number, len(data)), is_ready))
 
     def _take_batches(self, segment: Segment, path: str, data: files.Contents) -> Generator[list[Entry], None, int]:
-        """Read the complete batches from the segment's start, yielding deferred entries. Return the offset where they end."""
+        """Add a segment's complete batches to the scan result, and return the file offset at which they end.
+
+        On the way, yield the old entries that exceed the memory limit.
+        """
         end = released = 0
         view = memoryview(data)
         while not self.found.is_sealed:
@@ -208,7 +215,7 @@ class JournalRecovery:
         return end
 
     def _complete_batch(self, number: int, view: memoryview, start: int) -> list[records.Header]:
-        """Return the headers of the batch at `start`, or an empty list if it is incomplete or out of sequence."""
+        """Return the record headers of the batch at offset `start` of segment `number`; [] if it is torn or out of sequence."""
         first = records.parse_header(view, start)
         follows_removed_segments = self._is_oldest() and number > 1  # then the first batch may have any number
         if first is None or (first.batch != self.found.next_batch and not follows_removed_segments):
@@ -235,7 +242,10 @@ class JournalRecovery:
         return crc32c(body) == header.body_crc
 
     def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
-        """Raise DamageError if a valid record after `end` belongs to any batch other than `torn_batch`."""
+        """Raise DamageError if a valid record after offset `end` belongs to any batch other than the one numbered `torn_batch`.
+
+        A crash can tear only the last batch, so a later batch proves that the data at `end` is corrupt.
+        """
         view = memoryview(data)
         at = data.find(records.MAGIC, end)
         while at >= 0:
@@ -309,7 +319,7 @@ class JournalRecovery:
     # --- final checks and repair ------------------------------------------------------------------------------------------------
 
     def _check_ends(self, numbers: list[int]) -> None:
-        """Raise DamageError if a segment is missing before the oldest one or after the newest."""
+        """Raise DamageError if the records show that a segment file before the oldest or after the newest one is missing."""
         found = self.found
         if found.is_fresh:
             if numbers and numbers[0] != 1:
@@ -341,7 +351,7 @@ class JournalRecovery:
         await self.disk.sync_dir(self.directory)
 
     async def _rewrite(self, number: int, start: int, end: int) -> None:
-        """Write zeros over [start, end), and sync the segment even if that range is empty."""
+        """Write zeros over the bytes [start, end) of segment `number`, and sync the file even if that range is empty."""
         file = await self.disk.open(segment_path(self.directory, number))
         try:
             await files.fill_with_zeros(file, start, end)

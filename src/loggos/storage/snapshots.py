@@ -54,7 +54,7 @@ class _Header(NamedTuple):
 
 
 def snapshot_path(slot: int) -> str:
-    """Return the path of the snapshot at `slot`."""
+    """Return the path of the snapshot that holds the state as of the log position `slot`."""
     return f"{DIRECTORY}/{slot:016x}.snap"
 
 
@@ -78,7 +78,7 @@ class SnapshotWriter:
         self._total_bytes += len(chunk)
 
     async def commit(self, meta: bytes) -> None:
-        """Make the snapshot durable under its final name, then remove the snapshots that are no longer kept."""
+        """Finish the snapshot with the metadata `meta`, make it durable under its final name, and delete surplus old ones."""
         body = _FOOTER_BODY.pack(FORMAT_VERSION, self._count, self._total_bytes, self._crc) + meta
         await self._write(FOOTER, crc32c(body), body)
         await self._sync()
@@ -147,7 +147,10 @@ async def _open_snapshot(disk: Disk, slot: Slot) -> File:
 
 
 async def _frames(file: File, slot: Slot) -> AsyncIterator[tuple[_Header, bytes]]:
-    """Yield the verified frames of a file, ending with the footer. Raises DamageError if one is corrupt."""
+    """Yield the header and body of each frame of a snapshot file, ending with the footer.
+
+    Raises DamageError if one is corrupt.
+    """
     size_bytes = await file.size()
     offset = number = total_bytes = crc = 0
     head = await files.read_exactly(file, 0, HEADER_BYTES)
@@ -189,7 +192,7 @@ def _parse_header(data: bytes, path: str, slot: Slot, offset: int, number: int) 
 
 
 def _check_footer(body: bytes, path: str, offset: int, expected: tuple[int, int, int]) -> None:
-    """Check that the footer matches the number, total size and checksums of the chunks that were read."""
+    """Raise DamageError unless a snapshot's footer has the `expected` count, total size and checksum of the chunks."""
     if len(body) < _FOOTER_BODY.size:
         raise DamageError(path, offset, "a footer of the wrong size")
     version, count, total_bytes, crc = _FOOTER_BODY.unpack_from(body)
@@ -260,7 +263,10 @@ class SnapshotStore:
             await file.close()
 
     def oldest_slot(self) -> Slot | None:
-        """Return the slot of the oldest kept snapshot, up to which the journal may be truncated, or None while too few exist."""
+        """Return the slot of the oldest retained snapshot, up to which the journal may be truncated.
+
+        Returns None while there are fewer intact snapshots than the store retains (2 by default).
+        """
         kept = self._intact_slots()[-self._kept :]
         return Slot(kept[0]) if len(kept) == self._kept else None
 
@@ -268,7 +274,7 @@ class SnapshotStore:
         return [slot for slot in self._slots if slot not in self.damaged]
 
     async def publish(self, path: str, slot: Slot) -> None:
-        """Durably rename a synced temporary file, then remove the snapshots that are no longer kept. The writer calls this."""
+        """Durably rename a synced temporary file to the snapshot of `slot`, and delete surplus older snapshots."""
         await self._rename(path, slot)
         await self._sync_directory()
         self._verified.pop(slot, None)
@@ -282,7 +288,7 @@ class SnapshotStore:
         await self.disk.rename(path, snapshot_path(slot))
 
     async def _sync_directory(self) -> None:
-        """Make the names of snapshots durable."""
+        """Sync the snapshot directory, so that renames and removals in it survive a crash."""
         await self.disk.sync_dir(DIRECTORY)
 
     async def _prune(self) -> None:

@@ -1,7 +1,7 @@
-"""The broker: the streams service of one data process.
+"""The Kafka broker of one node. It runs in the node's data process, apart from consensus.
 
-It hosts the partition replicas that are assigned to its node, keeps them in line with the cluster log, and holds the replication
-links to the other brokers. It does not depend on Kafka's messages; those are handled in kafka/.
+It hosts the partition replicas that are assigned to its node, keeps them in line with the metadata in the cluster's replicated
+log, and holds the replication connections to the other brokers. Kafka's requests are decoded and handled in kafka/.
 """
 
 from __future__ import annotations
@@ -43,17 +43,18 @@ REPLICAS = "replicas"  # the name of the replication protocol among a registrati
 
 
 class LockBinder(Protocol):
-    """The interface to the locks of the coordination service (app/lock_binding.py)."""
+    """Ties a transactional producer to a ZooKeeper-style lock of the coordination service (app/lock_binding.py)."""
 
     def bind(self, path: bytes, token: int, holder: bytes, answer: Callable[[bool | None], None]) -> None:
-        """Bind a lock to `holder`, so that the state machine is notified when the lock is lost.
+        """Ask to have the streams state machine notified when the lock at `path` is lost, so that it can fence the lock's user.
 
+        `token` is the lock's fencing token, and `holder` is a label by which the state machine recognises the notification.
         `answer` receives whether the lock is held with this token, or None if the outcome is unknown.
         """
 
 
 class BrokerContext(Protocol):
-    """What a broker needs from its data process. app/services/base.py implements it."""
+    """What a broker needs from the process that hosts it. app/services/base.py implements it."""
 
     @property
     def config(self) -> NodeConfig:
@@ -69,30 +70,30 @@ class BrokerContext(Protocol):
 
     @property
     def log(self) -> RemoteLog:
-        """The connection to the cluster log."""
+        """The connection to the cluster's replicated metadata log."""
 
     @property
     def machine(self) -> Any:
-        """This process's copy of the streams state machine."""
+        """This process's copy of the streams state machine: the metadata of topics, groups and transactions."""
 
     @property
     def members(self) -> MembersStateMachine:
-        """This process's copy of the membership state machine."""
+        """This process's copy of the membership state machine, which lists the brokers with their addresses and racks."""
 
     @property
     def registration(self) -> RegistrationManager:
-        """This process's registration on the cluster log. Its epoch is the broker epoch."""
+        """This broker's registration with the cluster, which heartbeats keep alive. Its epoch is the broker epoch."""
 
     @property
     def locks(self) -> LockBinder:
-        """The locks of the coordination service."""
+        """Access to the coordination service's ZooKeeper-style locks, whose loss can fence a transactional producer."""
 
     async def propose(self, command: Command) -> Outcome | None:
-        """Propose a command and return its outcome, or None if the outcome is unknown."""
+        """Propose a command to the metadata log, and return its outcome once it is applied, or None if the outcome is unknown."""
 
 
 class ReplicaLinks(dict[int, ReplicaLink]):
-    """The replication links by node id. A link is created on first access."""
+    """This broker's replication connections to other brokers, by node id. A connection is created on first access."""
 
     def __init__(self, make: Callable[[int], ReplicaLink]) -> None:
         self._make = make
@@ -137,7 +138,7 @@ class Broker(BaseLogListener):
         self.disk_writes = 0
 
     async def open(self) -> None:
-        """Open the partition store and start following the cluster log.
+        """Recover the partitions on this node's disk, and start following the cluster's metadata log.
 
         Raises OSError or StorageError if the stored data cannot be used.
         """
@@ -151,12 +152,14 @@ class Broker(BaseLogListener):
         self._sweep_soon()
         self.context.env.loop.call_later(PARTITION_REVIEW_MS / 1000, self._tick)
 
-    # --- following the cluster log ----------------------------------------------------------------------------------------------
+    # --- following the metadata log ---------------------------------------------------------------------------------------------
 
     def has_waiters(self) -> bool:
+        """Return True: a broker always wants to learn of committed metadata without delay."""
         return True
 
     def batch_done(self, index: Index) -> None:
+        """Update the local replicas and transactions after a batch of the metadata log has been applied."""
         if self._broker_epoch != self.context.registration.epoch or self._changed_settings:
             self._reconcile_all()
         elif self._changed_partitions or self._changed_brokers or self._changed_topics:
@@ -171,6 +174,7 @@ class Broker(BaseLogListener):
         self.transactions.on_changes()
 
     def restored(self) -> None:
+        """Update all local replicas and transactions after a snapshot has replaced the metadata."""
         self._reconcile_all()
         self.transactions.on_restored()
 
@@ -187,7 +191,7 @@ class Broker(BaseLogListener):
         self._reconcile(list(dict.fromkeys([*self.partitions, *self.topics.partitions.keys()])))
 
     def _reconcile(self, keys: list[PartitionKey]) -> None:
-        """Open, update or close the local replicas of these partitions to match the cluster log."""
+        """Open, update or close the local replicas of these partitions, to match their assignments in the cluster metadata."""
         defaults = topic_defaults(self.topics.broker_settings, self.node)
         for key in keys:
             row = self.topics.partitions.get(key)
@@ -221,7 +225,7 @@ class Broker(BaseLogListener):
     def _sweep_soon(self) -> None:
         """Schedule the removal of the files of partitions that are not assigned to this node.
 
-        The local state may be stale, so the sweep waits for a read barrier first.
+        This broker's metadata may be stale, so the removal first waits until the broker has caught up with the metadata log.
         """
         self._is_sweep_wanted = True
         if not self._is_sweeping:
@@ -229,7 +233,10 @@ class Broker(BaseLogListener):
             self.context.env.spawner.spawn(self._sweep(), "sweep-partitions")
 
     async def _sweep(self) -> None:
-        """One sweep runs at a time, however many partitions are deleted."""
+        """Catch up with the metadata log, and then delete the files of partitions that are not assigned to this node.
+
+        Only one such task runs at a time, and it repeats if more partitions were unassigned meanwhile.
+        """
         while self._is_sweep_wanted:
             self._is_sweep_wanted = False
             if await self._catch_up_with_log():
@@ -255,7 +262,7 @@ class Broker(BaseLogListener):
         return key in self.partitions or (row is not None and self.node in row.replicas)
 
     def _tick(self) -> None:
-        """Run the periodic checks, and retry the proposals that failed."""
+        """Run the periodic checks of the disk, followers, ISRs and transactions, which also retry failed proposals."""
         self.context.env.loop.call_later(PARTITION_REVIEW_MS / 1000, self._tick)
         self.store.tick()
         self._check_own_disk()
@@ -268,30 +275,33 @@ class Broker(BaseLogListener):
 
     @property
     def level(self) -> int:
-        """The cluster's active feature level."""
+        """The cluster's active feature level, which like Kafka's metadata.version decides which commands may be used."""
         return self.context.log.level
 
     def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
-        """Propose a command. `answer` receives its outcome, or None if it was not accepted or the outcome is unknown."""
+        """Propose a command to the metadata log.
+
+        `answer` receives its outcome, or None if it was not queued or the outcome is unknown.
+        """
         try:
             self.context.log.propose(STREAMS, command.encoded(), answer)
         except (NotReadyError, OverloadedError):
             answer(None)
 
     def read_barrier(self, then: Callable[[bool], None]) -> None:
-        """Call `then(True)` once all committed entries are applied locally, or `then(False)` if that cannot be confirmed."""
+        """Call `then(True)` once this broker has applied all committed metadata, or `then(False)` if that cannot be confirmed."""
         self.context.log.read_barrier(lambda index: then(index is not None))
 
     # --- replication ------------------------------------------------------------------------------------------------------------
 
     def hello(self) -> BrokerHello:
-        """Return the greeting that identifies this broker to another one."""
+        """Return the handshake message with which this broker identifies itself on a replication connection."""
         cluster = self.context.config.cluster
         own = self.context.registration
         return BrokerHello(PROTOCOL, cluster, self.node, own.directory, self.store.is_full, own.epoch, starts_inside_batches=True)
 
     def accept_leader(self) -> FollowerConnection:
-        """Return the protocol object for an incoming replication connection."""
+        """Return the asyncio protocol for an incoming replication connection, on which another broker pushes records."""
         connection = FollowerConnection(self, lambda closed: self._follower_connections.pop(closed, None) and None)
         self._follower_connections[connection] = None
         return connection
@@ -317,7 +327,7 @@ class Broker(BaseLogListener):
         return None
 
     def has_just_lost(self, node: int) -> bool:
-        """Return whether that broker disconnected a moment ago, so that its partitions are about to get other leaders."""
+        """Return whether the connection to broker `node` broke a moment ago, so that its partitions may soon change leaders."""
         lost_s = self.links[node].lost_s if node in self.links else None
         return lost_s is not None and self.clock.monotonic() - lost_s < LEADER_CHANGE_MS / 1000
 
@@ -404,7 +414,7 @@ class Broker(BaseLogListener):
         return commands[0]
 
     async def execute(self, commands: Sequence[Command], rejection_code: Code) -> None:
-        """Propose the commands one after another.
+        """Propose the commands to the metadata log one after another, and wait until each is applied.
 
         Raises KafkaError with `rejection_code` if one is rejected, or with REQUEST_TIMED_OUT if its outcome is unknown.
         """

@@ -1,7 +1,7 @@
 """Chooses the coordinator of a group or a transactional id.
 
-The choice depends only on which brokers are live, so it needs no agreement. While their views of the cluster log differ, two
-brokers may both act as coordinator. That is safe, because the state machine accepts the commands of only one of them.
+The choice depends only on which brokers are live, so it needs no agreement. While their copies of the cluster metadata differ,
+two brokers may both act as coordinator. That is safe, because the state machine accepts the commands of only one of them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from loggos.streams.topics.records import BrokerRow
 
 
 def coordinator_for(name: str, brokers: Table[int, BrokerRow]) -> int | None:
-    """Return the coordinator's node id, or None if no broker is live.
+    """Return the id of the broker that coordinates the group or transactional id `name`, or None if no broker is live.
 
     Rendezvous hashing (Thaler and Ravishankar 1998) ensures that a broker that joins or leaves moves only its own share of the
     names.

@@ -1,6 +1,6 @@
 """Explains why a group was rebalanced, and why a partition lacks a leader or in-sync replicas.
 
-The explanations are derived from the state machine alone.
+The explanations are derived from the replicated metadata alone, so any node can give them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Prepares the streams state for a recovered cluster (`loggos recover`). Runs offline, after all brokers were fenced."""
+"""Adjusts the Kafka metadata when `loggos recover` rebuilds a cluster from one node. It runs offline, with all brokers fenced."""
 
 from __future__ import annotations
 
@@ -14,10 +14,13 @@ from loggos.streams.transactions.rules import EPOCH_LAST, Transactions
 
 
 def recover_topics(topics: Topics, node: int, directory: int, voters: Collection[int], floor: RecoveryFloor) -> list[str]:
-    """Raise producer ids and epochs, and drop the replicas of removed nodes where `node` has all acknowledged records.
+    """Adjust the topic metadata for a cluster that is rebuilt from one surviving `node` and its data directory `directory`.
 
-    `directory` is the id of that node's data directory. Returns the other partitions, as "topic-number". They keep all their
-    replicas, because a broker deletes its copy of a partition that is not assigned to it.
+    Producer ids and partition epochs jump ahead, so that none is issued twice. A partition whose ISR includes this node's replica
+    loses its replicas on nodes outside `voters`.
+
+    Returns the other partitions, as "topic-number". They keep all their replicas, because a broker deletes its copy of a
+    partition that is not assigned to it, and another node's copy may be the only complete one.
     """
     producers = topics.counters.get("producers") or Counter("producers", 0)
     first_producer = floor.next_producer_id(producers.value)
@@ -38,7 +41,10 @@ def recover_topics(topics: Topics, node: int, directory: int, voters: Collection
 
 
 def _restricted(partition: PartitionRow, voters: Collection[int]) -> PartitionRow:
-    """Return the partition with only its replicas on `voters`. If it loses any, a reassignment in progress is cancelled."""
+    """Return the partition with only the replicas on the nodes in `voters`.
+
+    If it loses any, an ongoing reassignment is cancelled.
+    """
     replicas = tuple([node for node in partition.replicas if node in voters])
     if replicas == partition.replicas:
         return partition
@@ -47,7 +53,7 @@ def _restricted(partition: PartitionRow, voters: Collection[int]) -> PartitionRo
 
 
 def retire_transactional_producers(transactions: Transactions) -> None:
-    """Give every transactional id a fresh producer id at its next start, so that no lost epoch is issued again.
+    """After a disaster recovery, make every transactional id get a new producer id, so that no epoch is issued twice.
 
     An open transaction may have lost records, so its producer is fenced. It is aborted when it times out or its id is used again.
     """

@@ -1,7 +1,7 @@
 """The streams state machine, which combines the tables and commands of topics, groups, transactions and quotas.
 
 They share one state machine so that they change atomically. Deleting a topic hides its offsets and removes it from transactions
-at the same index, and an offset is committed only if both its group and its transaction allow it
+in the same log entry, and an offset is committed only if both its group and its transaction allow it
 (docs/decisions/0014-one-machine-for-streams.md).
 """
 
@@ -23,7 +23,7 @@ LEVEL = 4
 
 
 class StreamsMachine(TableStateMachine):
-    """The replicated metadata of the streams service."""
+    """The replicated state machine that holds the Kafka metadata: brokers, topics, groups, transactions and quotas."""
 
     ID = STREAMS
     LEVEL = LEVEL
@@ -50,4 +50,8 @@ class StreamsMachine(TableStateMachine):
         return dropped
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        """Apply an event of another state machine about a broker's registration or a lock.
+
+        Return whether it changed the state.
+        """
         return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)

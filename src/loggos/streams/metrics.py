@@ -29,7 +29,7 @@ _OPEN_STATES: Final = (TransactionState.ONGOING, TransactionState.COMMITTING, Tr
 
 @dataclass(slots=True)
 class BrokerScan:
-    """The gauges as of one scan."""
+    """The values of the broker's gauges, as computed by one pass over all partitions, committed offsets and transactions."""
 
     leaders: int = 0
     under_replicated: int = 0
@@ -42,7 +42,7 @@ class BrokerScan:
 
 
 class BrokerMetrics:
-    """The source that METRICS are read from."""
+    """Gives the metric definitions in METRICS access to the broker, the Kafka server and the cached gauge values."""
 
     def __init__(self, broker: Broker, server: KafkaServer) -> None:
         self.broker = broker
@@ -54,7 +54,7 @@ class BrokerMetrics:
         self._latest_s = 0.0
 
     def refreshed(self) -> BrokerMetrics:
-        """Scan again if that is due, and return this object."""
+        """Recompute the cached gauge values if they may be stale and were not computed too recently, and return this object."""
         broker = self.broker
         now_s = broker.clock.monotonic()
         version = (broker.context.log.index, broker.disk_writes)
@@ -98,7 +98,7 @@ def _scan(broker: Broker) -> BrokerScan:
 
 
 def _lag(broker: Broker, names: Mapping[bytes, str]) -> Counter[str]:
-    """Return the lag by topic and group, over the partitions that this broker leads."""
+    """Return the consumer lag in offsets by topic and group, over the partitions that this broker leads."""
     lag = Counter[str]()
     for committed in broker.machine.groups.offsets:
         replica = broker.partitions.get((committed.topic, committed.partition))
@@ -109,7 +109,7 @@ def _lag(broker: Broker, names: Mapping[bytes, str]) -> Counter[str]:
 
 
 def bounded_lag(lag: Counter[str], series_max: int = LAG_SERIES_MAX) -> Mapping[str, int]:
-    """Return the `series_max` largest lags, and the sum of the rest under OTHER."""
+    """Limit the number of consumer lag series: keep the `series_max` largest, and sum the rest under the label "(other)"."""
     if len(lag) <= series_max:
         return lag
     largest = dict(lag.most_common(series_max))

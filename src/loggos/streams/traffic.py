@@ -1,4 +1,4 @@
-"""Per-topic counters of produced and fetched records, with a bounded number of label values."""
+"""Per-topic metrics of produced and fetched records. The number of distinct `topic` label values is bounded."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class TopicTraffic:
 
 
 class TrafficByTopic:
-    """The counters by label value. The first `labels_max` topics get their own; later ones share those of OTHER."""
+    """The traffic counters of all topics. The first `labels_max` topics get their own; later ones share the label "(other)"."""
 
     def __init__(self, labels_max: int = TOPIC_LABELS_MAX) -> None:
         self.by_label: dict[str, TopicTraffic] = {}
@@ -29,7 +29,7 @@ class TrafficByTopic:
         self._labels_max = labels_max
 
     def label_of(self, topic: str) -> str:
-        """Return the value of the `topic` label for this topic."""
+        """Return the value of the metrics' `topic` label for this topic: its name, or "(other)" if there are too many topics."""
         label = self._labels.get(topic)
         if label is None:
             own_labels = len(self.by_label) - (OTHER in self.by_label)
@@ -38,11 +38,11 @@ class TrafficByTopic:
         return label
 
     def counters_of(self, topic: str) -> TopicTraffic:
-        """Return the counters that the partitions of this topic add to."""
+        """Return the counters of records and bytes that all partitions of this topic add to."""
         return self.by_label[self.label_of(topic)]
 
     def retain(self, topics: Container[str]) -> None:
-        """Drop the series of all other topics, which frees their labels."""
+        """Drop the metrics of all topics that are not in `topics`, so that other topics can get a label of their own."""
         for topic in [topic for topic in self._labels if topic not in topics]:
             del self._labels[topic]
             self.by_label.pop(topic, None)

@@ -32,7 +32,7 @@ _GROUP: Final = 0  # FindCoordinator's key type for groups
 
 
 class KafkaFailure(ClientError):
-    """A request failed. `code` is the protocol's error code, or None if there was no response."""
+    """A request to a Kafka broker failed. `code` is the protocol's error code, or None if there was no response."""
 
     def __init__(self, reason: str, code: Code | None = None) -> None:
         super().__init__(reason)
@@ -63,7 +63,10 @@ class BrokerConnection:
             self._versions[api.api_key] = range(api.min_version, api.max_version + 1)
 
     def ask(self, name: str, message: Mapping[str, Any]) -> Any:
-        """Send a request and return the decoded response, which has the fields of all versions."""
+        """Send a request of the API `name`, such as "Metadata", and return the decoded response.
+
+        Fields that the negotiated API version lacks are present in the response, with their default values.
+        """
         request = messages()[name, "request"]
         theirs = self._versions.get(request.key, range(0))
         known = range(max(theirs.start, request.versions.start), min(theirs.stop, request.versions.stop))
@@ -124,7 +127,10 @@ class Kafka:
             connection.close()
 
     def retry(self, action: Callable[[], R], transient: Collection[Code]) -> R:
-        """Return the result of `action`, repeating it for up to the time-out while it fails with one of these codes."""
+        """Call `action` and return its result.
+
+        While it fails with a Kafka error code in `transient`, retry it until the client's timeout.
+        """
         deadline = time.monotonic() + self._timeout_s
         while True:
             try:

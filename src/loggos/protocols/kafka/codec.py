@@ -41,7 +41,7 @@ _INT16, _INT32 = _LAYOUTS["int16"], _LAYOUTS["int32"]
 
 
 class Cursor:
-    """A buffer with a read position. `items_left` is how many more array items the message may have."""
+    """A buffer with a read position. `items_left` is how many more array items may be decoded, which bounds memory use."""
 
     __slots__ = ("at", "data", "items_left")
 
@@ -98,7 +98,10 @@ def after_tags(data: Buffer) -> Buffer:
 
 @cache
 def reader(name: str, kind: str, version: int) -> Callable[[Buffer], Any]:
-    """Return the function that decodes a whole message body. It ignores trailing bytes, and raises FrameError on bad input."""
+    """Return the function that decodes the body of a Kafka message, such as ("Metadata", "request", 12).
+
+    That function ignores trailing bytes, and raises FrameError on bad input.
+    """
     message = messages()[name, kind]
     assert version in message.versions, (name, kind, version)
     read = _record_reader(message.fields, version, version >= message.flexible_from)
@@ -116,7 +119,7 @@ def reader(name: str, kind: str, version: int) -> Callable[[Buffer], Any]:
 
 @cache
 def writer(name: str, kind: str, version: int) -> Write:
-    """Return the function that appends a message body to a bytearray."""
+    """Return the function that encodes the body of a Kafka message, such as ("Metadata", "response", 12), onto a bytearray."""
     message = messages()[name, kind]
     assert version in message.versions, (name, kind, version)
     return _record_writer(message.fields, version, version >= message.flexible_from)
@@ -201,7 +204,7 @@ def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:
 
 
 def _length_reader(layout: struct.Struct, is_flexible: bool) -> Callable[[Cursor], int]:
-    """Return the function that reads a length, which is -1 for null."""
+    """Return the function that reads the length prefix of a string, byte string or array. The length -1 means null."""
     if is_flexible:
         return lambda source: source.varint() - 1
     size = layout.size

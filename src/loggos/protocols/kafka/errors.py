@@ -146,7 +146,7 @@ class Code(IntEnum):
 
 
 class KafkaError(Exception):
-    """A request failed. `code` is the protocol's error code, and `reason` is the message for people."""
+    """A Kafka request failed. `code` is the protocol's error code, and `reason` is the human-readable message."""
 
     def __init__(self, code: Code, reason: str) -> None:
         super().__init__(reason)

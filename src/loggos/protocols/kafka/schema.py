@@ -23,7 +23,7 @@ _DIRECTORY: Final = Path(__file__).with_name("messages")
 
 
 class Field(NamedTuple):
-    """The schema of one field.
+    """The schema of one field of a Kafka message.
 
     `kind` is the name of a primitive type, or "{}" for a record with `fields`. `null_from` is the first version in which the
     field is nullable, or None. `tag` is None unless it is a tagged field.
@@ -40,7 +40,7 @@ class Field(NamedTuple):
 
 
 class Message(NamedTuple):
-    """The schema of one message. `key` is the API key, or -1 for data that is embedded in other messages."""
+    """The schema of one Kafka message. `key` is the API key, or -1 for data that is embedded in other messages."""
 
     name: str
     key: int
@@ -76,7 +76,10 @@ def _message(lines: list[str]) -> Message:
 
 
 def _fields(lines: list[tuple[int, list[str]]], indent: int, whole: range) -> Iterator[Field]:
-    """Yield the fields at this indentation, and remove their lines from `lines`."""
+    """Parse the schema lines at this indentation into fields, and remove those lines from `lines`.
+
+    `whole` is the version range of the enclosing message or record, which is the default for its fields.
+    """
     while lines and lines[0][0] == indent:
         name, kind, *options = lines.pop(0)[1]
         versions = whole

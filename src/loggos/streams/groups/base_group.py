@@ -1,11 +1,11 @@
-"""The base class of classic and consumer-protocol groups.
+"""The base class of groups that use the classic protocol or the consumer protocol (KIP-848).
 
-A group processes one event at a time, and has at most one command in flight. Events that arrive meanwhile wait for
-`on_proposal_done`.
+A group processes one event (a request or a timeout) at a time, and has at most one command in flight to the metadata log. Events
+that arrive meanwhile wait for `on_proposal_done`.
 
 - A group does no I/O. It is given the monotonic time in milliseconds, and responds through each event's callback.
-- The state machine is authoritative (rules.py). If it shows a change that this coordinator did not make, the group is reloaded
-  from it.
+- The replicated state machine is authoritative (rules.py). If it shows a change that this coordinator did not make, the group is
+  reloaded from it.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ NEVER_MS: Final = 1 << 62
 
 
 class BaseGroup(ABC):
-    """The event queue of one group.
+    """The coordinator's in-memory state of one consumer group, which handles the group's requests and timeouts one at a time.
 
-    `propose(command)` sends a command to the cluster log, and the caller must follow it with `on_proposal_done`. `due_ms` is the
-    latest time at which `tick` must be called.
+    The group calls `propose(command)` to send a command to the metadata log, and its owner must then call `on_proposal_done`.
+    `due_ms` is the latest monotonic time at which `tick` must be called.
     """
 
     def __init__(self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int) -> None:
@@ -42,12 +42,15 @@ class BaseGroup(ABC):
         self._stored = self._read_row()
 
     def tick(self, now_ms: int) -> None:
-        """Process the deadlines that have passed."""
+        """Act on the session and rebalance timeouts that have expired by `now_ms`."""
         if self._on_applied is None:
             self._enqueue(now_ms, self._expire_deadlines, lambda error: None)
 
     def on_proposal_done(self, now_ms: int, is_done: bool) -> None:
-        """Continue after a proposal. If it did not succeed, the group is reloaded."""
+        """Continue once the group's command has an outcome.
+
+        Unless it succeeded (`is_done`), reload the group from the metadata.
+        """
         then, self._on_applied = self._on_applied, None
         if self.is_unloaded or then is None:
             return
@@ -60,7 +63,7 @@ class BaseGroup(ABC):
         self._drain()
 
     def on_row_changed(self, now_ms: int) -> None:
-        """Reload the group if its row was changed by another coordinator."""
+        """Reload the group from the metadata if another coordinator has changed its generation, leader or assignment."""
         row = self._read_row()
         known = self._stored
         is_known = (row.generation, row.is_assigned, row.leader) == (known.generation, known.is_assigned, known.leader)

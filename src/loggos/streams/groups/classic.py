@@ -79,14 +79,16 @@ class ClassicGroup(BaseGroup):
 
     @property
     def state(self) -> str:
+        """The group's state, by the name that Apache Kafka reports."""
         return self.phase.value
 
     @property
     def has_members(self) -> bool:
+        """Whether the group has members, has issued member ids that are still unused, or is rebalancing."""
         return bool(self.members or self._pending_ids) or self.phase is not ClassicGroupState.EMPTY
 
     def rows(self) -> list[Member]:
-        """Return the members as rows of the state machine."""
+        """Return the members in the form in which the replicated state machine stores them."""
         members = list(self.members.values())
         if self.phase is ClassicGroupState.STABLE:
             return [replace(member.row(self.name, self._stored.protocol), assignment=member.assignment) for member in members]
@@ -114,7 +116,7 @@ class ClassicGroup(BaseGroup):
     # --- deadlines --------------------------------------------------------------------------------------------------------------
 
     def _enter_phase(self, phase: ClassicGroupState) -> None:
-        """Enter a phase. Each phase of a rebalance is limited by the members' longest rebalance timeout."""
+        """Move the group to another state. Both rebalancing states time out after the members' longest rebalance timeout."""
         self.phase = phase
         self._initial_delay_ends_ms = 0
         is_bounded = phase in (ClassicGroupState.PREPARING_REBALANCE, ClassicGroupState.COMPLETING_REBALANCE)
@@ -261,7 +263,7 @@ class ClassicGroup(BaseGroup):
         self._try_complete_join()
 
     def _try_complete_join(self) -> None:
-        """Start the next generation if all members have joined or the wait is over."""
+        """Start the next generation if all members have joined or the rebalance timeout has passed."""
         if self.phase is not ClassicGroupState.PREPARING_REBALANCE or self._on_applied is not None:
             return
         away = [member for member in self.members.values() if member.on_join is None]
@@ -331,7 +333,7 @@ class ClassicGroup(BaseGroup):
     # --- heartbeats and leaving -------------------------------------------------------------------------------------------------
 
     def _member_error(self, identity: MemberIdentity) -> Code:
-        """Return NONE for a member of the current generation, or else the error code."""
+        """Return Code.NONE if `identity` is a member of the current generation, or else the Kafka error code."""
         member = self.members.get(identity.member)
         if identity.instance is not None and (member is None or member.instance != identity.instance):
             return Code.FENCED_INSTANCE_ID if self._static_member(identity.instance) is not None else Code.UNKNOWN_MEMBER_ID

@@ -13,7 +13,7 @@ class JoinRequest(NamedTuple):
     - `member` is empty for a member without an id, which then gets `new_id`. If `needs_id` is set, it must join again with that
       id.
     - `protocols` lists the member's assignors in order of preference, each with its metadata for the group leader.
-    - `supports_skip_assignment` means that the client understands `skip_assignment`.
+    - `supports_skip_assignment` means that the client understands the response's `skip_assignment` (KIP-814).
     """
 
     member: str

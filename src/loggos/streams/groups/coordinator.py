@@ -1,7 +1,7 @@
-"""The group coordinator: runs the timers of this broker's groups and proposes their commands.
+"""The group coordinator: passes requests to this broker's groups, runs their timers, and proposes their metadata changes.
 
-When brokers join or leave, each broker waits for a read barrier and then loads the groups that are assigned to it. A broker that
-may have been fenced coordinates no group, because it would not learn of rebalances.
+When brokers join or leave, each broker first catches up with the metadata log, and then loads the groups that are assigned to it.
+A broker that may have been fenced coordinates no group, because it would not learn of rebalances.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ G = TypeVar("G", bound=BaseGroup)
 
 
 class GroupCoordinator(BaseLogListener):
-    """Coordinates the groups that are assigned to this broker. It is a `LogListener` of the streams state machine."""
+    """Coordinates the consumer groups that are assigned to this broker, and follows their changes in the metadata log."""
 
     def __init__(self, context: BrokerContext) -> None:
         self._context = context
@@ -67,17 +67,19 @@ class GroupCoordinator(BaseLogListener):
     # --- ownership of groups ----------------------------------------------------------------------------------------------------
 
     def is_ours(self, name: str) -> bool:
-        """Return whether this broker coordinates the group and its registration is confirmed."""
+        """Return whether this broker coordinates the group `name`, and is sure that it has not been fenced."""
         return self._context.registration.is_confirmed() and self._is_assigned_here(name)
 
     def _is_assigned_here(self, name: str) -> bool:
-        """Return whether the local state assigns the group to this broker."""
+        """Return whether this broker is the group's coordinator according to its own, possibly stale, list of live brokers."""
         return coordinator_for(name, self._brokers) == self._context.config.id
 
     def has_waiters(self) -> bool:
+        """Return True: a coordinator always wants to learn of committed metadata without delay."""
         return True
 
     def batch_done(self, index: Index) -> None:
+        """React to the changes of brokers, topics and groups in the batch of the metadata log that was just applied."""
         if self._changed_brokers:
             self._on_brokers_changed()
             return
@@ -92,10 +94,11 @@ class GroupCoordinator(BaseLogListener):
                 self._arm_timer(group)
 
     def restored(self) -> None:
+        """Work out again which groups this broker coordinates, after a snapshot has replaced the metadata."""
         self._on_brokers_changed()
 
     def _on_brokers_changed(self) -> None:
-        """Unload the groups that have moved away, and load the others after a read barrier."""
+        """Unload the groups that have moved to another coordinator, and load this broker's once its metadata is current."""
         for watch in (self._changed_brokers, self._changed_groups, self._changed_topics):
             watch.clear()
         self._view += 1
@@ -106,7 +109,10 @@ class GroupCoordinator(BaseLogListener):
         self._request_barrier(self._view)
 
     def _answer_waiting(self, error: Code | None) -> None:
-        """Complete the waiting `ready` calls. Later calls wait until the groups are loaded again."""
+        """Wake the requests that wait in `ready` for the groups to be loaded.
+
+        They fail with `error`, or keep waiting if it is None.
+        """
         before, self._ready = self._ready, self._loop.create_future()
         if not before.done():
             before.set_result(error)
@@ -153,7 +159,10 @@ class GroupCoordinator(BaseLogListener):
             del self._to_match[group]
 
     async def _match_pattern(self, pattern: str) -> None:
-        """Match a pattern against new topics, letting other tasks run. Raises KafkaError if it cannot be compiled."""
+        """Match a subscription pattern against new topics, letting other tasks run.
+
+        Raises KafkaError if it cannot be compiled.
+        """
         for _ in self._patterns.match_new_topics(pattern):
             await asyncio.sleep(0)
 
@@ -162,7 +171,10 @@ class GroupCoordinator(BaseLogListener):
     async def call_classic(
         self, name: str, event: Callable[[ClassicGroup, int, Callable[[T], None]], None], on_rejected: Callable[[Code], T]
     ) -> T:
-        """Pass an event to a classic group and return its result, or `on_rejected(code)` if that is not possible."""
+        """Run a request on the classic group `name`: call `event(group, now_ms, answer)`, and return what it passes to `answer`.
+
+        Returns `on_rejected(error_code)` if this broker cannot coordinate the group, or the group uses the consumer protocol.
+        """
         error = await self.coordinator_error(name)
         group = self._classic_group(name) if error == Code.NONE else None
         if group is None:
@@ -201,13 +213,13 @@ class GroupCoordinator(BaseLogListener):
         return await self._commits.commit(commit)
 
     async def wait_for_commits(self, name: str) -> None:
-        """Wait for the group's offset commits that have arrived so far."""
+        """Wait until the offset commits that have arrived so far for the group `name` have completed."""
         if name in self._last_request:
             await self._last_request[name].wait()
         await self._commits.wait_for_group(name)
 
     async def coordinator_error(self, name: str) -> Code:
-        """Return NONE if this broker can coordinate the group, or else the error code.
+        """Return Code.NONE if this broker can coordinate the group, or else the Kafka error code.
 
         Calls for one group return in the order in which they were made. Otherwise a commit that had to wait could overwrite a
         later one.
@@ -233,7 +245,7 @@ class GroupCoordinator(BaseLogListener):
             return error
         barrier: asyncio.Future[Index | None] = self._loop.create_future()
         self._context.log.read_barrier(lambda index: None if barrier.done() else barrier.set_result(index))
-        await barrier  # the broker that sent the client here may be further ahead in the cluster log
+        await barrier  # the broker that sent the client here may be further ahead in the metadata log
         until_ms = self.now_ms() + GROUP_COORDINATOR_WAIT_MS
         # Poll, because nothing notifies the coordinator when this broker's lease is confirmed.
         while self._is_assigned_here(name) and not self.is_ours(name) and self.now_ms() < until_ms:  # noqa: ASYNC110
@@ -242,7 +254,10 @@ class GroupCoordinator(BaseLogListener):
         return Code.NOT_COORDINATOR if error == Code.NONE and not self.is_ours(name) else error
 
     async def ready(self) -> Code:
-        """Wait until this broker has loaded its groups. Return NONE, or the error code if it cannot."""
+        """Wait until this broker has loaded the groups that it coordinates.
+
+        Return Code.NONE, or the Kafka error code if it cannot.
+        """
         error: Code | None = None
         while error is None:
             error = await asyncio.shield(self._ready)
@@ -299,8 +314,9 @@ class GroupCoordinator(BaseLogListener):
     # --- expiry -----------------------------------------------------------------------------------------------------------------
 
     def _clean_up(self) -> None:
-        """Unload idle groups and expire offsets. Offsets are kept while their group has members, and for the retention time after
-        that.
+        """Unload idle groups from memory, and propose to delete expired offsets.
+
+        Offsets are kept while their group has members, and for the retention time after that.
         """
         self._loop.call_later(GROUP_REVIEW_MS / 1000, self._clean_up)
         for idle in [group for group in self.groups.values() if group.is_idle]:  # their timers may never fire

@@ -26,7 +26,7 @@ class ClassicMember:
         self.update(join)
 
     def update(self, join: JoinRequest) -> None:
-        """Take over the settings of a JoinGroup request."""
+        """Copy the client details, assignors and timeouts from the member's JoinGroup request."""
         self.instance = join.instance
         self.client = join.client
         self.host = join.host
@@ -37,7 +37,7 @@ class ClassicMember:
 
     @classmethod
     def from_row(cls, row: Member, protocol_type: str, protocol: str) -> ClassicMember:
-        """Create a member from its row in the state machine."""
+        """Create a member from the record that the replicated state machine stores for it."""
         protocols = ((protocol, row.metadata),)
         join = JoinRequest(
             row.id, "", protocol_type, protocols, row.session_ms, row.rebalance_ms, row.instance, row.client, row.host
@@ -47,7 +47,7 @@ class ClassicMember:
         return member
 
     def row(self, group: str, protocol: str) -> Member:
-        """Return the member as a row of the state machine."""
+        """Return the record that the replicated state machine stores for this member."""
         metadata = self.metadata(protocol)
         return Member(group, self.id, self.instance, self.client, self.host, self.session_ms, self.rebalance_ms, metadata)
 
@@ -68,7 +68,7 @@ class ClassicMember:
 
     @property
     def size_bytes(self) -> int:
-        """The approximate size of this member in a command."""
+        """The approximate number of bytes that this member adds to the command that stores a generation in the metadata log."""
         return max(len(metadata) for _, metadata in self.protocols) + 4 * (len(self.id) + len(self.client)) + 200
 
     @property
@@ -98,9 +98,7 @@ class ClassicMember:
 
 
 def _subscribed_topics(subscription: bytes) -> set[bytes] | None:
-    """Return the topics of a ConsumerProtocolSubscription, or None if it is malformed. They follow the version field in every
-    version.
-    """
+    """Return the topic names in an encoded ConsumerProtocolSubscription of any version, or None if it is malformed."""
     found = set()
     at = 6
     try:

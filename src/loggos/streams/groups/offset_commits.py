@@ -1,4 +1,4 @@
-"""Batches offset commits into commands for the cluster log.
+"""Batches offset commits into commands for the cluster's metadata log.
 
 Commits that arrive while a command is in flight go into the next one. A busy broker therefore proposes fewer and larger commands,
 and an idle one adds no delay.
@@ -27,7 +27,7 @@ Waiting = tuple[OffsetCommit, "asyncio.Future[Code]"]
 
 
 class OffsetCommitBatcher:
-    """Proposes the offset commits of one broker, with one command in flight at a time."""
+    """Writes one broker's offset commits to the metadata log in batches, with one command in flight at a time."""
 
     def __init__(self, context: BrokerContext, tables: Groups) -> None:
         self._context = context
@@ -66,7 +66,7 @@ class OffsetCommitBatcher:
         return code
 
     def _send(self) -> None:
-        """Propose as many waiting commits as fit into one command."""
+        """Propose as many waiting offset commits as fit into one command of the metadata log."""
         taken: list[Waiting] = []
         bytes_left = OFFSET_COMMIT_BYTES_MAX
         while self._waiting and (not taken or _size(self._waiting[0][0]) <= bytes_left):
@@ -92,7 +92,7 @@ class OffsetCommitBatcher:
 
 
 def _size(commit: OffsetCommit) -> int:
-    """Return the approximate encoded size in bytes."""
+    """Return the approximate size in bytes of an encoded offset commit."""
     return 200 + _names_size(commit) + sum([100 + len(position.metadata) for position in commit.positions])
 
 
@@ -101,7 +101,7 @@ def _names_size(commit: OffsetCommit) -> int:
 
 
 def _split(commit: OffsetCommit) -> Iterator[OffsetCommit]:
-    """Split a commit into parts that each fit into one command."""
+    """Split an offset commit by partitions into smaller commits that each fit into one command of the metadata log."""
     size = 0
     first = 0
     for at, position in enumerate(commit.positions):

@@ -1,4 +1,4 @@
-"""The state machine's rows for consumer groups, their members and their offsets."""
+"""The records that the replicated state machine stores for consumer groups, their members and their offsets."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class GroupType(IntEnum):
 
 
 class Rebalance(Record, frozen=True):
-    """When and why a generation began."""
+    """When and why a generation of a consumer group began."""
 
     generation: int
     wall_ms: int
@@ -28,11 +28,11 @@ class Rebalance(Record, frozen=True):
 
 
 class Group(Record, frozen=True):
-    """A group, or just a name under which offsets are stored.
+    """The stored state of a consumer group. A group that only has committed offsets, and no members, has such a record too.
 
     - `protocol_type` is "consumer" for most groups, and `protocol` is the assignor.
     - `leader` is the member that assigns partitions. `is_assigned` means that it has done so in this generation.
-    - `empty_ms` is the cluster time at which the last member left.
+    - `empty_ms` is the time, on the metadata log's clock, at which the last member left.
     - `rebalances` are the most recent ones, oldest first.
     """
 
@@ -70,14 +70,14 @@ class Member(Record, frozen=True):
 
     @property
     def key(self) -> MemberKey:
-        """The row's key: group and member id."""
+        """The primary key: group and member id."""
         return self.group, self.id
 
 
 class Offset(Record, frozen=True):
     """A committed offset: the next record that a group will read from a partition.
 
-    `leader_epoch` is that of the last record read, or -1 if unknown. `committed_ms` is in cluster time.
+    `leader_epoch` is that of the last record read, or -1 if unknown. `committed_ms` is on the metadata log's clock.
     """
 
     group: str
@@ -90,5 +90,5 @@ class Offset(Record, frozen=True):
 
     @property
     def key(self) -> OffsetKey:
-        """The row's key: group, topic id and partition."""
+        """The primary key: group, topic id and partition."""
         return self.group, self.topic, self.partition

@@ -3,7 +3,7 @@
 - A command that starts a generation names the previous one, and is rejected if that is not current. Two brokers that both act as
   a group's coordinator therefore do no harm: one succeeds, and the other must reload the group.
 - Only a member of the current generation may commit offsets. While a group has no members, any client may.
-- Heartbeats and sessions are not in the cluster log. The coordinator tracks them (classic.py) and proposes only the resulting
+- Heartbeats and sessions are not in the metadata log. The coordinator tracks them (classic.py) and proposes only the resulting
   membership.
 - Large deletions are split into several commands (GROUP_OFFSETS_PER_COMMAND_MAX).
 """
@@ -27,7 +27,10 @@ from loggos.streams.topics.rules import Topics
 
 
 class StartGeneration(Command, frozen=True, tag=20):
-    """Start the generation after `previous`, with exactly these members. Without members the group becomes empty."""
+    """Start a classic group's next generation, with exactly these members. Without members the group becomes empty.
+
+    The command is rejected unless the current generation is `previous`.
+    """
 
     group: str
     previous: int
@@ -39,7 +42,7 @@ class StartGeneration(Command, frozen=True, tag=20):
 
 
 class AssignPartitions(Command, frozen=True, tag=21):
-    """Store the assignment that the leader of this generation has computed."""
+    """Store the partition assignment that the group leader of this generation has computed."""
 
     group: str
     generation: int
@@ -81,18 +84,18 @@ class OffsetCommit(Record, frozen=True):
 
 
 class CommitOffsets(Command, frozen=True, tag=23):
-    """Apply the commits of many clients, skip the invalid ones, and return how many were applied.
+    """Apply the offset commits of many clients, skip the invalid ones, and return how many were applied.
 
-    `Groups.commit_error` identifies the invalid ones. Its result is the same immediately after this command.
+    The proposer finds out which ones were skipped by calling `Groups.commit_error` immediately after this command is applied.
     """
 
     commits: tuple[OffsetCommit, ...]
 
 
 class DeleteOffsets(Command, frozen=True, tag=24):
-    """Delete the offsets (topic, partition, committed_ms) that have not been committed again since.
+    """Delete committed offsets of a group, given as (topic id, partition, commit time). An offset that was committed again stays.
 
-    The group must still be in this generation. With `and_group`, the group is deleted too if it then has neither offsets nor
+    The group must still be in `generation`. With `and_group`, the group is deleted too if it then has neither offsets nor
     members.
     """
 
@@ -103,13 +106,13 @@ class DeleteOffsets(Command, frozen=True, tag=24):
 
 
 class DropGroup(Command, frozen=True, tag=25):
-    """Delete a group, with the few offsets that it has left."""
+    """Delete an empty group and its offsets. If it has too many offsets for one command, they must be deleted first."""
 
     group: str
 
 
 class Groups:
-    """The tables and command handlers of consumer groups."""
+    """The replicated tables and command handlers of consumer groups."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
@@ -135,7 +138,7 @@ class Groups:
     # --- queries ----------------------------------------------------------------------------------------------------------------
 
     def has_members(self, group: str) -> bool:
-        """Return whether the group has members of either protocol."""
+        """Return whether the group has members, of the classic protocol or the consumer protocol."""
         return bool(self.members_of.count(group) or self.consumers.members_of.count(group))
 
     def members_in(self, group: str) -> list[Member]:
@@ -148,7 +151,7 @@ class Groups:
         return [offset for offset in found if offset.topic in self._topics.topics]
 
     def member_error(self, group: str, member: str, instance: str | None) -> Code:
-        """Return NONE for a classic member that no other process has replaced, or else the error code."""
+        """Return Code.NONE if `member` is in the classic group and no other member has its instance id, else the error code."""
         if instance is not None:
             named = [each for each in self.members_in(group) if each.instance == instance]
             if named and named[0].id != member:
@@ -156,7 +159,7 @@ class Groups:
         return Code.NONE if (group, member) in self.members else Code.UNKNOWN_MEMBER_ID
 
     def commit_error(self, commit: OffsetCommit, is_transactional: bool = False) -> Code:
-        """Return NONE if the offsets may be committed, or else the error code."""
+        """Return Code.NONE if the committing client's member id and generation allow the commit, or else the Kafka error code."""
         if commit.node and commit.node != coordinator_for(commit.group, self._topics.brokers):
             return Code.NOT_COORDINATOR
         group = self.groups.get(commit.group)
@@ -180,8 +183,8 @@ class Groups:
     def expired_offsets(self, group: Group, before_ms: int) -> DeleteOffsets | None:
         """Return the command that deletes a group's expired offsets, or None if there is nothing to delete.
 
-        Offsets of deleted topics always expire. The others expire if the group has been empty, and they have not been committed,
-        since `before_ms`. Such a group is deleted with its last offset.
+        Offsets of deleted topics always expire. The others expire if both their last commit and the departure of the group's last
+        member were no later than `before_ms`. Such a group is deleted with its last offset.
         """
         is_unused = group.empty_ms <= before_ms and not self.has_members(group.name)
         rows = [self.offsets[key] for key in self.offsets_of.of(group.name)]
@@ -192,7 +195,7 @@ class Groups:
     # --- offsets -------------------------------------------------------------------------------------------------------------
 
     def put_offsets(self, group: str, positions: tuple[PartitionOffset, ...], stamps: Stamps) -> None:
-        """Store the offsets of a validated commit. Offsets of deleted topics are skipped."""
+        """Store the offsets of a validated commit, with the commit time from `stamps`. Offsets of deleted topics are skipped."""
         if group not in self.groups:
             self.groups.put(Group(group, empty_ms=stamps.cluster_ms))
         for each in positions:

@@ -3,7 +3,7 @@
 - The `advertised` address in the node's configuration.
 - If all brokers share one host and this broker listens on a wildcard address: the local address of the client's connection, with
   each broker's own port. A cluster in a container is then reached the same way as the client came in.
-- The address in each broker's registration.
+- The address with which each broker registered with the cluster.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ class BrokerEndpoint(NamedTuple):
 
 
 def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: bool = False) -> list[BrokerEndpoint]:
-    """Return the live brokers' endpoints as this connection should see them. `fenced` includes the fenced brokers."""
+    """Return the addresses of the live brokers to advertise to the client on `connection`.
+
+    With `fenced`, include fenced brokers.
+    """
     registrations = [each for each in broker.context.members.registrations if _address_of(each, PROTOCOL) is not None]
     local_host = connection.local_address[0].removeprefix(_MAPPED) if _is_wildcard(broker.context.config.host) else ""
     hosts = {split_address(_address_of(each, PROTOCOL) or "")[0] for each in registrations}

@@ -33,7 +33,10 @@ class Request(NamedTuple):
 
 
 class DeferredResponse:
-    """A response that is completed later by a callback. This is cheaper than a coroutine that waits for it."""
+    """The response to a Kafka request that is provided later, by a callback.
+
+    This is cheaper than a coroutine that waits for it.
+    """
 
     __slots__ = ("_response", "_callback")
 

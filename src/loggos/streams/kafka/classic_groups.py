@@ -119,7 +119,10 @@ async def _leave(broker: Broker, group: str, identity: MemberIdentity, reason: s
 
 
 def _member_error(error: Code) -> Code:
-    """A group of the consumer protocol does not know a classic member. Only JoinGroup reports the conflict of protocols."""
+    """Turn INCONSISTENT_GROUP_PROTOCOL into UNKNOWN_MEMBER_ID, and return other codes unchanged.
+
+    When a classic client addresses a KIP-848 group, only JoinGroup reports the conflict of protocols.
+    """
     return Code.UNKNOWN_MEMBER_ID if error == Code.INCONSISTENT_GROUP_PROTOCOL else error
 
 

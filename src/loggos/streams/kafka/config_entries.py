@@ -24,7 +24,7 @@ class ConfigSource(IntEnum):
 
 
 class ConfigSynonym(NamedTuple):
-    """The value of a setting at one source, under the name that it has there."""
+    """A synonym in a DescribeConfigs response: a setting's name and value at one level, such as the topic, broker or default."""
 
     name: str
     value: str
@@ -41,7 +41,7 @@ def _type(definition: SettingDefinition) -> int:
 
 
 def _entry(definition: SettingDefinition, values: Sequence[ConfigSynonym]) -> dict[str, Any]:
-    """Return the entry for one setting. `values` are in order of precedence."""
+    """Return the DescribeConfigs entry for one setting. `values` are its values from all sources, in order of precedence."""
     return {
         "name": definition.name,
         "value": values[0].value,
@@ -53,7 +53,7 @@ def _entry(definition: SettingDefinition, values: Sequence[ConfigSynonym]) -> di
 
 
 def topic_configs(broker: Broker, values: tuple[Setting, ...], wanted: Iterable[str] | None = None) -> list[dict[str, Any]]:
-    """Return the entries of a topic whose overrides are `values`: all entries, or only the `wanted` ones."""
+    """Return the DescribeConfigs entries of a topic whose overrides are `values`: for all settings, or only the `wanted` ones."""
     own = {setting.name: setting.value for setting in values}
     names = TOPIC_SETTINGS if wanted is None else [name for name in TOPIC_SETTINGS if name in set(wanted)]
     found = []
@@ -115,7 +115,7 @@ def static_configs(broker: Broker) -> list[StaticConfig]:
 
 
 def broker_configs(broker: Broker, wanted: Iterable[str] | None = None) -> list[dict[str, Any]]:
-    """Return this broker's entries: the static settings, followed by the dynamic ones."""
+    """Return this broker's DescribeConfigs entries: the static settings, followed by the dynamic ones."""
     fixed = [
         {
             "name": config.name,
@@ -136,7 +136,7 @@ def broker_configs(broker: Broker, wanted: Iterable[str] | None = None) -> list[
 
 
 def cluster_default_configs(broker: Broker, wanted: Iterable[str] | None = None) -> list[dict[str, Any]]:
-    """Return the entries of the dynamic settings that were set for all brokers."""
+    """Return the DescribeConfigs entries of the dynamic settings that were set for all brokers."""
     row = broker.topics.broker_settings.get(ALL_BROKERS)
     values = [each for each in (row.settings if row is not None else ()) if wanted is None or each.name in set(wanted)]
     return [_entry(BROKER_SETTINGS[each.name], [ConfigSynonym(each.name, each.value, ConfigSource.BROKERS)]) for each in values]

@@ -1,6 +1,6 @@
 """Handles the requests that read and change the settings of topics and brokers.
 
-Topic settings and dynamic broker settings are stored in the state machine. Static broker settings come from the node's
+Topic settings and dynamic broker settings are stored in the replicated metadata. Static broker settings come from the node's
 configuration file, and are read-only here.
 """
 
@@ -81,7 +81,10 @@ def _topic(broker: Broker, name: str) -> Topic:
 
 
 def _node(broker: Broker, name: str) -> int:
-    """Return this broker's id, or ALL_BROKERS for an empty name. Raises KafkaError for any other broker."""
+    """Return the broker id that a config resource's `name` refers to, or ALL_BROKERS if it is empty.
+
+    Raises KafkaError for another broker.
+    """
     if name not in ("", str(broker.node)):
         raise KafkaError(Code.INVALID_REQUEST, f"this is broker {broker.node}: send the request to broker {name}")
     return int(name or ALL_BROKERS)
@@ -195,7 +198,10 @@ def _reject_null(configs: Iterable[Any], *, is_incremental: bool) -> None:
 
 
 async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeBrokerSettings], *, validate_only: bool) -> None:
-    """Build the command and propose it. If another client has changed the settings meanwhile, build it again."""
+    """Change a topic's or broker's settings, with the metadata command that `propose()` builds from the current settings.
+
+    If another client has changed them meanwhile, the command is built again and retried.
+    """
     for left in reversed(range(SETTINGS_TRIES)):
         try:
             command = propose()

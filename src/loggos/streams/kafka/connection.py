@@ -7,7 +7,7 @@
 - Backpressure: no request is taken from a client that has too many pending requests, does not read its responses, or holds too
   much memory (memory_budget.py). Reading from its socket then stops.
 - Requests take effect in the order in which they were sent: each waits until the earlier ones are complete. Only consecutive
-  requests of one `pipelined` API overlap, because their handler keeps the order itself.
+  requests of one `pipelined` API, such as Produce, overlap, because their handler keeps the order itself.
 - Malformed input closes the connection and has no other effect.
 
 This module does not interpret requests; see apis.py.
@@ -62,8 +62,9 @@ class RawRequest:
         self.began_s = 0.0  # when the server began to handle it, by the monotonic clock
 
     def respond(self, chunks: Sequence[Buffer]) -> None:
-        """Provide the bytes that follow the correlation id, or no chunks if the client expects no response. Call this exactly
-        once.
+        """Provide the encoded response, from after the correlation id, or no chunks if the client expects none.
+
+        Call this exactly once.
         """
         assert self.chunks is None
         size = sum(map(len, chunks))
@@ -109,12 +110,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.local_address = ("", 0)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Record the transport and its addresses, and limit its write buffer."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(KAFKA_OUTPUT_BYTES_MAX)
         self.host = (transport.get_extra_info("peername") or ("",))[0]
         self.local_address = (transport.get_extra_info("sockname") or ("", 0))[:2]
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Drop the pending requests, release their memory, and notify the server."""
         self._waiting.clear()
         self._buffered = None
         self._budget.forget(self)
@@ -131,9 +134,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
     # --- input ------------------------------------------------------------------------------------------------------------------
 
     def get_buffer(self, sizehint: int) -> memoryview:
+        """Return the buffer to read into: that of an incomplete request, or else the one that all connections share."""
         return self._budget.read_buffer[: self._budget.read_max] if self._buffered is None else self._buffered[self._end :]
 
     def buffer_updated(self, nbytes: int) -> None:
+        """Process `nbytes` of input that were read into the buffer from `get_buffer`."""
         self._taken = 0
         if self._buffered is None:
             self._process(self._budget.read_buffer[:nbytes])
@@ -151,7 +156,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._process(buffered[: self._end], is_own=True)
 
     def _process(self, data: memoryview, *, is_own: bool = False) -> None:
-        """Dispatch the requests in `data` and buffer the rest. `is_own` means that the memory is not shared and needs no copy."""
+        """Dispatch the complete requests in `data`, and buffer the rest.
+
+        `is_own` means that `data` is not in the read buffer that all connections share, so a request can keep it without a copy.
+        """
         try:
             at = self._take_requests(data, is_own=is_own)
         except FrameError:
@@ -162,7 +170,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._pause_or_read()
 
     def _take_requests(self, data: memoryview, *, is_own: bool) -> int:
-        """Dispatch as many requests as allowed, and return the position of the first one that is left."""
+        """Dispatch the complete requests in `data`, stopping early under backpressure. Return the number of bytes consumed."""
         at = 0
         while len(data) - at >= _SIZE.size and not self._is_blocked():
             size = _SIZE.unpack_from(data, at)[0]
@@ -192,7 +200,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return key == self._last_key and key in self._pipelined
 
     def _buffer_rest(self, rest: memoryview) -> None:
-        """Buffer the unprocessed input with space for more of its first request, in proportion to what has arrived."""
+        """Copy unprocessed input into a buffer with extra space for the rest of the request.
+
+        The extra space is proportional to the bytes received, so a client cannot claim memory just by announcing a large request.
+        """
         size = _SIZE.size + (_SIZE.unpack_from(rest)[0] if len(rest) >= _SIZE.size else 0)
         more = min(
             size - len(rest), max(3 * len(rest), KAFKA_INITIAL_BUFFER_BYTES), max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES)
@@ -204,12 +215,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._count(len(buffer))
 
     def _next_turn(self) -> None:
-        """Continue after the other connections have had their turn."""
+        """Resume taking requests after this connection has used up its share of the previous event loop iteration."""
         self._taken = 0
         self.resume()
 
     def throttle(self, wait_ms: int) -> None:
-        """Take no requests for this long. Responses are still sent."""
+        """Take no further requests from this connection for `wait_ms` milliseconds. Responses are still sent."""
         loop = asyncio.get_running_loop()
         until = loop.time() + wait_ms / 1000
         if until > self._throttled_until:
@@ -224,7 +235,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     # --- output -----------------------------------------------------------------------------------------------------------------
 
     def on_response(self, size: int) -> None:
-        """Account for a response of `size` bytes, and schedule sending it."""
+        """Count a finished response of `size` bytes against the connection's memory, and schedule sending it."""
         if self._transport.is_closing():
             return
         self._count(size)
@@ -251,9 +262,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.resume()
 
     def pause_writing(self) -> None:
+        """Count the output that the client has not read against its memory, which also stops taking its requests."""
         self._count_unread(self._transport.get_write_buffer_size())
 
     def resume_writing(self) -> None:
+        """Continue with the client's requests, because it has read its responses."""
         self._count_unread(0)
         self.resume()
 
@@ -278,7 +291,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._count(-size)
 
     def _is_blocked(self) -> bool:
-        """Return whether the next request must wait."""
+        """Return whether the next request must wait, because of backpressure, a quota, fairness or the order of requests."""
         return (
             self._unread > 0
             or self._is_draining

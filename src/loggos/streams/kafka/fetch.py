@@ -30,7 +30,10 @@ FULL_FETCH_EPOCHS = (-1, 0)  # with these session epochs a request names all its
 
 @dataclass(slots=True)
 class FetchSize:
-    """The byte counts of one Fetch response (KIP-74; Kafka's ReplicaManager.readFromLog and DelayedFetch)."""
+    """Tracks the size of one Fetch response against its `max_bytes` and `min_bytes`.
+
+    It follows KIP-74, and Apache Kafka's ReplicaManager.readFromLog and DelayedFetch.
+    """
 
     limit: int
     returned: int = 0
@@ -39,7 +42,10 @@ class FetchSize:
     reads: list[tuple[TopicTraffic, int, int]] = field(default_factory=list)  # records and bytes, per partition
 
     async def read(self, partition: LocalReplica, offset: int, partition_limit: int, until: int) -> ReadResult:
-        """Read whole batches within both limits. Only the first batch of the whole response may exceed them."""
+        """Read whole batches from `offset` up to the offset `until`, within the byte limits of the partition and of the response.
+
+        Only the first batch of the whole response may exceed these limits.
+        """
         limit = min(partition_limit, self.limit - self.returned)
         if self.returned and (limit < HEADER_BYTES or self.discarded > KAFKA_FETCH_DISCARDED_BYTES_MAX):
             self.available += max(partition_limit, 0) if offset < until else 0
@@ -59,7 +65,10 @@ class FetchSize:
         return found
 
     def count_as_sent(self) -> None:
-        """Add this response to its topics' metrics. A fetch that waits reads several times, and only the last read is sent."""
+        """Add this response's records and bytes to its topics' metrics.
+
+        A fetch that waits for `min_bytes` reads several times, so call this only for the read that is sent.
+        """
         for traffic, records, size in self.reads:
             traffic.records_out += records
             traffic.bytes_out += size
@@ -100,7 +109,11 @@ async def fetch(broker: Broker, request: Request) -> Response:
 
 
 async def _read(broker: Broker, request: Request, size: FetchSize) -> tuple[list[dict[str, Any]], set[Code], list[LocalReplica]]:
-    """Return the response for each topic, the errors in them, and the partitions that may have more records later."""
+    """Read the partitions of a Fetch request once.
+
+    Returns the response for each topic, the error codes in them, and the partitions without an error, on which the fetch may
+    wait.
+    """
     is_committed = request.message.isolation_level == READ_COMMITTED
     answers = []
     errors = set()
@@ -121,7 +134,7 @@ async def _read(broker: Broker, request: Request, size: FetchSize) -> tuple[list
 
 
 def _leader_error(partition: LocalReplica | Code, client_epoch: int) -> Code:
-    """Return NONE if this broker leads the partition in the client's leader epoch (-1 for any), or else the error code."""
+    """Return Code.NONE if this broker leads the partition in the client's leader epoch (-1 for any), or else the error code."""
     if isinstance(partition, Code):
         return partition
     if partition.leader_state is None:
@@ -132,17 +145,17 @@ def _leader_error(partition: LocalReplica | Code, client_epoch: int) -> Code:
 
 
 async def _catch_up(broker: Broker) -> bool:
-    """Wait until this broker has applied all that the cluster has committed. Return False if that cannot be confirmed."""
+    """Wait until this broker has applied all committed cluster metadata. Return False if that cannot be confirmed."""
     is_current: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
     broker.read_barrier(lambda confirmed: None if is_current.done() else is_current.set_result(confirmed))
     return await is_current
 
 
 async def _confirm_leadership(broker: Broker, partition: LocalReplica) -> bool:
-    """Confirm with a read barrier that this broker still leads the partition.
+    """Catch up with the metadata log, and return whether this broker still leads the partition.
 
     A consumer that receives OFFSET_OUT_OF_RANGE discards its position, so that error must not come from a former leader. A lease
-    is not enough: leadership may move while this broker is live but its view of the cluster log is stalled, as on a full disk.
+    is not enough: leadership may move while this broker is live but its copy of the metadata is stalled, as on a full disk.
     """
     leading = partition.leader_state
     return await _catch_up(broker) and partition.leader_state is leading
@@ -220,7 +233,10 @@ async def _find_offset(partition: LocalReplica | Code, one: Any, is_committed: b
 
 
 def _position(partition: LocalReplica, present: LeaderEpoch, offset: int) -> dict[str, int]:
-    """Return an offset with the leader epoch in which it was written, by which clients detect truncation (KIP-320)."""
+    """Return the ListOffsets fields for `offset`, including the leader epoch in which it was written (KIP-320).
+
+    `present` is the current leader epoch, which may have no records yet.
+    """
     return {"offset": offset, "leader_epoch": epoch_at([*partition.log.epochs, present], offset)}
 
 

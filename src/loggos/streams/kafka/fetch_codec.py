@@ -55,7 +55,10 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
 
 
 def _put_partition(chunks: list[Buffer], out: bytearray, partition: Mapping[str, Any], version: int) -> bytearray:
-    """Encode one partition. Return the buffer to continue in, which is a fresh one if records were added to `chunks`."""
+    """Encode one partition of a Fetch response into `out`, and return the buffer in which encoding continues.
+
+    If the partition has records, `out` and the uncopied records are appended to `chunks`, and the result is an empty buffer.
+    """
     is_flexible = version >= FLEXIBLE_FROM
     numbers = (
         partition["partition_index"],

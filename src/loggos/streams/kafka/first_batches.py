@@ -5,7 +5,8 @@ clients treat OUT_OF_ORDER_SEQUENCE_NUMBER as fatal. Or an earlier batch was rej
 accepting this one would reorder or lose records (KAFKA-15591).
 
 A client retries from its oldest unacknowledged batch. So where an earlier batch may be missing, the broker answers with a
-retriable error, and accepts the batch at which the client's sequence goes back.
+retriable error, and accepts the first batch whose sequence is not above that of the last rejected one, since that is where the
+retries start.
 """
 
 from __future__ import annotations
@@ -19,13 +20,19 @@ _Key = tuple[str | bytes, int, int, int]  # topic name or id, partition, produce
 
 
 class FirstBatches:
-    """Remembers the sequence of the last batch that one broker rejected, by producer and partition."""
+    """Decides whether to accept an unknown producer's first batch although its sequence number is not 0.
+
+    For this it remembers the sequence number of the last batch that this broker rejected, by producer and partition.
+    """
 
     def __init__(self) -> None:
         self._rejected: OrderedDict[_Key, int] = OrderedDict()
 
     def rejected(self, topic: str | bytes, partition: int, batch: BatchHeader) -> None:
-        """Record a rejected batch. The error does not matter: after MESSAGE_TOO_LARGE, Java sends the batch again in parts."""
+        """Remember the sequence number of a batch that the broker rejected, so that the producer's retry can be recognised.
+
+        Every kind of error counts: even after MESSAGE_TOO_LARGE, the Java client splits the batch and sends it again.
+        """
         key = (topic, partition, batch.producer, batch.producer_epoch)
         self._rejected[key] = batch.sequence
         self._rejected.move_to_end(key)
@@ -33,6 +40,9 @@ class FirstBatches:
             self._rejected.popitem(last=False)
 
     def is_oldest(self, topic: str | bytes, partition: int, batch: BatchHeader, *, had_other_leader: bool) -> bool:
-        """Return whether the producer can be assumed to have no earlier batch outstanding."""
+        """Return whether `batch` can be assumed to be its producer's oldest unacknowledged one, so that accepting it skips none.
+
+        `had_other_leader` means that the partition had an earlier leader epoch, in which a batch may have been lost.
+        """
         last = self._rejected.get((topic, partition, batch.producer, batch.producer_epoch))
         return not had_other_leader if last is None else batch.sequence <= last

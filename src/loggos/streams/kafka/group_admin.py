@@ -105,7 +105,7 @@ async def _delete(broker: Broker, name: str) -> Code:
 
 
 async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> Code:
-    """Delete as many of these offsets as fit into one command."""
+    """Delete as many of these committed offsets as fit into one command of the metadata log, and return the Kafka error code."""
     named = tuple([(each.topic, each.partition, each.committed_ms) for each in offsets[:GROUP_OFFSETS_PER_COMMAND_MAX]])
     row = broker.groups.tables.groups.get(group)
     outcome = await broker.context.propose(DeleteOffsets(group, row.generation if row is not None else 0, named))

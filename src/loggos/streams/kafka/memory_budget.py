@@ -19,12 +19,12 @@ logger = logging.getLogger(__name__)
 
 
 class BudgetHolder(Protocol):
-    """A connection whose memory is counted. `held` is in bytes."""
+    """A client connection whose memory counts against the broker's budget. `held` is the number of bytes that it uses."""
 
     held: int
 
     def resume(self) -> None:
-        """Continue processing, because memory may be free again."""
+        """Continue processing the connection's requests, because memory may be free again."""
         ...
 
     def evict(self) -> None:
@@ -33,7 +33,10 @@ class BudgetHolder(Protocol):
 
 
 class MemoryBudget:
-    """The memory budget of one server. All connections read into `read_buffer`, and copy out what they keep."""
+    """Limits the memory that all client connections of one Kafka server use together.
+
+    All connections read from their sockets into the shared `read_buffer`, and copy out what they keep.
+    """
 
     def __init__(self, size: int = KAFKA_HELD_BYTES_MAX, wait_ms: int = KAFKA_MEMORY_WAIT_MS) -> None:
         self._size = size
@@ -78,7 +81,10 @@ class MemoryBudget:
         self.count(holder, -holder.held)
 
     def wait(self, holder: BudgetHolder) -> None:
-        """Register a connection that is above its share. Its `resume` is called when memory is free."""
+        """Register a connection that has paused because it uses more than its share of memory.
+
+        Its `resume` is called when enough is free.
+        """
         self._waiting[holder] = None
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._wait_s, self._evict_if_stuck, holder, self.held)
@@ -90,7 +96,10 @@ class MemoryBudget:
             holder.resume()
 
     def _evict_if_stuck(self, first: BudgetHolder, held: int) -> None:
-        """Evict the largest holder if `first` is still waiting, and memory use has not fallen below `held`."""
+        """Close the connection that uses the most memory, if waiting has not helped.
+
+        That is the case if the connection `first` still waits for memory, and the total use has not fallen below `held` bytes.
+        """
         self._timer = None
         if first in self._waiting and self.held >= held:
             heaviest = max(self._holders, key=lambda each: each.held)

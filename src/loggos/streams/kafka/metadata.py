@@ -21,7 +21,7 @@ _NO_ID: Final = bytes(UUID_BYTES)
 _NOT_REQUESTED: Final = -(1 << 31)
 _NULL_NAMES_FROM: Final = 12  # the first Metadata version in which a topic's name may be null
 _BROKERS: Final = 1  # DescribeCluster's endpoint type for brokers
-METADATA_TOPIC: Final = "__cluster_metadata"  # the name by which Kafka's tools ask for the cluster log
+METADATA_TOPIC: Final = "__cluster_metadata"  # the name by which Kafka's tools ask for the metadata log
 
 
 def _bits(*operations: int) -> int:
@@ -65,7 +65,7 @@ async def metadata(broker: Broker, request: Request) -> Response:
 
 
 async def _await_first_broker(broker: Broker) -> None:
-    """The port opens a moment before the broker registers. A request that arrives in between waits, as it does in Kafka."""
+    """Wait briefly until at least one broker has registered, because the Kafka port opens a moment before that."""
     for _ in range(FIRST_BROKER_WAIT_MS // LEADER_POLL_MS):
         if broker.topics.brokers:
             return
@@ -140,12 +140,12 @@ def _address_fields(endpoint: BrokerEndpoint) -> dict[str, Any]:
 
 
 def broker_entries(found: Iterable[BrokerEndpoint]) -> list[dict[str, Any]]:
-    """Return the `brokers` field of a response."""
+    """Return these endpoints in the form of a Metadata response's `brokers` field."""
     return [{"node_id": endpoint.node, **_address_fields(endpoint)} for endpoint in found]
 
 
 def controller_id(broker: Broker, found: Iterable[BrokerEndpoint]) -> int:
-    """Return the node id to report as the controller. Any live broker will do, because all changes go through the cluster log.
+    """Return the node id to report as the controller. Any live broker will do, because every broker can change the metadata.
 
     Raises NotReadyError, which closes the connection, if no broker has registered yet. A client that is disconnected retries at
     once, whereas one that receives no controller may wait a minute.
@@ -200,7 +200,7 @@ def describe_topic_partitions(broker: Broker, request: Request) -> Response:
 
 
 def _from_cursor(broker: Broker, message: Any) -> Iterator[tuple[str, Topic | None, int]]:
-    """Yield the requested topics from the cursor on, each with its first partition number."""
+    """Yield the topics of a DescribeTopicPartitions request from its paging cursor on, as (name, topic, first partition)."""
     cursor = message.cursor
     names = {topic.name for topic in message.topics} or {topic.name for topic in broker.topics.topics}
     for name in sorted(names):
@@ -210,9 +210,9 @@ def _from_cursor(broker: Broker, message: Any) -> Iterator[tuple[str, Topic | No
 
 
 def describe_quorum(broker: Broker, request: Request) -> Response:
-    """Handle DescribeQuorum with the voters of the cluster log and this node's position in it.
+    """Handle DescribeQuorum: report the voters of the cluster's Paxos log, and this node's position in that log.
 
-    The other nodes' positions and the leader's ballot are not known in this process.
+    The broker process does not know the other nodes' positions or the leader's ballot, so it reports -1 and 0 for them.
     """
     topics = []
     for entry in request.message.topics:

@@ -49,7 +49,7 @@ async def offset_commit(broker: Broker, request: Request) -> Response:
 
 
 async def offset_fetch(broker: Broker, request: Request) -> Response:
-    """Handle OffsetFetch. It waits for the group's pending commits and for a read barrier, so the offsets are never stale."""
+    """Handle OffsetFetch. It waits for pending commits and catches up with the metadata log, so the offsets are never stale."""
     message = request.message
     for name in [group.group_id for group in message.groups] if request.version >= 8 else [message.group_id]:
         await broker.groups.wait_for_commits(name)
@@ -63,10 +63,10 @@ async def offset_fetch(broker: Broker, request: Request) -> Response:
 
 
 def _member_offsets(broker: Broker, entry: Any, error: Code, is_stable: bool) -> dict[str, Any]:
-    """Return one group's offsets after checking the member's epoch.
+    """Return the OffsetFetch response for one group, after checking the requesting member's id and epoch.
 
-    A consumer-protocol member sends its epoch, because it may have lost its partitions since. Classic groups ignore both fields,
-    which franz-go fills in for them too.
+    A KIP-848 member sends them because it may have lost its partitions. For classic groups they are ignored, although the
+    franz-go client sends them there too.
     """
     tables = broker.groups.tables
     group = tables.groups.get(entry.group_id)
@@ -77,7 +77,10 @@ def _member_offsets(broker: Broker, entry: Any, error: Code, is_stable: bool) ->
 
 
 def _group_offsets(broker: Broker, name: str, wanted: Any, error: Code, is_stable: bool) -> dict[str, Any]:
-    """Return one group's offsets. With `is_stable`, offsets that an open transaction may change are reported as unstable."""
+    """Return the OffsetFetch response for the group `name`, for the `wanted` topics, or all topics if that is None.
+
+    With `is_stable` (the request's require_stable), an offset that an open transaction may change gets UNSTABLE_OFFSET_COMMIT.
+    """
     if error != Code.NONE:
         return {"group_id": name, "error_code": error, "topics": [_topic_error(entry, error) for entry in wanted or ()]}
     if wanted is None:
@@ -86,7 +89,7 @@ def _group_offsets(broker: Broker, name: str, wanted: Any, error: Code, is_stabl
 
 
 def _topic_error(entry: Any, error: Code) -> dict[str, Any]:
-    """Return a topic's response with the error in every partition.
+    """Return a topic's OffsetFetch response with the error in every partition.
 
     Older clients look nowhere else, and would take an empty response to mean that the group has no offsets.
     """

@@ -1,6 +1,4 @@
-"""Handles the administrative requests about partitions: leader elections, reassignments, log sizes, leader epochs and
-DeleteRecords.
-"""
+"""Handles the admin requests about partitions: leader elections, reassignments, log sizes, leader epochs and DeleteRecords."""
 
 from __future__ import annotations
 
@@ -32,7 +30,7 @@ class ElectionType(IntEnum):
 
 
 def _row(broker: Broker, name: str, number: int) -> PartitionRow:
-    """Return a partition's row. Raises KafkaError if there is no such partition."""
+    """Return the metadata of partition `number` of the topic `name`. Raises KafkaError if there is no such partition."""
     topic = broker.topics.named(name)
     row: PartitionRow | None = broker.topics.partitions.get((topic.id, number)) if topic is not None else None
     if row is None:
@@ -73,7 +71,7 @@ async def elect_leaders(broker: Broker, request: Request) -> Response:
 
 
 def _check_electable(broker: Broker, row: PartitionRow, election: ElectionType) -> PartitionRow:
-    """Return the row if the election is needed and possible. Raises KafkaError otherwise."""
+    """Return the partition's metadata `row` if this type of election is needed and possible. Raises KafkaError otherwise."""
     topics = broker.topics
     if election is ElectionType.UNCLEAN:
         if topics.has_leader(row):
@@ -114,7 +112,12 @@ async def alter_reassignments(broker: Broker, request: Request) -> Response:
 
 
 async def _reassign(broker: Broker, name: str, asked: Any, may_change: bool) -> dict[str, Any]:
-    """Start one reassignment, or cancel the one in progress if `replicas` is null."""
+    """Start the reassignment of one partition, or cancel the one in progress if `asked.replicas` is null.
+
+    Return its result fields.
+
+    `may_change` allows the replication factor to change.
+    """
     try:
         row = _row(broker, name, asked.partition_index)
         nodes = tuple(asked.replicas or ())
@@ -222,7 +225,7 @@ async def _delete_before(broker: Broker, name: str, number: int, offset: int) ->
 
 
 def offset_for_leader_epoch(broker: Broker, request: Request) -> Response:
-    """Handle OffsetForLeaderEpoch. A client that has read past the end of an epoch has read records that were truncated."""
+    """Handle OffsetForLeaderEpoch, by which a consumer detects that records that it has read were truncated (KIP-320)."""
     topics = []
     for asked in request.message.topics:
         found = []
@@ -242,9 +245,10 @@ def offset_for_leader_epoch(broker: Broker, request: Request) -> Response:
 
 
 def epoch_end(written: Iterable[LeaderEpoch], present: LeaderEpoch, end: int, wanted: int) -> tuple[int, int]:
-    """Return the latest epoch that is not after `wanted` and its end offset, or (-1, -1) if `wanted` is unknown.
+    """Return the latest leader epoch that is not after `wanted` and its end offset, or (-1, -1) if `wanted` is unknown.
 
-    `written` are the epochs that have records. The `present` one may have none yet.
+    `written` are the epochs that have records, `present` is the current epoch, which may have none yet, and `end` is the log end
+    offset.
     """
     if not 0 <= wanted <= present.number:
         return -1, -1

@@ -25,7 +25,7 @@ FIRST_LEADER_EPOCH = 1  # the leader epoch of a new partition
 
 
 class ProduceState:
-    """What a broker keeps between Produce requests."""
+    """What a broker keeps between Produce requests: its CPU budget for validating batches, and the last rejected sequences."""
 
     def __init__(self, broker: Broker) -> None:
         self.validator = Validator(broker.clock)
@@ -36,7 +36,7 @@ _STATES: WeakKeyDictionary[Broker, ProduceState] = WeakKeyDictionary()
 
 
 def _header(records: memoryview | None) -> BatchHeader | None:
-    """Return None for records without a valid header; the partition reports what is wrong with them."""
+    """Return the header of a produced batch, or None if it is missing or invalid. The append reports that error later."""
     try:
         return None if records is None else header(records)
     except CorruptRecordsError:
@@ -44,7 +44,7 @@ def _header(records: memoryview | None) -> BatchHeader | None:
 
 
 class PendingProduce(DeferredResponse):
-    """One Produce request in progress. `_left` counts the batches that have no result yet."""
+    """One Produce request in progress. It responds once every batch has been appended and acknowledged, or has failed."""
 
     __slots__ = ("_request", "_left", "_state", "_topics", "_wants_response")
 
@@ -90,7 +90,10 @@ class PendingProduce(DeferredResponse):
     def _rejection(
         self, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader
     ) -> AppendResult | None:
-        """Run the checks that depend on the request, the connection, or earlier requests."""
+        """Return the error with which a batch is rejected before it reaches its partition, or None.
+
+        These are the checks that depend on the request's version, the connection, or earlier requests.
+        """
         if partition.leader_state is None:
             return AppendResult(Code.NOT_LEADER_OR_FOLLOWER)
         if batch.codec == ZSTD and self._request.version < ZSTD_FROM:
@@ -102,7 +105,7 @@ class PendingProduce(DeferredResponse):
         return None if batch.is_transactional else self._check_first_batch(topic, partition, batch)
 
     def _check_first_batch(self, topic: str | bytes, partition: LocalReplica, batch: BatchHeader) -> AppendResult | None:
-        """Return a retriable error for a producer's first batch if an earlier one may be missing."""
+        """Return a retriable error if an unknown producer starts above sequence 0 and an earlier batch may be missing."""
         if batch.sequence <= 0 or partition.leader_state is None or not partition.log.producers.is_new(batch.producer):
             return None
         had_other_leader = partition.leader_state.epoch > FIRST_LEADER_EPOCH
@@ -114,8 +117,11 @@ class PendingProduce(DeferredResponse):
     def _append_transactional(
         self, topic: str | bytes, partition: LocalReplica, records: memoryview, on_done: AppendCallback
     ) -> None:
-        """Append an admitted batch; the producer's earlier batches are appended or rejected by now. Before KIP-890, sequence
-        numbers continue from one transaction to the next, and so also on a topic that was created again."""
+        """Append a transactional batch whose partition has been verified to be in the transaction.
+
+        Before KIP-890, sequence numbers continue from one transaction to the next, even on a topic that was deleted and created
+        again. So for those clients, an unknown producer may start above 0 if no earlier batch can be missing.
+        """
         acks = self._request.message.acks
         batch = _header(records)
         if batch is None or self._request.version >= IMPLICIT_ADD_FROM:

@@ -38,7 +38,10 @@ def describe_quotas(broker: Broker, request: Request) -> Response:
 
 
 def _filter(components: Iterable[Any]) -> dict[str, str | None]:
-    """Return the required name for each entity type, with None for any. Raises KafkaError for an invalid filter."""
+    """Convert a DescribeClientQuotas filter to the required name by entity type, with None for any.
+
+    Raises KafkaError if it is invalid.
+    """
     wanted: dict[str, str | None] = {}
     for each in components:
         if each.entity_type not in list(EntityType):
@@ -89,7 +92,7 @@ async def alter_quotas(broker: Broker, request: Request) -> Response:
 
 
 def _change(entry: Any) -> ChangeQuota:
-    """Return the command for one entry of the request. Raises KafkaError if the entry is invalid."""
+    """Return the metadata command for one entry of an AlterClientQuotas request. Raises KafkaError if the entry is invalid."""
     named: dict[str, str] = {}
     for each in entry.entity:
         if each.entity_type not in list(EntityType) or each.entity_type in named:

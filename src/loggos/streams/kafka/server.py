@@ -71,7 +71,7 @@ MODULES = (
 
 
 class ServedApi:
-    """An API with the schemas of its request and response."""
+    """A Kafka API that the server supports: its handler, and the schemas of its request and response."""
 
     __slots__ = ("api", "is_async", "request", "response")
 
@@ -108,7 +108,10 @@ class KafkaServer:
         self.budget = budget or MemoryBudget()
 
     def connection(self) -> KafkaConnection:
-        """Return the protocol object for an accepted connection, evicting the idlest one at the limit."""
+        """Return the asyncio protocol for an accepted connection.
+
+        At the connection limit, close the one that has been idle longest.
+        """
         connection = KafkaConnection(self.dispatch, self._on_closed, next(self._numbers), self.budget, self._pipelined)
         self.connections[connection] = None
         if len(self.connections) > self._connections_max:

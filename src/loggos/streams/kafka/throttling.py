@@ -27,11 +27,11 @@ class RequestThrottler:
 
     @property
     def is_needed(self) -> bool:
-        """Whether any quota is defined."""
+        """Whether any client quota is defined. If not, requests need not be charged."""
         return self._throttle.is_needed
 
     def charge_response(self, api: str, request: RawRequest, response: Response, size: int) -> int:
-        """Charge a request whose response has `size` bytes, and return the throttle time in milliseconds."""
+        """Charge a request with a response of `size` bytes to its client's quota. Return the throttle time in milliseconds."""
         if api == "Produce":
             return self._charge(request, QuotaType.PRODUCED, len(request.body))
         if api == "Fetch":
@@ -42,7 +42,7 @@ class RequestThrottler:
         return self._charge(request, QuotaType.CHANGES, changes) if changes else 0
 
     def charge_time(self, request: RawRequest, began_s: float) -> None:
-        """Charge the time that the broker has spent on a request since `began_s`."""
+        """Charge the time spent on a request since the monotonic time `began_s` to its client's request_percentage quota."""
         self._charge(request, QuotaType.TIME, 100 * (self._clock.monotonic() - began_s))
 
     def _charge(self, request: RawRequest, limit: QuotaType, amount: float) -> int:

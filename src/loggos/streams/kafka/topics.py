@@ -44,7 +44,7 @@ async def _create(broker: Broker, request: Request, entry: Any, times: int) -> d
 
 
 def _topic_spec(entry: Any) -> TopicSpec:
-    """Convert one topic of the request, in which -1 means the default. Raises KafkaError if it is inconsistent."""
+    """Convert one topic of a CreateTopics request, in which -1 means the default. Raises KafkaError if it is inconsistent."""
     named = {each.partition_index: tuple(each.broker_ids) for each in entry.assignments}
     if named and (entry.num_partitions, entry.replication_factor) != (-1, -1):
         raise KafkaError(Code.INVALID_REQUEST, "with an assignment, the partition count and replication factor must be -1")

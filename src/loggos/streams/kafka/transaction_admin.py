@@ -34,7 +34,7 @@ def describe_producers(broker: Broker, request: Request) -> Response:
 
 
 def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, Any]:
-    """Return the producer state of a partition that this broker leads, or an error."""
+    """Return the DescribeProducers result for one partition: its producers, or an error if this broker does not lead it."""
     partition = broker.partition(topic, number)
     if partition is None or partition.leader_state is None:
         exists = topic is not None and 0 <= number < topic.partitions

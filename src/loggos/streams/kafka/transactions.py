@@ -24,7 +24,7 @@ def _connection_id(broker: Broker, request: Request, name: str) -> ConnectionId:
 
 
 def _code_for_version(code: Code, version: int, fenced_from: int = FENCED_FROM) -> Code:
-    """Replace PRODUCER_FENCED with the older code for clients that do not know it."""
+    """Replace PRODUCER_FENCED with INVALID_PRODUCER_EPOCH if the request's `version` is below `fenced_from`."""
     return Code.INVALID_PRODUCER_EPOCH if code == Code.PRODUCER_FENCED and version < fenced_from else code
 
 
@@ -64,7 +64,10 @@ def _identity_response(answer: ProducerIdentity | Code) -> Response:
 
 
 def _lock_token(client: str) -> int:
-    """Return the fencing token of a lock, which is the number at the end of the client id, or 0."""
+    """Return the number at the end of a client id, or 0 if there is none.
+
+    A producer whose transactional id is tied to a ZooKeeper-style lock passes the lock's fencing token this way.
+    """
     digits = client[len(client.rstrip("0123456789")) :]
     return int(digits[-18:] or 0)
 

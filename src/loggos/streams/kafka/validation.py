@@ -25,7 +25,7 @@ BATCH_S: Final = 1e-5
 
 
 class Validator:
-    """Holds the validation budgets of one broker."""
+    """Decodes a sample of the produced batches to catch malformed ones, within a CPU budget per broker and per connection."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -34,7 +34,7 @@ class Validator:
         self._spent_s: WeakKeyDictionary[object, float] = WeakKeyDictionary()  # by connection
 
     def check(self, records: memoryview, batch: BatchHeader, settings: TopicSettings, connection: object) -> None:
-        """Raise KafkaError if the batch is found to be malformed."""
+        """Decode a produced batch if the CPU budget allows, and raise KafkaError if it turns out to be malformed."""
         if batch.codec >= len(CODECS) or (not batch.codec and batch.records == 1):
             return  # `validate_batch` covers these
         if has_linked_blocks(records[HEADER_BYTES:], batch.codec):
@@ -62,7 +62,10 @@ class Validator:
 
 
 def _decode(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> float:
-    """Return the estimated cost in seconds. A rejected batch costs nothing, so the client's retry is rejected as well."""
+    """Decode a batch to validate it, and return the estimated CPU time in seconds. Raises KafkaError if it is malformed.
+
+    A rejected batch is not charged to the CPU budget, so the client's retry is decoded and rejected as well.
+    """
     try:
         size = decode(records, batch, settings)
     except DecompressedTooLarge:  # consumers can read it, and sampling must never reject such a batch

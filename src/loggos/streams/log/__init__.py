@@ -1,1 +1,1 @@
-"""Partition storage: the segments, indexes, journal and checkpoint on this node's disk."""
+"""Partition storage on this node's disk: segments, indexes, a shared write-ahead journal and a recovery checkpoint."""

@@ -3,7 +3,7 @@
     PARTITION.aborted    producer, first offset and marker offset of each transaction, i64 each, little-endian
 
 Entries are appended. The file is written again after a truncation, and when most of its entries are obsolete. The checkpoint has
-the size and checksum of the part that counts; if the file does not match, the partition's segments are read instead.
+the size and checksum of the file's valid part; if the file does not match, the partition's segments are read instead.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ _ENTRY: Final = struct.Struct("<qqq")
 
 
 async def spill(disk: Disk, log: PartitionLog) -> None:
-    """Move aborted transactions to the file, if the checkpoint would have too many. Raises OutOfSpaceError."""
+    """Append a partition's aborted transactions to its `.aborted` file, if they are too many for the recovery checkpoint.
+
+    Raises OutOfSpaceError if the disk is full.
+    """
     index = log.producers.aborted_index
     truncations = log.truncations
     path = log.name + ABORTED
@@ -67,7 +70,10 @@ async def _remove(disk: Disk, path: str) -> None:
 
 
 async def load(disk: Disk, log: PartitionLog, spilled: Spilled) -> bool:
-    """Give a log that is being opened the transactions in its file. Return False if the file is missing or does not match."""
+    """Load a partition's aborted transactions from its `.aborted` file at startup.
+
+    Returns False if the file is missing, or lacks the size and checksum that the checkpoint has recorded in `spilled`.
+    """
     try:
         file = await disk.open(log.name + ABORTED)
     except FileNotFoundError:

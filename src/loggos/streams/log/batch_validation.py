@@ -1,8 +1,8 @@
 """Validates produced data: it must be exactly one batch of format 2 that meets its topic's settings. This module does no I/O.
 
-The first record of an uncompressed batch is always decoded. All records are decoded if the topic requires full validation, keys
-(it is compacted), or recent timestamps (timestamps.py). Other batches are decoded within a CPU budget (kafka/validation.py). The
-work is bounded, because a batch of 1 MB may decompress to a thousand times that.
+The first record of an uncompressed batch is always decoded. All records are decoded if the topic asks for full validation, is
+compacted and so needs keys, or limits the age of timestamps (timestamps.py). Other batches are decoded within a CPU budget
+(kafka/validation.py). The work is bounded, because a batch of 1 MB may decompress to a thousand times that.
 
 Source: ProduceRequest.validateRecords and LogValidator of Apache Kafka 4.
 """
@@ -77,7 +77,10 @@ def _check_start(records: memoryview, batch: BatchHeader) -> BatchHeader:
 
 
 def with_max_timestamp(records: memoryview, batch: BatchHeader, newest_ms: int) -> BatchHeader:
-    """Correct the header's max timestamp in place, since retention and look-ups by time rely on it. Return the header."""
+    """Set a batch's max timestamp to `newest_ms` in place, since retention and lookups by time rely on it.
+
+    Return the updated header.
+    """
     if newest_ms == batch.last_ms or batch.has_log_time:
         return batch
     try:
@@ -107,7 +110,9 @@ def decode(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> 
 
 
 def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> tuple[memoryview, BatchHeader]:
-    """Return the batch in its topic's compression.type, or unchanged if the compression library is missing.
+    """Return the batch, recompressed to its topic's compression.type, and its header.
+
+    Without the compression library it is unchanged.
 
     Raises KafkaError if the batch is rejected.
     """
@@ -126,7 +131,7 @@ def recompress_for_topic(records: memoryview, batch: BatchHeader, settings: Topi
 
 
 def _header_problem(batch: BatchHeader, size: int) -> str:
-    """Return what is wrong with a batch's header, or ""."""
+    """Return what is wrong with a produced batch's header, or "" if it is valid. `size` is the number of bytes received."""
     if batch.size != size:
         return "a request must have exactly one batch for a partition"
     if batch.is_control:

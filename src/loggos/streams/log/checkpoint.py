@@ -29,13 +29,13 @@ _CRC_BYTES: Final = 4
 
 
 class PartitionCheckpoint(msgspec.Struct, frozen=True, array_like=True):
-    """The checkpoint of one partition.
+    """The saved state of one partition's log, from which a restart continues without reading the segments that it covers.
 
-    - `until` is the offset after the last batch that it covers, and `producers` is the producer state at that offset.
-    - Without `segments`, only `start` is valid.
-    - `written` has the write times of segments without timestamps. A release that lacks the field ignores it.
-    - `spilled` describes the aborted transactions that are in a file of their own instead of in `producers`.
-    - `sparse_end` is described in PartitionLog.
+    - `start` is the log start offset. If `segments` is empty, no other field is valid.
+    - `until` is the offset after the last batch that is covered, and `producers` is the encoded producer state at that offset.
+    - `written` has the write times of segments whose records have no timestamps. A release that lacks the field ignores it.
+    - `spilled` describes the older aborted transactions, which are in a file of their own instead of in `producers`.
+    - `sparse_end` is the offset up to which compaction on any replica may have left gaps in the log.
     """
 
     start: int
@@ -57,7 +57,7 @@ class _Content(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CheckpointFile:
-    """The checkpoint file of one node. Call `await read()` before anything else."""
+    """The file that saves the state of all partitions of a node for a quick restart. Call `await read()` before anything else."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
         self._disk = disk
@@ -73,7 +73,7 @@ class CheckpointFile:
         return name in self._partitions
 
     async def read(self) -> None:
-        """Load the file. A missing or damaged one counts as empty."""
+        """Load the checkpoint file. A missing or damaged one counts as empty."""
         try:
             file = await self._disk.open(self._path)
         except FileNotFoundError:
@@ -108,11 +108,14 @@ class CheckpointFile:
         self._partitions.pop(name, None)
 
     def retain(self, names: Iterable[str]) -> None:
-        """Drop all partitions except these."""
+        """Drop the checkpoints of all partitions that are not in `names`."""
         self._partitions = {name: self._partitions[name] for name in names if name in self._partitions}
 
     async def invalidate(self, starts: Mapping[str, int]) -> None:
-        """Durably reduce the checkpoints of these partitions to their log start offsets."""
+        """Durably discard these partitions' checkpoints, so that a restart reads their segments.
+
+        Only the log start offsets in `starts` stay.
+        """
         known = [name for name in starts if name in self._partitions]
         for name in known:
             self.put(name, PartitionCheckpoint(starts[name], 0, (), (), b""))
@@ -120,7 +123,10 @@ class CheckpointFile:
             await self.write()
 
     async def write(self, *, is_clean: bool = False) -> None:
-        """Replace the file atomically. Raises OutOfSpaceError if the disk is full."""
+        """Replace the checkpoint file atomically.
+
+        `is_clean` marks a clean shutdown. Raises OutOfSpaceError if the disk is full.
+        """
         async with self._writing:
             disk = self._disk
             temporary = f"{self._path}.new"

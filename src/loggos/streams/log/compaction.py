@@ -11,8 +11,8 @@
 - A commit marker is removed after the same delay, if nothing is left of its transaction and a later marker of its producer
   follows. A replica that was offline thus still receives a marker for the transaction that it has open. Abort markers stay,
   because consumers need them to stop skipping that producer's records.
-- Adjacent segments that fit into one are merged. The result has the base offset of the first and the version of the last, so its
-  name supersedes all of them at once (segment.py).
+- Adjacent segments that fit into one are merged. The result is named with the base offset of the first and the version number of
+  the last, so that one rename replaces all of them (segment.py).
 - Compaction runs in the background, and yields to other tasks after every few records.
 """
 
@@ -77,7 +77,10 @@ def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
 
 
 def is_roll_due(log: PartitionLog, now_ms: int) -> bool:
-    """Return whether max.compaction.lag.ms requires closing the active segment, which no append may come to do."""
+    """Return whether the active segment must be rolled, so that its records are compacted within max.compaction.lag.ms.
+
+    An idle partition has no append that would roll it.
+    """
     if COMPACT not in log.settings.cleanup_policy or not log.segments:
         return False
     return _is_late(log, log.segments[-1], log.active_first_ms, now_ms)
@@ -90,18 +93,18 @@ def _is_late(log: PartitionLog, segment: Segment, first_ms: int, now_ms: int) ->
 
 
 def _are_tombstones_due(log: PartitionLog, end: int, now_ms: int) -> bool:
-    """Return whether every remaining tombstone has expired, and a pass up to `end` would remove some."""
+    """Return whether all tombstones that compaction kept have expired, and compacting up to offset `end` would remove some."""
     purgeable_end = _purgeable_end(log, now_ms)
     return bool(log.compacted) and purgeable_end == log.compacted[-1].end and _purged_end(log) < min(purgeable_end, end)
 
 
 def _purged_end(log: PartitionLog) -> int:
-    """Return the offset before which no tombstone is left."""
+    """Return the offset before which compaction has already removed all tombstones."""
     return log.compacted[0].end if log.compacted and not log.compacted[0].at_ms else 0
 
 
 def _purgeable_end(log: PartitionLog, now_ms: int) -> int:
-    """Return the offset before which tombstones may be removed."""
+    """Return the offset before which tombstones may be removed, because they were first compacted delete.retention.ms ago."""
     old_ms = now_ms - log.settings.delete_retention_ms if log.is_fully_replicated else 0
     return max([each.end for each in log.compacted if each.at_ms <= old_ms], default=_purged_end(log))
 
@@ -112,7 +115,10 @@ def _is_clean(log: PartitionLog, segment: Segment) -> bool:
 
 
 def record_compaction(log: PartitionLog, end: int, purged_end: int, now_ms: int) -> None:
-    """Record a pass up to `end` that left no tombstone before `purged_end`. Times are rounded up, so that few are stored."""
+    """Record that the log was compacted up to offset `end` at `now_ms`, and has no tombstone left before offset `purged_end`.
+
+    This history decides when tombstones expire. Times are rounded up, so that it needs few entries.
+    """
     retention_ms = log.settings.delete_retention_ms
     purged_end = max(purged_end, _purged_end(log))
     passes = [each for each in log.compacted if each.end > purged_end]
@@ -126,9 +132,9 @@ def record_compaction(log: PartitionLog, end: int, purged_end: int, now_ms: int)
 
 
 def _group_segments(segments: Sequence[Segment], settings: TopicSettings) -> Iterator[list[Segment]]:
-    """Yield the runs of segments to merge.
+    """Yield groups of adjacent segments, each of which compaction merges into one segment.
 
-    With time-based retention a run's time span is limited, because merging would otherwise postpone the deletion of old records
+    With time-based retention a group's time span is limited, because merging would otherwise postpone the deletion of old records
     for ever.
     """
     expires = DELETE in settings.cleanup_policy and settings.retention_ms >= 0
@@ -173,7 +179,7 @@ class Compaction:
         self._seen = 0
 
     async def run(self, segments: Sequence[Segment]) -> None:
-        """Compact these segments. The pass stops if the partition is truncated or removed meanwhile."""
+        """Compact these segments. Compaction stops if the partition is truncated or removed meanwhile."""
         try:
             segments = await self._build_offset_map(segments)
             for run in _group_segments(segments, self._log.settings):
@@ -200,7 +206,7 @@ class Compaction:
         return segments
 
     async def _batches(self, segment: Segment) -> AsyncIterator[tuple[Buffer, int, BatchHeader]]:
-        """Yield each batch of a segment as a buffer, its position in that buffer, and its header."""
+        """Yield each batch of a segment as a tuple: a buffer that contains it, its position in that buffer, and its header."""
         offset = segment.base
         until = self._ends[segment]
         while True:
@@ -234,7 +240,10 @@ class Compaction:
                         self._newest[_map_key(record.key)] = batch.base + record.offset
 
     async def _replace(self, run: Sequence[Segment]) -> None:
-        """Replace a run of segments with one compacted segment. Raises FileNotFoundError if the log has changed meanwhile."""
+        """Replace the adjacent segments in `run` with one compacted segment.
+
+        Raises FileNotFoundError if the log has changed meanwhile.
+        """
         log = self._log
         last = run[-1]
         compacted = Segment(SegmentName(run[0].base, last.name.version, last.name.round + 1))
@@ -278,7 +287,10 @@ class Compaction:
         self._files.forget(written)
 
     async def _filter_batch(self, data: Buffer, at: int, batch: BatchHeader, *, is_boundary: bool) -> Buffer:
-        """Return what remains of a batch, or empty bytes. `is_boundary` means that it ends a segment or starts a leader epoch."""
+        """Return the batch without the records that compaction removes, or empty bytes if the whole batch is dropped.
+
+        `is_boundary` means that the batch ends a segment or starts a leader epoch, so it is kept even without records.
+        """
         is_old = batch.end <= self._purgeable_end
         whole = memoryview(data)[at : at + batch.size]
         if batch.is_control:
@@ -308,7 +320,10 @@ class Compaction:
 
 
 def _rewritten(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
-    """Return the batch with only these records, and their max timestamp. Raises CorruptRecordsError if it is too large."""
+    """Encode a batch with only the records in `kept`, and their max timestamp.
+
+    Raises CorruptRecordsError if it becomes too large.
+    """
     if kept and not batch.has_log_time:
         batch = batch._replace(last_ms=batch.first_ms + max([record.time for record in kept]))
     piece = with_records(batch, kept)

@@ -38,7 +38,7 @@ def has_linked_blocks(body: memoryview, codec: int) -> bool:
 
 @cache
 def has_codecs() -> bool:
-    """Return whether the compression library is installed."""
+    """Return whether the optional compression library, cramjam, is installed."""
     return find_spec("cramjam") is not None
 
 

@@ -2,12 +2,13 @@
 
     journal.0, journal.1    blocks, each aligned to a sector
     block                   crc u32 and size u32 of what follows, number u64, first number that is still needed u64, entries
-    entry                   length u8 of the partition's name, version of its last segment u32, the offset i64 that these follow,
+    entry                   length u8 of the partition's name, version of its last segment u32, preceding log end offset i64,
                             size u32, the name, batches
 
 - The two files are used alternately. One is overwritten only when all its entries are synced to the partitions' own files.
-- An entry is valid only while the segment of its version is its partition's last one. A partition moves all its entries to its
-  files before it rolls, and it rolls before it writes after a truncation. Replay therefore needs no record of truncations.
+- An entry names a segment by its version number (segment.py), and is valid only while that is the partition's active segment. A
+  partition moves all its entries to its files before it rolls, and it rolls before it writes after a truncation. Replay therefore
+  needs no record of truncations.
 - One block is written at a time, so only the last one can be torn.
 
 writer.py tracks which partitions have entries here, and moves those to the segments.
@@ -32,7 +33,10 @@ _ENTRY: Final = struct.Struct(">BIqI")
 
 
 class JournalEntry(NamedTuple):
-    """Batches of one partition. `version` identifies their segment, and `follows` is the log end offset before them."""
+    """Record batches of one partition in the write-ahead journal that all partitions share.
+
+    `version` identifies the segment that they belong in, and `follows` is the partition's log end offset before them.
+    """
 
     partition: str
     version: int
@@ -48,7 +52,10 @@ class _Block(NamedTuple):
 
 
 class SharedJournal:
-    """The shared journal. Call `await open()` before anything else."""
+    """The write-ahead journal in which small writes of many partitions share one sync.
+
+    Call `await open()` before anything else.
+    """
 
     def __init__(self, disk: Disk, directory: str, size: int = STREAMS_JOURNAL_BYTES) -> None:
         self._disk = disk
@@ -65,13 +72,13 @@ class SharedJournal:
 
     @property
     def count(self) -> int:
-        """The number of blocks ever written."""
+        """The number of blocks ever written to the journal. A block is one synced write."""
         return self._number - 1
 
     async def open(self, count_min: int = 0) -> list[JournalEntry]:
-        """Open the files and return, in order, the entries that may be missing from the partitions' files.
+        """Open the journal, and return, in order, the entries that may not have reached their partitions' segments yet.
 
-        At least `count_min` blocks are known to have been written. Raises DamageError if any are missing.
+        At least `count_min` blocks (synced writes) are known to have been made. Raises DamageError if any are missing.
         """
         existing = await self._disk.list(self._directory)
         found = list[list[_Block]]()
@@ -105,13 +112,15 @@ class SharedJournal:
         await self._disk.sync_dir(self._directory)
 
     def has_space(self, size: int) -> bool:
-        """Return whether the active file has space for a block with `size` bytes of entries."""
+        """Return whether the journal file that is being written has space for one more write with `size` bytes of entries."""
         return self._position + _padded(size) + _padded(0) <= self._half
 
     async def switch_file(self) -> None:
-        """Continue in the other file. The current one is needed until `free_other`.
+        """Continue writing in the other of the journal's two files.
 
-        A final empty block records that the other file's old contents are not needed any more.
+        The file that is left stays needed until `free_other` is called.
+
+        Before the switch, an empty block records that the contents that are about to be overwritten are not needed any more.
         """
         assert self.is_other_free
         await self.write([])
@@ -121,12 +130,15 @@ class SharedJournal:
         self._first = self._number
 
     def free_other(self) -> None:
-        """Record that the inactive file's entries are all in the partitions' files."""
+        """Record that the journal's inactive file may be overwritten, because all its entries have reached their segments."""
         self.is_other_free = True
         self._needed = self._first
 
     async def write(self, entries: Sequence[JournalEntry]) -> None:
-        """Write and sync one block, which must fit into the active file. Raises StorageError or OutOfSpaceError."""
+        """Write and sync the entries as one block, which must fit into the active journal file.
+
+        Raises StorageError or OutOfSpaceError.
+        """
         body: list[Buffer] = [_BLOCK.pack(self._number, self._needed)]
         for entry in entries:
             name = entry.partition.encode()
@@ -144,17 +156,17 @@ class SharedJournal:
 
 
 def entry_size(partition: str, records: int) -> int:
-    """Return the size in bytes of an entry with `records` bytes of batches."""
+    """Return the size in bytes of a journal entry for the named partition with `records` bytes of batches."""
     return _ENTRY.size + len(partition) + records
 
 
 def _padded(size: int) -> int:
-    """Return the size on disk of a block with `size` bytes of entries."""
+    """Return the size on disk of a journal block with `size` bytes of entries, with its header and the padding to a sector."""
     return -(-(size + _HEAD.size + _BLOCK.size) // JOURNAL_SECTOR_BYTES) * JOURNAL_SECTOR_BYTES
 
 
 def _blocks(data: bytes) -> list[_Block]:
-    """Return the intact, consecutively numbered blocks at the start of a file."""
+    """Decode a journal file: return the intact, consecutively numbered blocks at its start."""
     found = list[_Block]()
     at = 0
     view = memoryview(data)

@@ -26,14 +26,14 @@ MARKER_NUMBERS: Final = 1 << 31
 
 
 class Marker(NamedTuple):
-    """The outcome of a transaction, and its number."""
+    """The contents of a transaction marker: commit or abort, and the transaction's number among those of its transactional id."""
 
     is_commit: bool
     number: int  # counts the producer's transactions, modulo MARKER_NUMBERS
 
 
 def marker_batch(producer: int, epoch: int, marker: Marker, now_ms: int) -> bytearray:
-    """Return a control batch with this marker. Its base offset and leader epoch are not set yet."""
+    """Return a control batch with this transaction marker. Its base offset and leader epoch are not set yet."""
     record = _RECORD.pack(2 * (_RECORD.size - 1), 0, 0, 0, 2 * 4, 0, marker.is_commit, 2 * 6, 0, marker.number, 0)
     length = HEADER_BYTES + len(record) - LENGTH_AT - 4
     head = HEADER.pack(0, length, 0, MAGIC, 0, TRANSACTIONAL | CONTROL, 0, now_ms, now_ms, producer, epoch, -1, 1)

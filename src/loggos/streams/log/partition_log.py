@@ -1,7 +1,7 @@
 """The log of one partition on this node: segments on disk, and the most recent batches in memory.
 
-Four offsets track a batch on its way to a segment. It is appended (`end`), taken by the writer (`submitted`), synced to the
-journal or its segment (`flushed`), and finally stored in its segment (`filed`).
+Four offsets track a batch on its way to a segment. It is appended (`end`), taken by the writer (`submitted`), synced to its
+segment or to the write-ahead journal that all partitions share (`flushed`), and finally stored in its segment (`filed`).
 
 - `append` returns at once, and writer.py writes in groups. A batch is durable once `flushed` has passed it.
 - An appended buffer must not change, because it is sent, written and read without a copy.
@@ -33,7 +33,7 @@ _MAX_OFFSET: Final = 1 << 63
 
 
 class CachedBatch(NamedTuple):
-    """A batch that is still in memory."""
+    """A recently appended record batch that is still in memory, with its offset range and max timestamp."""
 
     base: int
     end: int
@@ -52,8 +52,8 @@ def _zero_watermark() -> int:
 class PartitionLog:
     """One partition's log.
 
-    `name` is the path prefix of its files. `wake(log)` is called when there is something to write. Only `mark_flushed` advances
-    `flushed`.
+    `name` is the path prefix of its files. `wake(log)` is called when there is something to write. `flushed` is the offset up to
+    which the log is durable, and only `mark_flushed` advances it.
     """
 
     def __init__(self, name: str, files: FileCache, wake: Callable[[PartitionLog], None]) -> None:
@@ -83,25 +83,32 @@ class PartitionLog:
         self.high_watermark: Callable[[], int] = lambda: self.flushed  # the high watermark, up to which records may be deleted
 
     def detach(self) -> None:
-        """Drop the callbacks into the replica, so that reference counting frees both: full collections are rare in a node.
-        Nothing expires or is compacted until another replica attaches."""
+        """Disconnect the log from the replica object that uses it.
+
+        Retention and compaction pause until another replica object attaches.
+
+        This breaks their reference cycle, so that both are freed without a full garbage collection, which is rare in a node.
+        """
         self.on_write_error = self.on_flushed = _ignore
         self.high_watermark = _zero_watermark
 
     @property
     def size(self) -> int:
-        """The size on disk in bytes, including batches in the journal."""
+        """The log's size on disk in bytes, including batches that are so far only in the shared write-ahead journal."""
         return sum([segment.size for segment in self.segments]) + self.unfiled
 
     @property
     def compacted_end(self) -> int:
-        """The offset up to which this replica has compacted. File names show it too, since a crash may lose `compacted`."""
+        """The offset up to which this replica has compacted its log.
+
+        A crash may lose the compaction history, so the segments' file names, which show if they were compacted, count too.
+        """
         rewritten = [following.base for segment, following in pairwise(self.segments) if segment.name.round]
         return max([0, *rewritten, *[each.end for each in self.compacted]])
 
     @property
     def batch_aligned_start(self) -> int:
-        """A readable batch boundary at or before `start`, which DeleteRecords may put inside a batch."""
+        """A readable batch boundary at or before the log start offset, which DeleteRecords may have put inside a batch."""
         if self.start == self.end or not self.epochs:
             return self.start
         has_files = bool(self.segments) and self.reset_to is None
@@ -115,7 +122,11 @@ class PartitionLog:
 
     @property
     def durable_end(self) -> int:
-        """The offset up to which this replica meets the topic's durability. Memory counts only while the disk keeps up."""
+        """The offset up to which this replica may acknowledge records.
+
+        That is the synced offset. For a topic that acknowledges from memory it is the log end offset, unless the disk is far
+        behind.
+        """
         if not self.is_in_memory or self.write_error:
             return self.flushed
         waiting = self.recent[self._recent_index(self.flushed) :]
@@ -125,7 +136,7 @@ class PartitionLog:
     # --- writing -------------------------------------------------------------------------------------------------------------
 
     def append(self, records: Buffer, batch: BatchHeader) -> None:
-        """Append one batch, whose base offset must be at least `end`."""
+        """Append one batch, whose base offset must be at least the log end offset. It is written to disk in the background."""
         assert batch.base >= self.end, (batch.base, self.end)
         self.track_batch(batch, records)
         if self.end == self.submitted:
@@ -143,7 +154,7 @@ class PartitionLog:
             self.producers.appended(batch, records, at)
 
     def replayed(self, batch: BatchHeader, records: Buffer) -> None:
-        """Append a batch that recovery found in the journal but not in its segment."""
+        """Append a batch that recovery found in the shared write-ahead journal, but not yet in its segment file."""
         self.track_batch(batch, records)
         self.recent.append(CachedBatch(batch.base, batch.end, batch.last_ms, records))
         self.end = self.submitted = self.flushed = batch.end
@@ -185,7 +196,7 @@ class PartitionLog:
         return self.epochs[position + 1].start if position + 1 < len(self.epochs) else self.end
 
     def reset(self, start: int) -> None:
-        """Discard the whole log, and continue at this offset."""
+        """Discard the whole log, and continue with an empty one that starts at the offset `start`."""
         self.recent = []
         self.epochs = []
         self.truncate_to = None
@@ -205,7 +216,7 @@ class PartitionLog:
         return self.truncate_to is not None or self.reset_to is not None
 
     def has_unwritten(self) -> bool:
-        """Return whether there are batches that the writer may take."""
+        """Return whether appended batches are waiting to be written to disk, and no pending truncation holds them back."""
         return self.end > self.submitted and not self.has_pending_truncation
 
     def needs_segment(self) -> bool:
@@ -223,12 +234,12 @@ class PartitionLog:
 
     @property
     def active_first_ms(self) -> int:
-        """The max timestamp of the active segment's first batch, which may be only in the journal; -1 if there is none."""
+        """The max timestamp of the active segment's first batch, even if that is not in the file yet; -1 if there is none."""
         first_ms = self.segments[-1].first_ms if self.segments else -1
         return self.recent[self._recent_index(self.filed)].newest_ms if first_ms < 0 and self.unfiled else first_ms
 
     def _active_age_ms(self, batch: CachedBatch) -> int:
-        """Return the time that the active segment would span with this batch: by timestamps, or else by write times."""
+        """Return the milliseconds that the active segment would span with this batch, by timestamps or else write times."""
         first_ms = self.active_first_ms
         if first_ms >= 0 and batch.newest_ms >= 0:
             return batch.newest_ms - first_ms
@@ -240,7 +251,7 @@ class PartitionLog:
         return bisect_left(self.recent, (offset,))
 
     def take_unwritten(self) -> Sequence[CachedBatch]:
-        """Return the next batches to write, as many as fit into the active segment, and mark them as submitted."""
+        """Hand the next batches over to the disk writer: return as many as fit into the active segment, and advance past them."""
         if not self.has_unwritten() or not self.segments:
             return ()
         taken = self.recent[self._recent_index(self.submitted) :]
@@ -257,17 +268,17 @@ class PartitionLog:
         return taken
 
     def mark_flushed(self, end: int) -> None:
-        """Record that the submitted batches up to this offset are durable, unless they were truncated meanwhile."""
+        """Record that the disk writer has made the batches up to offset `end` durable, unless they were truncated meanwhile."""
         if self.reset_to is None:
             self.flushed = min(end, self.submitted)
             self.on_flushed()
 
     def pending(self) -> Sequence[CachedBatch]:
-        """Return the submitted batches that are not in their segment yet."""
+        """Return the batches that the disk writer has taken, but that have not reached their segment file yet."""
         return self.recent[self._recent_index(self.filed) : self._recent_index(self.submitted)]
 
     def _unfiled(self) -> Sequence[CachedBatch]:
-        """Return all batches that are not in a segment yet."""
+        """Return all appended batches that have not reached their segment file yet."""
         return self.recent[self._recent_index(self.filed) :]
 
     def mark_filed(self, segment: Segment, batches: Sequence[CachedBatch]) -> None:
@@ -279,7 +290,7 @@ class PartitionLog:
             self.unfiled = sum([len(batch.records) for batch in self.pending()])
 
     def evict_before(self, end: int) -> None:
-        """Drop the batches up to this offset from memory, as far as they are in their segments."""
+        """Drop the cached batches before the offset `end` from memory, except those that are not in their segment file yet."""
         del self.recent[: self._recent_index(min(end, self.filed))]
 
     # --- reading -------------------------------------------------------------------------------------------------------------
@@ -310,7 +321,7 @@ class PartitionLog:
         return ReadResult(found, end)
 
     async def read(self, offset: int, size_max: int, until: int) -> ReadResult:
-        """Return batches from the segments, from the one that holds `offset` up to `until`.
+        """Return batches from the segments, from the one that holds `offset` up to the offset `until`.
 
         Records that are deleted or compacted during the read are not returned, because the list of aborted transactions does not
         cover them any more.
@@ -336,7 +347,7 @@ class PartitionLog:
         return ReadResult([], offset)
 
     def _segment_at(self, offset: int) -> int:
-        """Return the position of the segment that would hold this offset."""
+        """Return the index in `segments` of the segment that would hold this offset."""
         return max(bisect_right(self.segments, offset, key=lambda each: each.base) - 1, 0)
 
     async def record_at(self, time_ms: int, until: int) -> tuple[int, int] | None:
@@ -369,10 +380,10 @@ class PartitionLog:
         return None
 
     async def newest_record(self, until: int) -> tuple[int, int] | None:
-        """Return the offset and timestamp of the first record with the largest timestamp before `until`.
+        """Return the offset and timestamp of the first record with the largest timestamp before the offset `until`, or None.
 
-        `newest_ms` is only an upper bound: its record may be deleted, compacted away or not yet committed. Then a binary search
-        over the time index finds the largest timestamp that is left. Raises CorruptRecordsError if a batch is damaged.
+        The largest timestamp in the batch headers is only an upper bound: its record may be deleted, compacted away or not yet
+        committed. Then a binary search finds the largest one that is left. Raises CorruptRecordsError if a batch is damaged.
         """
         low_ms = 0
         best = None
@@ -398,8 +409,11 @@ class PartitionLog:
         return max([-1, *[segment.newest_ms for segment in self.segments], *[batch.newest_ms for batch in self._unfiled()]])
 
     async def batch_at_time(self, time_ms: int, until: int, offset: int = 0) -> BatchHeader | None:
-        """Return the first batch that ends after `offset` and the log start offset, and whose max timestamp is at least
-        `time_ms`; None if there is none, or it ends after `until`."""
+        """Return the header of the first batch from `offset` on whose max timestamp is at least `time_ms`.
+
+        Batches before the log start offset are skipped. Returns None if there is no such batch, or it ends after the offset
+        `until`.
+        """
         offset = max(offset, self.start)
         segments = self.segments[self._segment_at(offset) :]
         unfiled = self._unfiled()  # taken now: these may move to a file while the files are searched

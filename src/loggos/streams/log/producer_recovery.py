@@ -1,4 +1,7 @@
-"""Rebuilds a partition's producer state from all its batches, after a truncation that was too deep to undo."""
+"""Rebuilds a partition's producer state by reading its whole log.
+
+This is needed after a truncation that removed more batches than the in-memory undo log covers.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from loggos.streams.log.producers import Producers
 
 
 async def rebuild_producers(log: PartitionLog) -> None:
-    """Read the log until its producer state is complete. Concurrent appends and truncations are taken into account."""
+    """Rebuild a partition's producer state by reading its whole log.
+
+    Concurrent appends and truncations are taken into account.
+    """
     while not log.producers.is_complete:
         stale = log.producers
         truncations = log.producers.truncations

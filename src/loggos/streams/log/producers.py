@@ -8,9 +8,9 @@
 - A transaction is open from its first batch to its marker. The last stable offset is the first offset of the oldest transaction
   that is open, or whose marker is above the high watermark. Aborted transactions are listed for consumers, which skip their
   records.
-- The state of an idle producer expires. The first batch of an unknown producer is accepted whatever its sequence is, also after a
-  marker; kafka/first_batches.py holds back one that may have overtaken another. A transaction of a new producer must start at 0,
-  unless the caller has ruled out reordering in the same way.
+- The state of an idle producer expires. The first batch of an unknown producer is accepted with any sequence number, and so is
+  its first batch after a marker. kafka/first_batches.py rejects such a batch if an earlier one may be missing. A transaction of a
+  new producer must start at 0, unless the caller has made that same check.
 
 Source: ProducerAppendInfo of Apache Kafka 4.
 """
@@ -36,7 +36,7 @@ _MAX_PRODUCER_ID: Final = (1 << 63) - 1
 
 
 class SequenceError(Exception):
-    """A batch cannot be its producer's next one. `code` is the protocol's error code."""
+    """A batch has the wrong sequence number, epoch or transactional flag for its producer. `code` is the Kafka error code."""
 
     def __init__(self, code: Code, reason: str) -> None:
         super().__init__(reason)
@@ -57,12 +57,12 @@ _LOST: Final = (BatchMetadata(-1, -1, -1, -1),)
 
 
 class ProducerState(NamedTuple):
-    """The state of one producer.
+    """What one partition knows about one idempotent or transactional producer.
 
-    - `recent_batches` has its last batches, oldest first, and `last_ms` is the max timestamp of its latest batch.
-    - `expiry_period` counts the calls of `expire_idle` before its latest batch.
+    - `recent_batches` are its last batches, oldest first, and `last_ms` is the max timestamp of the latest one.
+    - `expiry_period` is how many checks for idle producers had run before its latest batch.
     - `transaction_start` is the first offset of its open transaction, or -1.
-    - `last_marker` is the number of its last completed transaction and the offset after that marker.
+    - `last_marker` is the number of its last completed transaction, and the offset after that transaction's marker.
     """
 
     epoch: int
@@ -74,7 +74,7 @@ class ProducerState(NamedTuple):
 
 
 class CompletedTransaction(NamedTuple):
-    """The offset range of a transaction that has its marker."""
+    """The offset range of a transaction whose commit or abort marker is in the log."""
 
     first: int  # offset
     end: int  # the offset after the marker
@@ -113,12 +113,14 @@ class Producers:
 
     @aborted.setter
     def aborted(self, entries: list[Aborted]) -> None:
+        """Replace the list of aborted transactions, and index it."""
         self.aborted_index = AbortedIndex(entries)
 
     def find_duplicate(self, batch: BatchHeader, *, is_oldest: bool = False) -> BatchMetadata | None:
-        """Return the appended batch that this one duplicates, or None if it is the producer's next batch.
+        """Return the earlier batch of which `batch` is a retry, or None if it is the producer's next batch.
 
-        Raises SequenceError if it is neither. `is_oldest` means that the producer has no earlier batch outstanding.
+        Raises SequenceError if it is neither. `is_oldest` means that the caller knows that no earlier batch of the producer is
+        missing, so a new transactional producer may start at a sequence above 0.
         """
         known = self.known.get(batch.producer)
         if (  # the fast path, which most batches take
@@ -162,7 +164,7 @@ class Producers:
         return None
 
     def appended(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:
-        """Update the state for an appended batch, which is at position `at` of `records`."""
+        """Update the producer state for an appended batch, which is at position `at` of `records`."""
         producer = batch.producer
         attributes = batch.attributes
         end = batch.base + batch.last_delta + 1
@@ -221,7 +223,10 @@ class Producers:
         self.aborted_index.drop_before(offset)
 
     def truncate(self, end: int) -> None:
-        """Undo the batches after this offset. If the undo log does not reach that far, `is_complete` becomes False."""
+        """Undo the effect of the batches from the offset `end` on.
+
+        If too many are affected, mark the state as needing a rebuild.
+        """
         self.truncations += 1
         self.is_complete = self.is_complete and end >= self._undo_floor
         while self._undo_log and self._undo_log[-1][0] > end:
@@ -238,7 +243,10 @@ class Producers:
             self._ended.pop()
 
     def reset(self) -> None:
-        """Clear the state for a log that restarts at an arbitrary offset. Any producer may have written before that."""
+        """Clear the producer state, because the log restarts at an arbitrary offset.
+
+        Any producer may have written before that offset.
+        """
         for each in (self.known, self.open, self._ended, self._undo_log):
             each.clear()
         self.aborted = []
@@ -246,7 +254,7 @@ class Producers:
         self.is_complete = True
 
     def expire_idle(self, start: int = 0) -> None:
-        """Expire the producers that have appended nothing since the last call, and the aborted transactions before `start`."""
+        """Forget producers that have appended nothing since the last call, and aborted transactions before offset `start`."""
         self.forget_aborted(start)
         idle = [
             producer
@@ -259,7 +267,10 @@ class Producers:
         self._expiry_period += 1
 
     def packed(self, end: int) -> bytes | None:
-        """Serialise the state as it was at this log end offset, for `unpack`. Return None if it cannot be reconstructed."""
+        """Serialise the producer state as it was at the log end offset `end`.
+
+        Return None if that state cannot be reconstructed.
+        """
         if end < self._undo_floor or not self.is_complete:
             return None
         known = dict(self.known)
@@ -275,7 +286,10 @@ class Producers:
         return msgspec.msgpack.encode(_Packed(known, aborted, ended, self._expiry_period, self._forgotten))
 
     def unpack(self, packed: bytes, end: int) -> None:
-        """Restore the state at that end of the log. Aborted transactions that were spilled must be loaded first."""
+        """Restore the producer state that `packed` serialised at the log end offset `end`.
+
+        The older aborted transactions, which are stored in a file of their own, must have been loaded first.
+        """
         found = msgspec.msgpack.decode(packed, type=_Packed)
         self.known = found.known
         self._ended = deque(found.ended)

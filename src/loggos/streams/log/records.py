@@ -99,7 +99,7 @@ def _after_headers(body: Buffer, at: int) -> int:
 
 
 def _varint(data: Buffer, at: int) -> tuple[int, int]:
-    """Return the varint at this position, and the position after it."""
+    """Return the signed varint at position `at`, and the position after it."""
     byte = data[at]
     if byte < 0x80:
         return (byte >> 1) ^ -(byte & 1), at + 1
@@ -119,7 +119,7 @@ def _varint(data: Buffer, at: int) -> tuple[int, int]:
 
 
 def with_records(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
-    """Return the batch with only these records, which may be none. It keeps its offset range."""
+    """Encode the batch again with only the records in `kept`, which may be none. It keeps its offset range."""
     body = b"".join([record.whole for record in kept])
     return bytes(_build_batch(batch._replace(records=len(kept)), body, batch.codec if kept else 0))
 

@@ -24,7 +24,10 @@ _ENDLESS = 1 << 63
 
 
 def checkpoint_of(log: PartitionLog) -> PartitionCheckpoint | None:
-    """Return the checkpoint of a log's segments, or None if none can be taken at the moment."""
+    """Return the state of a partition's log to save for a quick restart.
+
+    Returns None while a truncation is pending or the producer state is incomplete.
+    """
     producers = None if log.has_pending_truncation else log.producers.packed(log.filed)
     if producers is None:
         return None
@@ -52,7 +55,10 @@ def restore(log: PartitionLog, saved: PartitionCheckpoint) -> None:
 
 
 async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentName], saved: PartitionCheckpoint | None) -> None:
-    """Recover a log by reading what its checkpoint does not cover. Raises DamageError if batches are missing or damaged."""
+    """Recover a partition's log from the segments in `names`, reading only what its checkpoint `saved` does not cover.
+
+    Raises DamageError if batches are missing or damaged.
+    """
     known: dict[SegmentName, SegmentSummary] = {}
     if saved is not None and saved.segments:
         restore(log, saved)
@@ -88,7 +94,10 @@ async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentNa
 
 
 def replay(log: PartitionLog, entry: JournalEntry) -> None:
-    """Apply a journal entry, unless it is obsolete or already in the segment. Raises DamageError if it leaves a gap."""
+    """Append the batches of a write-ahead journal entry to the log, unless they were truncated or are already in the segment.
+
+    Raises DamageError if they would leave a gap.
+    """
     if not log.segments or log.segments[-1].name.version != entry.version:
         return
     if entry.follows > log.end:
@@ -102,7 +111,7 @@ def replay(log: PartitionLog, entry: JournalEntry) -> None:
 
 
 class _SegmentScan:
-    """Scans one segment file from its known size on, and accepts the batches up to the offset `until`."""
+    """Verifies the part of a segment file after the checkpoint, and adds its batches up to the offset `until` to the log."""
 
     def __init__(self, log: PartitionLog, segment: Segment, until: int) -> None:
         self._log = log
@@ -111,7 +120,10 @@ class _SegmentScan:
         self._end = log.end if segment.size else segment.base
 
     async def run(self, file: File) -> bool:
-        """Scan the file, and return whether all of it was accepted."""
+        """Add the file's valid batches to the log.
+
+        Return False if a torn, corrupt or truncated batch ends them before the file ends.
+        """
         segment = self._segment
         size = await file.size()
         wanted = STREAMS_READ_BYTES
@@ -125,7 +137,10 @@ class _SegmentScan:
         return True
 
     def _take_whole(self, data: Buffer) -> bool:
-        """Accept the complete batches in `data`. Return True on reaching one that does not belong to the log."""
+        """Add the complete batches in `data` to the log.
+
+        Return True on reaching one whose offsets are outside the segment's range.
+        """
         try:
             for at, batch in batches(data):
                 check_crc(data, at, batch)

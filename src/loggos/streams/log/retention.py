@@ -1,6 +1,6 @@
-"""Decides what has expired: whole segments, the oldest first, and never records above the high watermark. Pure.
+"""Decides which segments have expired: whole ones, the oldest first, and never above the high watermark. There is no I/O.
 
-The active segment includes the batches that are only in the shared journal so far.
+The active segment includes the batches that are so far only in the write-ahead journal that all partitions share.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from loggos.streams.log.partition_log import PartitionLog
 
 
 class _RetainedSegment(NamedTuple):
-    """A segment as retention sees it. `time_ms` is the time from which its age counts, or -1 if that is unknown."""
+    """A segment's end offset, size in bytes, and the timestamp from which retention counts its age (-1 if unknown)."""
 
     end: int
     size: int
@@ -51,7 +51,10 @@ def count_obsolete(log: PartitionLog) -> int:
 
 
 def _retained_segments(log: PartitionLog) -> Iterator[_RetainedSegment]:
-    """Yield nothing while a truncation has not reached the disk, because the segments do not match the log then."""
+    """Yield the end offset, size and timestamp of each segment, oldest first.
+
+    Yields nothing while a truncation has not reached the disk, because the segments do not match the log then.
+    """
     segments = log.segments
     if not segments or log.has_pending_truncation:
         return

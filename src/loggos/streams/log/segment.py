@@ -27,7 +27,10 @@ _CRC_BYTES: Final = 4
 
 
 class SegmentName(NamedTuple):
-    """The parts of a segment's file name."""
+    """The parts of a segment's file name.
+
+    `base` is its first offset. `version` grows with every segment that is created, and `round` with every compaction of this one.
+    """
 
     base: int
     version: int
@@ -47,7 +50,7 @@ def parse_file_name(file: str) -> tuple[str, SegmentName, str] | None:
 
 
 def live_segments(names: Iterable[SegmentName]) -> list[SegmentName]:
-    """Return the segments that are not superseded, ordered by offset."""
+    """Return the segment files that no later truncation or compaction has replaced, ordered by offset."""
     found: list[SegmentName] = []
     for name in sorted(names, key=lambda name: (name.version, name.round), reverse=True):
         if not found or name.base < found[-1].base:
@@ -56,9 +59,9 @@ def live_segments(names: Iterable[SegmentName]) -> list[SegmentName]:
 
 
 class SegmentIndex:
-    """A sparse index with entries at least STREAMS_INDEX_BYTES apart.
+    """A segment's sparse index by offset and time, with entries at least STREAMS_INDEX_BYTES apart.
 
-    An entry has a batch's base offset, its position, and the largest timestamp before it.
+    An entry has a batch's base offset, its position in the file, and the largest timestamp before that batch.
     """
 
     __slots__ = ("offsets", "positions", "times")
@@ -69,23 +72,23 @@ class SegmentIndex:
         self.times = array("q")
 
     def add(self, offset: int, position: int, newest_ms: int) -> None:
-        """Append an entry."""
+        """Append an entry: a batch's base offset, its position in the file, and the largest timestamp before that batch."""
         self.offsets.append(offset)
         self.positions.append(position)
         self.times.append(newest_ms)
 
     def position(self, offset: int) -> int:
-        """Return the position of the last indexed batch that starts at or before this offset."""
+        """Return the file position of the last indexed batch that starts at or before this offset."""
         slot = bisect_right(self.offsets, offset) - 1
         return self.positions[slot] if slot >= 0 else 0
 
     def position_of_time(self, time_ms: int) -> int:
-        """Return the position of the last indexed batch that has only timestamps below `time_ms` before it."""
+        """Return the file position from which to scan for the first timestamp at or after `time_ms`."""
         slot = bisect_left(self.times, time_ms) - 1
         return self.positions[slot] if slot >= 0 else 0
 
     def truncate(self, size: int) -> None:
-        """Drop the entries at or after this position."""
+        """Drop the index entries at or after the file position `size`."""
         slot = bisect_left(self.positions, size)
         del self.offsets[slot:], self.positions[slot:], self.times[slot:]
 
@@ -114,7 +117,7 @@ def decode_index(data: Buffer) -> SegmentIndex | None:
 
 
 class SegmentSummary(NamedTuple):
-    """What the checkpoint stores about a segment.
+    """What the recovery checkpoint stores about a segment.
 
     `first_ms` is the max timestamp of its first batch, and `newest_ms` is the largest of all; both are -1 if there is none.
     `entries` is the length of its index.
@@ -128,14 +131,17 @@ class SegmentSummary(NamedTuple):
 
 
 class CompactionPass(NamedTuple):
-    """A partition was compacted up to `end` by the time `at_ms`. If `at_ms` is 0, those tombstones are removed too."""
+    """Records that a partition was compacted up to the offset `end` by the time `at_ms`, from which its tombstones expire.
+
+    `at_ms` is 0 once the tombstones before `end` have been removed.
+    """
 
     at_ms: int
     end: int
 
 
 class WriteTimes(NamedTuple):
-    """When this broker first and last wrote a batch without a timestamp to a segment."""
+    """When this broker first and last wrote a batch without a timestamp to a segment. Retention uses these times instead."""
 
     first_ms: int
     last_ms: int
@@ -144,8 +150,8 @@ class WriteTimes(NamedTuple):
 class Segment:
     """The in-memory state of a segment.
 
-    `size` is the number of valid bytes, all of which are on disk. `index` is None until segment_reader.py loads it, and `entries`
-    is its length until then. `saved` is the number of entries in the index file.
+    `size` is the number of valid bytes, all of which are on disk. `index` is None until segment_reader.py loads it, and until
+    then `entries` is the number of index entries. `saved` is the number of entries in the index file.
     """
 
     __slots__ = ("entries", "first_ms", "index", "name", "newest_ms", "saved", "size", "written")
@@ -161,7 +167,7 @@ class Segment:
 
     @classmethod
     def from_summary(cls, summary: SegmentSummary) -> Segment:
-        """Create a segment from its checkpoint, without loading its index."""
+        """Create a segment from what the recovery checkpoint stores about it, without loading its index."""
         segment = cls(summary.name)
         segment.size, segment.first_ms, segment.newest_ms, segment.entries = summary[1:]
         segment.saved = segment.entries
@@ -175,21 +181,24 @@ class Segment:
 
     @property
     def time_ms(self) -> int:
-        """The time from which its age counts: its newest timestamp or, if no record has one, its last write; -1 if unknown.
-        Apache Kafka uses the file's modification time for the latter (LogSegment.largestTimestamp)."""
+        """The time from which retention counts the segment's age, or -1 if that is unknown.
+
+        It is the newest record timestamp or, if no record has one, the time of the last write. Apache Kafka uses the file's
+        modification time for the latter (LogSegment.largestTimestamp).
+        """
         return self.written.last_ms if self.newest_ms < 0 and self.written is not None else self.newest_ms
 
     def record_write(self, now_ms: int) -> None:
-        """Record that a batch without a timestamp is written at this time."""
+        """Record that a batch without a timestamp was written at `now_ms`, so that retention can still tell the segment's age."""
         self.written = WriteTimes(now_ms if self.written is None else self.written.first_ms, now_ms)
 
     def summary(self) -> SegmentSummary:
-        """Return the segment's entry for the checkpoint."""
+        """Return what the recovery checkpoint stores about this segment."""
         entries = self.entries if self.index is None else len(self.index.offsets)
         return SegmentSummary(self.name, self.size, self.first_ms, self.newest_ms, entries)
 
     def added(self, offset: int, size: int, newest_ms: int) -> None:
-        """Account for an appended batch with this base offset, size and max timestamp."""
+        """Update the segment's size, timestamps and index for an appended batch with this base offset, size and max timestamp."""
         assert self.index is not None
         positions = self.index.positions
         if not positions or self.size - positions[-1] >= STREAMS_INDEX_BYTES:

@@ -19,7 +19,10 @@ logger = logging.getLogger(__name__)
 
 
 class SegmentManager:
-    """Manages the segment files of all partitions. `version` is the next segment's version, which is never reused."""
+    """Manages the segment files of all partitions.
+
+    `version` is the serial number for the next file's name, and is never reused.
+    """
 
     def __init__(self, disk: Disk, directory: str, files: FileCache, checkpoint: CheckpointFile) -> None:
         self._disk = disk
@@ -32,8 +35,8 @@ class SegmentManager:
     async def roll(self, logs: Sequence[PartitionLog]) -> None:
         """Start a new segment in each log, at the next offset that it will write.
 
-        Raises OutOfSpaceError, and then no log is rolled and no file is left that recovery would take for the end of an older
-        segment.
+        Raises OutOfSpaceError if the disk is full. Then no log is rolled and no new file remains, since recovery would cut the
+        active segment off at that file's base offset.
         """
         # read before waiting: a concurrent truncation is left to `apply_truncations`
         wanted = [(log, log.submitted) for log in logs]
@@ -41,7 +44,10 @@ class SegmentManager:
             log.segments.append(segment)
 
     async def _create_all(self, wanted: Sequence[tuple[PartitionLog, int]]) -> list[Segment]:
-        """Create a durable empty segment at each base offset. Raises OutOfSpaceError, and then leaves none of them."""
+        """Durably create an empty segment for each (log, base offset) in `wanted`.
+
+        On OutOfSpaceError, none of them is left behind.
+        """
         created = list[Segment]()
         try:
             for log, base in wanted:
@@ -61,7 +67,10 @@ class SegmentManager:
         return Segment(name)
 
     async def apply_truncations(self, logs: Sequence[PartitionLog]) -> None:
-        """Make the pending truncations and resets of these logs durable, by creating a segment at each log's end."""
+        """Make the pending truncations of these logs durable, by creating an empty segment at each truncation offset.
+
+        A newer segment supersedes all older data from its base offset on, so no file is shortened.
+        """
         await self._checkpoint.invalidate({log.name: log.start if log.reset_to is None else 0 for log in logs})
         changes = [(log, log.reset_to, log.truncate_to) for log in logs]
         restarting = [(log, log.segments[0].base) for log, begins_at, _ in changes if begins_at is not None and log.segments]
@@ -85,7 +94,7 @@ class SegmentManager:
         await self.remove(obsolete)
 
     async def _truncate(self, log: PartitionLog, segment: Segment, end: int) -> None:
-        """Shorten a segment's valid size and its index to this offset."""
+        """Make a segment end at the offset `end`, by reducing its valid size and its index. The file itself is not changed."""
         size, newest_ms = await log.reader.position(segment, end)
         index = await log.reader.index(segment)
         index.truncate(size)
@@ -101,13 +110,19 @@ class SegmentManager:
         await self.remove(_paths(log, old))
 
     async def remove_oldest(self, logs: Mapping[PartitionLog, Sequence[Segment]]) -> None:
-        """Delete segments that their logs have dropped. Each log's oldest goes first, so that a crash leaves no gap."""
+        """Delete the files of the given expired segments of each log.
+
+        A log's oldest goes first, so that a crash leaves no gap.
+        """
         for together in zip_longest(*[[_paths(log, [segment]) for segment in segments] for log, segments in logs.items()]):
             await self.remove([path for paths in together if paths is not None for path in paths])
 
     async def remove_all(self, logs: Sequence[PartitionLog]) -> None:
-        """Delete every file of these logs. They are first emptied atomically, so that a crash leaves no log that lacks its
-        beginning. That needs a little space; on a full disk the files are deleted without it."""
+        """Delete every file of these logs.
+
+        Each log is first truncated to nothing in one atomic step, so that a crash cannot leave a partly deleted log. That step
+        needs a little space, and is skipped on a full disk.
+        """
         stored = [log for log in logs if log.segments]
         for log in logs:
             log.detach()

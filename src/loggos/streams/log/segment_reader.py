@@ -78,7 +78,7 @@ class SegmentReader:
         return index
 
     async def position(self, segment: Segment, offset: int) -> tuple[int, int]:
-        """Return the position of the first batch that ends after `offset`, and the largest timestamp before that batch.
+        """Return the file position of the first batch that ends after `offset`, and the largest timestamp before that batch.
 
         The position is the segment's size if there is no such batch.
         """

@@ -67,7 +67,8 @@ class PartitionStore:
     async def open(self) -> None:
         """Recover all partitions and start the background tasks.
 
-        Raises StorageError, or DamageError, after which `truncate_damaged` may be called.
+        Raises StorageError if the disk fails, and DamageError if data is corrupt. After the latter, `truncate_damaged` may be
+        called.
         """
         disk = self._env.disk
         await disk.make_directory(DIRECTORY)
@@ -121,7 +122,7 @@ class PartitionStore:
         self._unsaved[log] = None
 
     async def _load_checkpoint(self, log: PartitionLog, limit: asyncio.Semaphore) -> PartitionCheckpoint | None:
-        """Return what the checkpoint has of a partition, and load the aborted transactions that it refers to."""
+        """Return a partition's saved state from the recovery checkpoint, or None, and load its file of aborted transactions."""
         saved = self._checkpoint.get(log.name)
         if saved is None or saved.spilled is None:
             return saved
@@ -132,7 +133,7 @@ class PartitionStore:
         return PartitionCheckpoint(saved.start, 0, (), (), b"")
 
     async def _replay(self) -> None:
-        """Replay the journal into the logs, and start moving its entries to their segments."""
+        """Replay the shared write-ahead journal into the partition logs, and start moving its batches to their segment files."""
         replayed: dict[PartitionLog, None] = {}
         try:
             entries = await self._journal.open(self._checkpoint.journal)
@@ -186,7 +187,10 @@ class PartitionStore:
         await self.remove_all([(topic, number)])
 
     async def remove_all(self, partitions: Sequence[tuple[bytes, int]]) -> None:
-        """Remove several partitions, with shared syncs."""
+        """Delete the logs of several partitions, given as (topic id, number).
+
+        This needs fewer syncs than deleting them one by one.
+        """
         found = [self._logs.pop(f"{DIRECTORY}/{topic.hex()}-{number}", None) for topic, number in partitions]
         logs = [log for log in found if log is not None]
         async with self._writer.claim(logs):
@@ -196,7 +200,10 @@ class PartitionStore:
             self._unsaved.pop(log, None)
 
     def _has(self, log: PartitionLog) -> bool:
-        """Return False if the log was removed. Background work checks this after it has waited."""
+        """Return whether the log still belongs to this store.
+
+        Background work checks this, because a log may be deleted while it waits.
+        """
         return self._logs.get(log.name) is log
 
     def _on_written(self, logs: Sequence[PartitionLog]) -> None:
@@ -206,7 +213,10 @@ class PartitionStore:
         self.on_written()
 
     async def close(self) -> None:
-        """Flush the appended batches and write a clean checkpoint. Batches that are appended later are never flushed."""
+        """Flush the appended batches, and write a checkpoint that marks a clean shutdown.
+
+        Batches appended later are never flushed.
+        """
         self._is_closing = True
         await self._writer.close()
         await self.write_checkpoint(is_clean=True)
@@ -234,7 +244,10 @@ class PartitionStore:
         self._writer.tick()
 
     async def _check_free_space(self) -> None:
-        """Check the free space. The threshold has hysteresis, so that replicas do not leave and join ISRs with every segment."""
+        """Stop or resume writes depending on the free disk space.
+
+        Hysteresis keeps replicas from leaving and joining ISRs all the time.
+        """
         disk = self._env.disk
         reserve = min(BULK_RESERVE_BYTES, await disk.volume_bytes() // BULK_RESERVE_DIVISOR)
         self._writer.is_low = await disk.free_bytes() < reserve + (reserve // 8 if self._writer.is_low else 0)
@@ -264,7 +277,7 @@ class PartitionStore:
         await self._delete_segments(rolled)
 
     def _expire(self, log: PartitionLog, now_ms: int) -> None:
-        """Advance the log start offset past what has expired."""
+        """Advance the log start offset past the segments that have exceeded retention.ms or retention.bytes."""
         for segment in log.segments:
             if segment.time_ms < 0 and (segment.size or log.unfiled):
                 segment.record_write(now_ms)  # its write time was lost in a crash, or an older release did not record it
@@ -287,7 +300,7 @@ class PartitionStore:
         await self._segments.remove_oldest(gone)
 
     async def compact(self, now_ms: int) -> None:
-        """Compact the partitions that are due."""
+        """Compact the partitions of compacted topics whose dirty ratio, compaction lag or expired tombstones call for it."""
         await self._writer.roll([log for log in self._logs.values() if is_roll_due(log, now_ms)])
         for log in list(self._logs.values()):
             segments = compactable(log, now_ms) if self._has(log) and not self._is_closing else ()

@@ -48,8 +48,10 @@ class TimestampValidator:
 
 
 def _fill_in_max_timestamp(records: memoryview, batch: BatchHeader, settings: TopicSettings) -> BatchHeader:
-    """Compute the header's max timestamp from the records: older versions of Sarama leave it at -1. If this broker cannot
-    decode the batch, the first record's timestamp is the best that it knows."""
+    """Compute a batch's max timestamp from its records, and return the corrected header. Older versions of Sarama leave it at -1.
+
+    If this broker cannot decode the batch, the first record's timestamp is used.
+    """
     newest_ms = batch.first_ms
     if batch.records <= CHECKED_RECORDS_MAX and (not batch.codec or has_codecs()):
         newest_ms += max([record.time for record in checked_records(records, batch, settings)], default=0)

@@ -1,9 +1,9 @@
 """Writes appended batches to disk by group commit: what arrives while one group is being written forms the next group.
 
-- Small writes of several partitions go to the shared journal, which takes one sync. A partition with a large write, or the only
-  one that writes, goes directly to its segment. Journaled batches stay in memory until they are in their segment.
+- Small writes of several partitions go to a shared write-ahead journal, which takes one sync. A partition with a large write, or
+  the only one that writes, goes directly to its segment. Journaled batches stay in memory until they are in their segment.
 - Each partition's work is done in order: truncations, then the rest of its active segment, then a new segment.
-- Only the write loop starts segments. A journal entry names its segment, so none may be written while that changes.
+- Only the write loop starts segments. A journal entry names its partition's active segment, so none may be written during a roll.
 - A failed write is never retried, and ends the process (StorageError). A full disk is the exception: the partition rejects
   further batches, and those it has accepted are retried until there is space.
 """
@@ -58,8 +58,8 @@ class _SegmentWrite(NamedTuple):
 class PartitionWriter:
     """The write loop for all partitions of a node.
 
-    `written(logs)` is called when batches of these logs have reached the disk, or have moved from the journal to their segments.
-    `recent_max` is the size in bytes of the cache of recent batches.
+    `written(logs)` is called when batches of these logs have reached the disk, or have moved from the shared write-ahead journal
+    to their segments. `recent_max` is the size in bytes of the cache of recent batches.
     """
 
     def __init__(
@@ -97,17 +97,20 @@ class PartitionWriter:
         return self.is_low or bool(self._out_of_space) or (self._write_ticks or 0) >= REPLICA_STALL_CHECKS_MAX
 
     def tick(self) -> None:
-        """Count a tick towards detecting a hung disk. Ticks are used instead of time, so that a paused process blames no disk."""
+        """Count one periodic check against the write in progress. After too many, the disk counts as hung.
+
+        Checks are counted instead of measuring time, so that a pause of this process is not mistaken for a hung disk.
+        """
         if self._write_ticks is not None:
             self._write_ticks += 1
 
     def wake(self, log: PartitionLog) -> None:
-        """Schedule a log that has something to write."""
+        """Add a partition log that has batches to write, or a pending truncation, to the next group commit."""
         self._dirty[log] = None
         self._woken.set()
 
     async def run(self) -> None:
-        """Write groups until `close` is called."""
+        """Run the write loop, one group commit after another, until `close` is called."""
         while not self._stopped.is_set():
             await self._woken.wait()
             self._woken.clear()
@@ -186,10 +189,10 @@ class PartitionWriter:
             self._track_cached(log, batches[-1].end, sum([len(each.records) for each in batches]))
 
     def _track_cached(self, log: PartitionLog, end: int, size: int) -> None:
-        """Add a write to the cache that all partitions share, and evict the oldest ones beyond its size.
+        """Add `size` bytes of a log, up to offset `end`, to the cache of recent batches, and evict the oldest if it is full.
 
-        Batches above a leader's high watermark stay longer, up to STREAMS_UNREPLICATED_FACTOR times the size, because followers
-        still need them.
+        All partitions share the cache. Batches above a leader's high watermark stay longer, up to STREAMS_UNREPLICATED_FACTOR
+        times the cache size, because followers still need them.
         """
         self._recent.append((log, end, size))
         self._recent_bytes += size
@@ -210,7 +213,10 @@ class PartitionWriter:
     def _choose_targets(
         self, taken: Sequence[tuple[PartitionLog, Sequence[CachedBatch]]], follows: Mapping[PartitionLog, int]
     ) -> tuple[list[tuple[PartitionLog, JournalEntry]], list[PartitionLog]]:
-        """Return the entries for the journal, and the logs that write directly to their segments."""
+        """Decide where each log's batches go: small writes to the shared write-ahead journal, others directly to their segments.
+
+        Returns the journal entries, and the logs that write directly. `follows` has each log's end offset before its batches.
+        """
         entries = list[tuple[PartitionLog, JournalEntry]]()
         alone = list[PartitionLog]()
         for log, batches in taken:
@@ -222,7 +228,7 @@ class PartitionWriter:
         return entries, alone
 
     async def _write_journal(self, entries: Sequence[tuple[PartitionLog, JournalEntry]]) -> None:
-        """Write the entries to the journal, in as many blocks as necessary."""
+        """Write the entries to the shared write-ahead journal, and switch to its other file whenever one is full."""
         block = list[JournalEntry]()
         size = 0
         for log, entry in entries:
@@ -240,7 +246,7 @@ class PartitionWriter:
             await self._journal.write(block)
 
     async def _switch_journal(self) -> None:
-        """Switch to the journal's other file, once all its entries are in their segments."""
+        """Switch to the other of the write-ahead journal's two files, once all its batches have reached their segments."""
         while not self._journal.is_other_free:
             await self._until_released()
         await self._journal.switch_file()
@@ -249,7 +255,7 @@ class PartitionWriter:
         self.drain_journal(journaled)
 
     def drain_journal(self, logs: Sequence[PartitionLog]) -> None:
-        """Start moving these logs' entries from the journal's inactive file to their segments, which frees that file."""
+        """Start moving these logs' batches from the write-ahead journal's inactive file to their segments, to free that file."""
         self._env.spawner.spawn(self._drain_journal(logs), "drain-journal")
 
     async def _drain_journal(self, logs: Sequence[PartitionLog]) -> None:
@@ -281,8 +287,10 @@ class PartitionWriter:
             self._released.set()
 
     async def roll(self, logs: Sequence[PartitionLog]) -> None:
-        """Close the active segments of these logs, with their batches from the journal. A few are rolled at a time, between
-        groups of writes. A log is skipped if it is being truncated, or the disk is full."""
+        """Roll the active segments of these logs, after completing them with the batches from the write-ahead journal.
+
+        A few logs are rolled at a time, between group commits. A log is skipped if it is being truncated, or the disk is full.
+        """
         for first in range(0, len(logs), STREAMS_FLUSH_PARTITIONS):
             if self._is_closing:
                 return
@@ -319,7 +327,7 @@ class PartitionWriter:
             await self._write_segments(logs)
 
     async def _write_segments(self, logs: Sequence[PartitionLog]) -> None:
-        """Write and sync the submitted batches of these logs to their active segments, a few files at a time."""
+        """Write and sync the pending batches of these logs to their active segments, a few files at a time."""
         full = None
         for first in range(0, len(logs), STREAMS_WRITE_PARTITIONS):
             writes = []
@@ -338,7 +346,9 @@ class PartitionWriter:
             raise full
 
     async def _write_in_background(self, logs: Sequence[PartitionLog]) -> bool:
-        """Like `_write_segments`, but without delaying the writes that producers wait for. Return False if the disk is full.
+        """Write these logs' pending batches to their segments without delaying producers' writes.
+
+        Return False if the disk is full.
 
         All files are written before any is synced, because that makes the syncs faster.
         """

@@ -39,14 +39,17 @@ Entity = tuple[tuple[str, str], ...]  # sorted (entity type, name) pairs
 
 
 class Quota(Record, frozen=True):
-    """The quota of one entity. The values in `limits` are text, because rows cannot hold floats."""
+    """The client quotas of one entity, such as a user or client id.
+
+    The values in `limits` are text, because tables hold no floats.
+    """
 
     entity: Entity
     limits: tuple[tuple[str, str], ...]
 
 
 class ChangeQuota(Command, frozen=True, tag=60):
-    """Set `limits` for an entity, and remove those in `dropped`."""
+    """Set the quotas in `limits` for an entity, such as a user or client id, and remove the quotas named in `dropped`."""
 
     entity: Entity
     limits: tuple[tuple[str, str], ...]
@@ -62,7 +65,7 @@ class ClientIdentity(NamedTuple):
 
 
 class Quotas:
-    """The table and command handler of quotas."""
+    """The replicated table of client quotas, and the handler of the command that changes it."""
 
     def __init__(self) -> None:
         self.quotas: Table[Entity, Quota] = Table(Quota, lambda quota: quota.entity)
@@ -81,7 +84,10 @@ class Quotas:
         return len(kept)
 
     def limit(self, limit: QuotaType, identity: ClientIdentity) -> tuple[float, Entity] | None:
-        """Return a client's allowed rate per second and the entity that shares it, or None if there is no limit."""
+        """Return a client's allowed rate per second for the quota type `limit`, or None if it is unlimited.
+
+        The rate comes with the entity (user, client id or IP address) whose clients all count against it together.
+        """
         for entity in _entities(limit, identity):
             quota = self.quotas.get(entity)
             for name, value in quota.limits if quota is not None else ():
@@ -96,7 +102,7 @@ class Quotas:
 
 
 def _entities(limit: QuotaType, identity: ClientIdentity) -> Iterator[Entity]:
-    """Yield the entities whose quota may apply, in order of precedence."""
+    """Yield the entities (user, client id, IP address or their defaults) whose quota may apply to a client, by precedence."""
     if limit is QuotaType.CONNECTIONS:
         yield from (((EntityType.ADDRESS, name),) for name in (identity.address, DEFAULT_ENTITY))
         return

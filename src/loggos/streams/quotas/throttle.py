@@ -13,7 +13,7 @@ from loggos.streams.quotas.rules import ClientIdentity, Entity, Quotas, QuotaTyp
 
 
 class _Usage:
-    """One leaky bucket. `amount` is the usage that had not drained at the time `at_s`."""
+    """The leaky bucket that tracks the usage of one quota. `amount` is the usage that had not drained at the time `at_s`."""
 
     __slots__ = ("amount", "at_s", "rate")
 
@@ -36,11 +36,11 @@ class QuotaThrottle:
 
     @property
     def is_needed(self) -> bool:
-        """Whether any quota is defined."""
+        """Whether any client quota is defined. If not, usage need not be tracked."""
         return len(self._quotas.quotas) > 0
 
     def charge(self, limit: QuotaType, identity: ClientIdentity, amount: float, now_s: float) -> int:
-        """Add to a client's usage, and return its throttle time in milliseconds."""
+        """Add `amount` to a client's usage of the quota type `limit`, and return the client's throttle time in milliseconds."""
         found = self._quotas.limit(limit, identity)
         if found is None:
             return 0
@@ -55,7 +55,7 @@ class QuotaThrottle:
         return min(ceil(max(0.0, usage.amount / rate - QUOTA_BURST_S) * 1000), QUOTA_WAIT_MS_MAX)
 
     def _evict_if_full(self, now_s: float) -> None:
-        """If the table is full, drop the drained buckets, or failing that the oldest one."""
+        """If too many clients are tracked, forget those whose usage has decayed to zero, or failing that the oldest one."""
         if len(self._usage) >= QUOTA_CLIENTS_MAX:
             self._usage = {key: usage for key, usage in self._usage.items() if usage.left(now_s) > 0}
         if len(self._usage) >= QUOTA_CLIENTS_MAX:

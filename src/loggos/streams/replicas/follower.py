@@ -1,8 +1,9 @@
-"""The follower's end of a replication connection. link.py is the leader's end.
+"""The follower's end of a replication connection, on which a leader pushes batches. link.py is the leader's end.
 
-- Batches are acknowledged only once they meet the topic's durability, and in the order in which they arrived.
-- A partition accepts batches only after it was opened in the leader epoch that the local state shows. An OPEN for an older epoch
-  is ignored, and one for a newer epoch waits until the cluster log has caught up.
+- Batches are acknowledged in the order in which they arrived, and only once they are synced, unless the topic acknowledges from
+  memory.
+- A partition accepts batches only after the leader has sent an OPEN message in the leader epoch that this broker's metadata
+  shows. An OPEN for an older epoch is ignored, and one for a newer epoch waits until the metadata has caught up.
 """
 
 from __future__ import annotations
@@ -42,21 +43,21 @@ logger = logging.getLogger(__name__)
 
 
 class FollowerContext(Protocol):
-    """What a follower connection needs from its broker."""
+    """What the follower's end of a replication connection needs from its broker."""
 
     @property
     def partitions(self) -> dict[PartitionKey, LocalReplica]:
         """The local replicas, by partition."""
 
     def hello(self) -> BrokerHello:
-        """Return the greeting that identifies this broker."""
+        """Return the handshake message with which this broker identifies itself on a replication connection."""
 
 
 class _PendingAck(NamedTuple):
-    """A reply that is sent once `log` is durable up to `end`.
+    """An acknowledgement that the follower sends to the leader once `log` is durable up to the offset `end`.
 
-    `log` is None if there is nothing to wait for, because the frame was rejected. The reply is `message` if that is set, and
-    otherwise FLUSHED with the count `frames`.
+    `log` is None if there is nothing to wait for, because the records were rejected. The follower sends `message` if that is set,
+    and otherwise a FLUSHED message with `frames`, the number of record messages received so far.
     """
 
     partition_id: PartitionId
@@ -67,7 +68,7 @@ class _PendingAck(NamedTuple):
 
 
 def _append_across_start(log: PartitionLog, records: Buffer, batch: BatchHeader) -> None:
-    """Append the first batch of an empty log whose start offset is inside that batch, as DeleteRecords may leave it."""
+    """Append a follower's first batch when the log start offset is inside that batch, as it may be after DeleteRecords."""
     start = log.start
     if start != log.end or batch.end <= start:
         raise PeerError(f"the leader sent offset {batch.base} of {log.name}, whose log ends at {log.end}")
@@ -77,7 +78,10 @@ def _append_across_start(log: PartitionLog, records: Buffer, batch: BatchHeader)
 
 
 class FollowerConnection(asyncio.BufferedProtocol):
-    """An incoming connection from a broker that leads partitions. `on_closed(self)` is called when it has closed."""
+    """An incoming replication connection, on which another broker pushes the records of the partitions that it leads.
+
+    `on_closed(self)` is called when the connection has closed.
+    """
 
     def __init__(self, broker: FollowerContext, on_closed: Callable[[FollowerConnection], None]) -> None:
         self._broker = broker
@@ -91,12 +95,15 @@ class FollowerConnection(asyncio.BufferedProtocol):
         self._frames = BulkFrameReader(self._received, ReplicaFrame)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Record the transport. The leader sends the first message."""
         self._transport = cast(asyncio.Transport, transport)
 
     def get_buffer(self, sizehint: int) -> memoryview:
+        """Return the buffer into which the next bytes from the leader are read."""
         return self._frames.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
+        """Handle the messages that `nbytes` more bytes complete. Invalid messages or corrupt records close the connection."""
         try:
             self._frames.buffer_updated(nbytes)
         except (PeerError, CorruptRecordsError) as error:
@@ -104,6 +111,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Notify the broker that the connection has closed."""
         self._on_closed(self)
 
     def close(self) -> None:
@@ -114,7 +122,10 @@ class FollowerConnection(asyncio.BufferedProtocol):
         self._transport.writelines(frame(kind, *body))
 
     def send_welcome(self) -> None:
-        """Send this broker's identity and disk status, once the leader has sent its greeting."""
+        """Send this broker's identity and disk status to the leader.
+
+        This does nothing until the leader has started the handshake.
+        """
         if self._is_greeted:
             self._send_frame(ReplicaFrame.WELCOME, msgspec.json.encode(self._broker.hello()))
 
@@ -157,7 +168,10 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self.send_acks()
 
     def on_partitions_changed(self) -> None:
-        """Reject the partitions whose leader epoch has changed, and retry the OPENs that arrived early."""
+        """Stop accepting records of outdated leader epochs after a metadata change, and retry the leader's early requests.
+
+        A request to start replicating a partition is early if it arrives before this broker knows of its leader epoch.
+        """
         for partition_id in list(self._opened.values()):
             if not self._is_open(partition_id):
                 self._reject(partition_id)
@@ -196,17 +210,17 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self.send_acks()
 
     def _reject(self, partition_id: PartitionId) -> None:
-        """Send REFUSED for an open partition. Its batches are ignored until it is opened again."""
+        """Send the leader a REFUSED message: this follower ignores the partition's batches until replication is restarted."""
         if self._opened.pop(partition_id.key, None) is not None:
             self._send_frame(ReplicaFrame.REFUSED, partition_id.packed())
 
     # --- acknowledgements -------------------------------------------------------------------------------------------------------
 
     def send_acks(self) -> None:
-        """Send the replies whose batches are durable.
+        """Send the leader the acknowledgements for the batches that have become durable.
 
-        The count in FLUSHED includes the frames of rejected partitions. The leader does not take those as acknowledged, because
-        it has received REFUSED first.
+        A FLUSHED message counts all record messages so far, including those of rejected partitions. The leader does not take the
+        latter as acknowledged, because it has received a REFUSED message for them first.
         """
         due = self._pending_acks
         count = 0

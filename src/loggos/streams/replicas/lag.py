@@ -1,7 +1,8 @@
-"""Detects in-sync followers that fall behind their leader. Pure.
+"""Detects in-sync followers that fall behind their leader. There is no I/O.
 
-As with replica.lag.time.max.ms of Apache Kafka, a follower lags if it does not reach, within the limit, the offset at which the
-leader's log ended when the wait began. The limit is counted in checks, so that a paused leader blames no follower.
+As with replica.lag.time.max.ms of Apache Kafka, a follower lags if it takes too long to reach the log end offset that the leader
+had at some earlier moment. The limit is a number of periodic checks, not a time, so that a pause of the leader does not count
+against its followers.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from loggos.base.limits import REPLICA_LAG_CHECKS_MAX
 
 
 class LagDetector:
-    """Tracks the followers of one partition in one leader epoch."""
+    """Finds the in-sync followers of one partition that take too long to catch up with the leader, within one leader epoch."""
 
     __slots__ = ("_waits",)
 
@@ -20,7 +21,10 @@ class LagDetector:
         self._waits: dict[int, tuple[int, int]] = {}  # node → the offset that it must reach, and the checks since
 
     def check(self, ends: Mapping[int, int], leader_end: int) -> list[int]:
-        """Return the nodes that lag. `ends` has the confirmed end offset of each in-sync follower."""
+        """Run one periodic check, and return the node ids of the followers that have been behind the leader for too long.
+
+        `ends` has the acknowledged log end offset of each in-sync follower, and `leader_end` is the leader's own.
+        """
         waits = {}
         for node, end in ends.items():
             target, checks = self._waits.get(node, (end, 0))

@@ -14,10 +14,10 @@ from loggos.streams.topics.rules import ChangeIsr, Topics
 
 
 class LeaderState:
-    """The state of a partition's leader.
+    """A partition leader's view of its followers' positions, from which it computes the high watermark and ISR changes.
 
-    `end` is the leader's log end offset at its election. `known` is the last high watermark that it learned of, which may be
-    lower than what consumers have seen.
+    `end` is the leader's log end offset at its election. `known` is the last high watermark that it learned of as a follower,
+    which may be lower than what consumers have seen.
     """
 
     def __init__(self, node: int, row: PartitionRow, end: int, known: int) -> None:
@@ -33,20 +33,24 @@ class LeaderState:
 
     @property
     def maximal_isr(self) -> tuple[Replica, ...]:
-        """The committed ISR and the pending additions."""
+        """The committed ISR, plus the replicas whose addition has been proposed but is not committed yet."""
         return tuple(dict.fromkeys((*self.row.isr, *self._pending))) if self._pending else self.row.isr
 
     def on_flushed(self, replica: Replica, end: int) -> None:
-        """Record that a replica, which may be the leader's own, is durable up to `end` in this epoch."""
+        """Record that a replica, which may be the leader's own, is durable up to offset `end`, and advance the high watermark."""
         self._ends[replica] = end
         self._advance_watermark()
 
     def end_of(self, replica: Replica) -> int:
-        """Return the offset that this replica has confirmed in this epoch, or -1."""
+        """Return the log end offset that this replica has acknowledged in this leader epoch, or -1 if there is none."""
         return self._ends.get(replica, -1)
 
     def update(self, row: PartitionRow) -> None:
-        """Take over a changed row of the same leader epoch. A new partition epoch settles all pending additions."""
+        """Apply changed partition metadata of the same leader epoch.
+
+        If the partition epoch has changed, every proposed ISR addition has either been committed or can never be, so all are
+        forgotten.
+        """
         assert row.leader_epoch == self.epoch
         if row.epoch != self.row.epoch:
             self._pending.clear()
@@ -63,9 +67,9 @@ class LeaderState:
     def next_isr(self, topics: Topics, full: Collection[int] = (), stalled: Container[int] = ()) -> ChangeIsr | None:
         """Return the ISR change to propose, or None. It removes failed replicas and adds those that have caught up.
 
-        A pending addition counts towards the high watermark, and is proposed again, until the cluster log shows its outcome.
-        `topics` must be the state at the index of `row`. `full` has the nodes whose disks accept no writes, and `stalled` the
-        followers that are unreachable or lag.
+        A proposed addition counts towards the high watermark, and is proposed again, until the metadata shows its outcome.
+        `topics` must be the same version of the metadata that `update` was last given. `full` has the nodes whose disks accept no
+        writes, and `stalled` the followers that are unreachable or lag.
         """
         live = topics.live_replicas(self.row.topic)
         self._pending = {
@@ -86,8 +90,9 @@ class LeaderState:
         return ChangeIsr(self.row.topic, self.row.number, self.row.epoch, self.epoch, named)
 
     def _blocked_by_disk(self, full: Collection[int], live: Container[Replica], stalled: Container[int]) -> list[Replica]:
-        """Return the ISR members with a full disk that are behind a healthy member. This may include the leader, which then
-        resigns.
+        """Return the ISR members to remove because their disk is full and they are behind a healthy member.
+
+        The leader itself may be among them, and then hands over its leadership.
         """
         eligible = [each for each in self.row.isr if each in live and each.node not in stalled]
         ends_with_space = [self._ends.get(each, -1) for each in eligible if each.node not in full]

@@ -1,7 +1,7 @@
 """The leader's end of the replication connection to one other broker.
 
-The link opens partitions on the follower, sends the batches that it lacks, and receives its acknowledgements. It reconnects
-whenever the connection breaks.
+The link starts the replication of each partition with a handshake, sends the batches that the follower lacks, and receives its
+acknowledgements. It reconnects whenever the connection breaks.
 
 The frames of one loop iteration are sent together. A send window limits the unacknowledged bytes, and the rest waits in the
 partitions' logs.
@@ -49,7 +49,7 @@ logger = logging.getLogger(__name__)
 
 
 class _Sent(NamedTuple):
-    """A RECORDS frame that is not acknowledged yet."""
+    """A message with record batches that was sent to a follower, and is not acknowledged yet."""
 
     remote: RemoteReplica
     generation: int  # the replica's generation when the frame was sent
@@ -58,12 +58,12 @@ class _Sent(NamedTuple):
 
 
 class ReplicaLink(asyncio.Protocol):
-    """The replication link to `node`.
+    """The connection on which this broker pushes the records of all partitions that it leads to the follower `node`.
 
     - `address()` returns the node's replication address, or None if its broker is not live.
-    - `hello()` returns this broker's greeting.
+    - `hello()` returns this broker's handshake message.
     - `on_ack(replica, remote, end)` is called when the follower acknowledges an offset.
-    - `on_status(link)` is called when `is_full` may have changed.
+    - `on_status(link)` is called when the follower's ability to write (`is_full`) may have changed.
     - `throttle(node, remote, size)` charges `size` bytes of catch-up traffic, and returns the seconds to wait.
     """
 
@@ -116,7 +116,7 @@ class ReplicaLink(asyncio.Protocol):
             await asyncio.sleep(REPLICA_RECONNECT_MS / 1000)
 
     async def _connect(self, host: str, port: int) -> None:
-        """Connect, and return when the connection has failed or ended."""
+        """Connect to the follower, and return when the connection has failed or ended."""
         self._broken.clear()
         deadline = self._env.loop.call_later(REPLICA_CONNECT_MS / 1000, self._disconnect_if_silent)
         try:
@@ -130,16 +130,21 @@ class ReplicaLink(asyncio.Protocol):
         deadline.cancel()
 
     def _disconnect_if_silent(self) -> None:
-        """A proxy may accept a connection and forward nothing."""
+        """Close the connection if the follower has not completed the handshake.
+
+        A proxy may accept a connection and forward nothing.
+        """
         if not self._is_up:
             self._disconnect()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start the handshake with the follower."""
         self._transport = cast(asyncio.Transport, transport)
         self._reader = FrameReader(self._received, ReplicaFrame)
         self._send_frame(ReplicaFrame.HELLO, msgspec.json.encode(self._hello()))
 
     def data_received(self, data: bytes) -> None:
+        """Handle the follower's messages. An invalid one closes the connection."""
         try:
             self._reader.feed(data)
         except PeerError as error:
@@ -147,6 +152,7 @@ class ReplicaLink(asyncio.Protocol):
             self._disconnect()
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Forget the unacknowledged records, so that each partition resumes from the follower's position after reconnecting."""
         if self._is_up:
             self.lost_s = self._env.clock.monotonic()
         self._transport = None
@@ -181,7 +187,7 @@ class ReplicaLink(asyncio.Protocol):
 
     @property
     def problem(self) -> str:
-        """Why the follower takes no records; empty if there is no known reason."""
+        """A message for operators that says why the follower accepts no records, or "" if there is no known reason."""
         if self.unreachable:
             return f"its replica port is unreachable ({self.unreachable}); check streams.replica_port and firewalls"
         if self._reports_full and self._is_up:
@@ -191,7 +197,7 @@ class ReplicaLink(asyncio.Protocol):
     def tick(self) -> None:
         """Check that the follower makes progress. Call this every PARTITION_REVIEW_MS.
 
-        Checks are counted instead of timed, so that a paused leader blames no follower.
+        Checks are counted instead of measuring time, so that a pause of the leader does not count against the follower.
         """
         was_full = self.is_full
         is_expected = bool(self.remotes) and self._address() is not None
@@ -275,17 +281,21 @@ class ReplicaLink(asyncio.Protocol):
     # --- remote replicas (ReplicaChannel) ---------------------------------------------------------------------------------------
 
     def add(self, remote: RemoteReplica) -> None:
-        """Start replicating to this replica, in place of any earlier one of its partition."""
+        """Start replicating a partition to this follower.
+
+        `remote` replaces any earlier replication state of the same partition.
+        """
         self.remotes[remote.partition_id.key] = remote
         remote.open()
 
     def drop(self, remote: RemoteReplica) -> None:
-        """Stop replicating to this replica."""
+        """Stop replicating the partition of `remote` to this follower."""
         remote.sent = None
         if self.remotes.get(remote.partition_id.key) is remote:
             del self.remotes[remote.partition_id.key]
 
     def open(self, remote: RemoteReplica) -> None:
+        """If connected, ask the follower to truncate its replica to match the leader's log, and to report its end offset."""
         if self._is_up:
             log = remote.log
             remote.announced = log.start, log.high_watermark()
@@ -297,9 +307,11 @@ class ReplicaLink(asyncio.Protocol):
             )
 
     def has_capacity(self) -> bool:
+        """Return whether few enough bytes are unacknowledged to send more records."""
         return self._sent_bytes < REPLICA_WINDOW_BYTES
 
     def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
+        """Send the follower the batches between the offsets `follows` and `end`."""
         size = sum(map(len, chunks))
         self._sent.append(_Sent(remote, remote.generation, end, size))
         self._sent_bytes += size
@@ -309,15 +321,16 @@ class ReplicaLink(asyncio.Protocol):
         )
 
     def read_later(self, remote: RemoteReplica) -> None:
+        """Start a task that sends the follower the batches that it lacks from disk, unless one is running."""
         remote.is_reading = True
         if remote not in self._reading:
             self._reading[remote] = None
             self._env.spawner.spawn(self._read(remote), "read-for-replica")
 
     async def _read(self, remote: RemoteReplica) -> None:
-        """Serve a follower from disk until it has caught up, within the replication throttle.
+        """Send a follower the batches that it lacks from disk until it has caught up, within the replication throttle.
 
-        Only a few pieces are in flight at a time, so that batches that producers wait for do not queue behind them.
+        Only a few reads are in flight at a time, so that batches that producers wait for do not queue behind them.
         """
         while remote.is_reading:
             wait_s = self._throttle(self.node, remote, 0)
@@ -329,8 +342,11 @@ class ReplicaLink(asyncio.Protocol):
         del self._reading[remote]
 
     async def _send_consecutive_pieces(self, remote: RemoteReplica) -> None:
-        """Send consecutive pieces of one partition, reading each while the follower writes the one before. Taking turns piece by
-        piece would reopen a file on both brokers for every piece, once there are more partitions than open files."""
+        """Send a follower consecutive reads (about 1 MiB each) of one partition, reading each while it writes the one before.
+
+        Switching partitions after every read would reopen a file on both brokers each time, once there are more partitions than
+        cached open files.
+        """
         transport = self._transport
         until = 0
         for _ in range(REPLICA_CATCH_UP_RUN):
@@ -347,7 +363,7 @@ class ReplicaLink(asyncio.Protocol):
             await self._progress.wait()
 
     async def _read_piece(self, remote: RemoteReplica) -> int:
-        """Read and send the follower's next piece, and return its size in bytes.
+        """Read the next batches that the follower lacks (about 1 MiB) from disk, send them, and return their size in bytes.
 
         Damaged batches are never replicated. The follower then receives nothing more until the leader changes or those records
         are deleted.

@@ -1,7 +1,7 @@
 """A partition's replica on this node: appends produced batches, replicates them, and completes the requests that wait for them.
 
 - Only the leader accepts and serves records, and only while its broker epoch is the one in which it was elected.
-- The leader pushes batches to the followers (remote_replica.py), and proposes ISR changes to the cluster log.
+- The leader pushes batches to the followers (remote_replica.py), and proposes ISR changes to the metadata log.
 - acks=all completes when the high watermark has passed the batch, and succeeds only while the ISR has `min.insync.replicas`
   members. acks=1 completes when the batch is on the leader's disk.
 """
@@ -71,7 +71,7 @@ def _has_records(found: ReadResult) -> bool:
 
 
 class PartitionContext(Protocol):
-    """What a replica needs from its broker."""
+    """What a partition's local replica needs from its broker."""
 
     @property
     def node(self) -> int:
@@ -79,15 +79,15 @@ class PartitionContext(Protocol):
 
     @property
     def clock(self) -> Clock:
-        """The clock."""
+        """The source of monotonic and wall-clock time."""
 
     @property
     def topics(self) -> Topics:
-        """The topic tables of the state machine."""
+        """This broker's copy of the metadata of brokers, topics and partitions."""
 
     @property
     def links(self) -> Mapping[int, ReplicaLink]:
-        """The replication links, by node id."""
+        """The replication connections to the other brokers, by node id."""
 
     @property
     def full_nodes(self) -> Collection[int]:
@@ -95,23 +95,29 @@ class PartitionContext(Protocol):
 
     @property
     def level(self) -> int:
-        """The cluster's active feature level."""
+        """The cluster's active feature level, which like Kafka's metadata.version decides which commands may be used."""
 
     def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
-        """Propose a command. `answer` receives its outcome, or None if it was not accepted or the outcome is unknown."""
+        """Propose a command to the metadata log.
+
+        `answer` receives its outcome, or None if it was not queued or the outcome is unknown.
+        """
         ...
 
     def feed_soon(self, partition: LocalReplica) -> None:
-        """Call the replica's `feed` at the end of this loop iteration."""
+        """Have the partition send its appended batches to its followers at the end of this event loop iteration."""
         ...
 
     def read_barrier(self, then: Callable[[bool], None]) -> None:
-        """Call `then(True)` once all committed entries are applied locally, or `then(False)` if that cannot be confirmed."""
+        """Call `then(True)` once this broker has applied all committed metadata, or `then(False)` if that cannot be confirmed."""
         ...
 
 
 class LocalReplica:
-    """The local replica of one partition. `row` is its row in the state machine, and `leader_state` is None unless it leads."""
+    """This broker's replica of one partition.
+
+    `row` is the partition's metadata, and `leader_state` is None unless this replica leads.
+    """
 
     LEADER_STATE: ClassVar[type[LeaderState]] = LeaderState
 
@@ -144,7 +150,10 @@ class LocalReplica:
     # --- leadership and the ISR -------------------------------------------------------------------------------------------------
 
     def update(self, row: Row, broker_epoch: int) -> None:
-        """Apply the partition's row, which may start or end leadership. `broker_epoch` is 0 for an unregistered broker."""
+        """Apply the partition's latest metadata, which may start or end its leadership.
+
+        `broker_epoch` is 0 for an unregistered broker.
+        """
         self.row = row
         self._broker_epoch = broker_epoch
         self.log.is_fully_replicated = len(row.isr) == len(row.replicas)
@@ -164,7 +173,7 @@ class LocalReplica:
         self.review_isr()
 
     def _update_remotes(self, row: Row) -> None:
-        """Keep one RemoteReplica for each follower. The set changes during a reassignment."""
+        """Start or stop replicating to followers, to match the partition's replica list, which a reassignment changes."""
         for node in [node for node in self._remotes if node not in row.replicas]:
             self._broker.links[node].drop(self._remotes.pop(node))
         for node in row.replicas:
@@ -217,15 +226,17 @@ class LocalReplica:
         return self.log.end
 
     def _is_compacted_beyond(self, end: int) -> bool:
-        """Return whether records before `end` may have been removed in favor of later ones, which a truncation would discard.
-        Only an unclean election truncates that far. The follower is then outside the ISR, and copies the whole log again."""
+        """Return whether truncating at offset `end` may discard records in whose favor compaction has removed earlier ones.
+
+        Only an unclean election truncates that far. The follower is then outside the ISR, and copies the whole log again.
+        """
         if end >= self.log.end or self.node in self.row.in_sync:
             return False
         is_compacted = COMPACT in self.log.settings.cleanup_policy
         return end < max(self.log.compacted_end, self.log.sparse_end) or (is_compacted and end < self._follower_watermark)
 
     def update_watermark(self, end: int) -> None:
-        """Record the leader's high watermark. Records above it may still be truncated, so cleanup stays below it."""
+        """On a follower, record the high watermark `end` that the leader sent. Retention and compaction stay below it."""
         self._follower_watermark = max(self._follower_watermark, min(end, self.log.end))
 
     def feed(self) -> None:
@@ -261,7 +272,7 @@ class LocalReplica:
             self._broker.propose(command, self._on_proposal_done)
 
     def check_followers(self) -> None:
-        """Find the followers that are unreachable or lag, and report why.
+        """Find the followers that are unreachable or lag, so that they leave the ISR, and report the reasons to operators.
 
         Call this every PARTITION_REVIEW_MS, before `review_isr`.
         """
@@ -287,7 +298,7 @@ class LocalReplica:
                 remote.announce()
 
     def _report_stalls(self, stalls: tuple[Stall, ...]) -> None:
-        """Log what has changed, and store it in the partition's row, where `loggos topic why` finds it on every node."""
+        """Log why followers make no progress, and store the reasons in the partition's metadata for `loggos topic why`."""
         row = self.row
         if stalls != self._stalls:
             topic = self._broker.topics.topics.get(row.topic)
@@ -304,7 +315,10 @@ class LocalReplica:
         self._is_reporting = False
 
     def _report_log_end(self) -> None:
-        """Report this replica's log end if all ISR members have lost their unsynced records. The longest log is then elected."""
+        """Report this replica's log end offset to the metadata log, so that the replica with the longest log can be elected.
+
+        This applies only to a topic that acknowledges from memory, when all ISR members have restarted and lost unsynced records.
+        """
         row = self.row
         topics = self._broker.topics
         log = self.log
@@ -326,7 +340,8 @@ class LocalReplica:
     def produce(self, records: memoryview, acks: int, on_done: AppendCallback, *, is_oldest: bool = False) -> None:
         """Append one batch, and call `on_done` once with the result.
 
-        `is_oldest` means that its producer has no earlier batch outstanding.
+        `is_oldest` means that no earlier batch of this producer can be missing, so a new producer may start at a sequence above
+        0.
         """
         leader_state = self.leader_state
         if leader_state is None:
@@ -366,7 +381,7 @@ class LocalReplica:
         self._producers[acks or 1].append((self.log.end, base, on_done))
 
     def _reject_sequence(self, rejection: AppendResult, leader_state: LeaderState, on_done: AppendCallback) -> None:
-        """Reject a batch with a sequence error, after confirming leadership with a read barrier.
+        """Reject a batch with a sequence error, after confirming with the cluster that this broker still leads the partition.
 
         A producer takes such an error for data loss, and may give up. But it may have written the missing batches to a later
         leader that this broker does not know of yet, and then nothing is lost.
@@ -386,7 +401,10 @@ class LocalReplica:
         return base
 
     def append_internal(self, records: bytearray, on_done: AppendCallback) -> None:
-        """Append a batch that the broker has created. `on_done` is called when the whole ISR has it, or with an error."""
+        """Append a batch of the broker's own, such as a transaction marker.
+
+        `on_done` is called when the whole ISR has it, or on an error.
+        """
         assert self.leader_state is not None
         base = self._append(records, header(records), self.leader_state)
         self._producers[ACKS_INTERNAL].append((self.log.end, base, on_done))
@@ -408,13 +426,13 @@ class LocalReplica:
             self._on_watermark_moved()
 
     def _on_watermark_moved(self) -> None:
-        """Complete the producers and wake the consumers that wait for the high watermark."""
+        """Complete the produce requests and wake the fetch requests that wait for the high watermark."""
         self._complete_waiters(ACKS_ALL)
         self._complete_waiters(ACKS_INTERNAL)
         self._wake_readers()
 
     def _complete_waiters(self, acks: int) -> None:
-        """Complete the waiting batches that are as durable as `acks` requires."""
+        """Acknowledge the produced batches that wait with this `acks` value and have become durable enough for it."""
         waiting = self._producers[acks]
         leader_state = self.leader_state
         if not waiting:
@@ -454,7 +472,7 @@ class LocalReplica:
         self._readers[wake] = None
 
     def remove_waiter(self, wake: Callable[[], None]) -> None:
-        """Cancel `add_waiter`."""
+        """Unregister a callback that `add_waiter` registered to wait for more records."""
         self._readers.pop(wake, None)
 
     def _wake_readers(self) -> None:

@@ -1,7 +1,6 @@
-"""The leader's view of one follower replica. The leader opens the replica, and then sends it every missing batch in order.
+"""The leader's view of one follower replica. After a handshake, the leader sends the follower every missing batch in order.
 
-Recent batches are sent from memory. A follower that is further behind is served from the segments until it has caught up. In both
-cases the next batch is the one after `sent`.
+Recent batches are sent from memory. A follower that is further behind is served from the segments until it has caught up.
 """
 
 from __future__ import annotations
@@ -15,30 +14,30 @@ from loggos.streams.replicas.wire import PartitionId
 
 
 class ReplicaChannel(Protocol):
-    """The connection to the follower's node. `ReplicaLink` implements it."""
+    """The leader's replication connection to a follower's broker. `ReplicaLink` implements it."""
 
     def open(self, remote: RemoteReplica) -> None:
-        """Send OPEN for this replica, if the connection is up."""
+        """If connected, ask the follower to truncate its replica to match the leader's log, and to report its end offset."""
 
     def has_capacity(self) -> bool:
-        """Return whether the send window allows more records."""
+        """Return whether few enough bytes are unacknowledged to send more records."""
 
     def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
-        """Send the batches between the offsets `follows` and `end`."""
+        """Send the follower the batches between the offsets `follows` and `end`."""
 
     def read_later(self, remote: RemoteReplica) -> None:
-        """Read the batches after `remote.sent` from disk, and pass them to `remote.on_read`."""
+        """Read the next batches that the follower lacks from disk in the background, and pass them to `remote.on_read`."""
         ...
 
 
 class RemoteReplica:
-    """The replication state of one follower replica in one leader epoch.
+    """The leader's replication state for one follower replica in one leader epoch.
 
-    - `sent` is the offset up to which batches were sent, or None while the replica is not open.
-    - `generation` counts how often it was opened. Acknowledgements of earlier generations are ignored.
+    - `sent` is the offset up to which batches were sent, or None until the follower has reported its log end offset.
+    - `generation` counts how often replication was restarted. Acknowledgements from before the last restart are ignored.
     - `failure` is why the leader cannot read the batches after `sent`.
-    - `announced` is the log start offset and high watermark that the follower was last sent.
-    - `needs_aligned_start` means that the follower can start its log only at a batch boundary.
+    - `announced` is the log start offset and high watermark that the follower was sent at the last restart.
+    - `needs_aligned_start` means that the follower runs an older release, whose log can start only at a batch boundary.
     """
 
     __slots__ = (
@@ -66,23 +65,29 @@ class RemoteReplica:
 
     @property
     def start(self) -> int:
-        """The offset from which the follower is sent records. It also learns of DeleteRecords from the cluster log."""
+        """The log start offset to send to the follower. For an older release it is rounded down to a batch boundary.
+
+        Such a follower learns the exact offset of a DeleteRecords from the cluster metadata.
+        """
         return self.log.batch_aligned_start if self.needs_aligned_start else self.log.start
 
     def open(self) -> None:
-        """Start or restart replication. Nothing is sent until the follower has responded."""
+        """Start or restart replication to this follower.
+
+        No records are sent until the follower has reported its log end offset.
+        """
         self.sent = None
         self.generation += 1
         self.failure = ""
         self.channel.open(self)
 
     def on_opened(self, end: int) -> None:
-        """Start sending at `end`, up to which the follower's log matches the leader's."""
+        """Start sending records at the offset `end`, up to which the follower has reported that its log matches the leader's."""
         self.sent = end
         self.feed()
 
     def feed(self) -> None:
-        """Send the missing batches, as far as the send window allows."""
+        """Send the follower the batches that it lacks, as far as the limit on unacknowledged bytes allows."""
         while self.sent is not None and self.sent < self.log.end and not self.is_reading and self.channel.has_capacity():
             if self.sent < self.start:  # the follower starts over: a gap could hide a transaction marker or a tombstone
                 self.open()
@@ -97,15 +102,15 @@ class RemoteReplica:
             self._send(*found)
 
     def announce(self) -> None:
-        """Send the final log start offset and high watermark of an idle partition, by opening the replica again.
+        """Send the follower an idle partition's log start offset and high watermark, by repeating the replication handshake.
 
-        The follower's retention needs them, and they otherwise travel only with records.
+        The follower needs them for retention, and without more records to replicate it would not receive them.
         """
         if self.sent == self.log.end and self.announced != (self.log.start, self.log.high_watermark()):
             self.open()
 
     def on_read(self, generation: int, chunks: list[Buffer], end: int) -> None:
-        """Send batches that were read from disk, unless the replica was reopened during the read."""
+        """Send the follower batches that were read from disk, up to offset `end`, unless replication restarted meanwhile."""
         self.is_reading = False
         if chunks and generation == self.generation and self.sent is not None:
             self._send(chunks, end)

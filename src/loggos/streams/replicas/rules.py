@@ -28,7 +28,7 @@ class LeaderEpoch(NamedTuple):
 
 
 def epoch_at(epochs: Sequence[LeaderEpoch], offset: int) -> int:
-    """Return the number of the last epoch that starts at or before this offset, or else of the first one."""
+    """Return the leader epoch in which `offset` was written: the last one that starts at or before it, or else the first one."""
     return next((epoch.number for epoch in reversed(epochs) if epoch.start <= offset), epochs[0].number)
 
 
@@ -48,10 +48,10 @@ def truncation_offset(own: Sequence[LeaderEpoch], own_end: int, leaders: Sequenc
 
 
 def watermark(known: int, ends: Mapping[Replica, int], maximal: Sequence[Replica], epoch_start: int) -> int:
-    """Return the high watermark: the lowest durable end offset in the maximal ISR.
+    """Return the high watermark: the lowest durable end offset among the `maximal` replicas (the ISR and its proposed additions).
 
-    `known` is its previous value, and `ends` has the offsets that were confirmed in this leader epoch. It never decreases, and
-    does not advance until every member has reached `epoch_start`.
+    `known` is its previous value, and `ends` has the offsets that replicas acknowledged in this leader epoch. It never decreases,
+    and does not advance until every replica has reached `epoch_start`, the first offset of this leader epoch.
     """
     reached = min([ends.get(replica, -1) for replica in maximal])
     return max(known, reached) if reached >= epoch_start else known

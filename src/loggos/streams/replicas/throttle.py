@@ -21,7 +21,7 @@ _ALL: Final = 0  # in place of a node id: all brokers
 
 
 class ThrottleRate(NamedTuple):
-    """One throttle: the name of its setting, the node that it belongs to, and its rate."""
+    """One replication throttle: the name of its broker setting, the broker that it limits, and its rate in bytes per second."""
 
     name: str
     node: int
@@ -29,7 +29,7 @@ class ThrottleRate(NamedTuple):
 
 
 def throttle_rates(topics: Topics, settings: TopicSettings, row: PartitionRow, follower: int) -> list[ThrottleRate]:
-    """Return the throttles that apply to what this partition's leader sends to `follower`."""
+    """Return the replication throttles that apply to what this partition's leader sends to `follower`."""
     found = []
     for name, node, throttled in (
         (LEADER_RATE, row.leader, settings.leader_replication_throttled_replicas),
@@ -43,7 +43,7 @@ def throttle_rates(topics: Topics, settings: TopicSettings, row: PartitionRow, f
 
 
 def _configured_rate(broker_settings: Table[int, BrokerSettings], node: int, name: str) -> int:
-    """Return a broker's configured rate. Its own setting overrides the one for all brokers."""
+    """Return a broker's replication throttle `name` in bytes per second. Its own setting overrides the one for all brokers."""
     for scope in (node, _ALL):
         for setting in broker_settings[scope].settings if scope in broker_settings else ():
             if setting.name == name:

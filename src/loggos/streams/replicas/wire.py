@@ -1,17 +1,18 @@
-"""The replication protocol between brokers. It uses the framing of node/wire.py, over one connection from each leader to each
-follower.
+"""The replication protocol between brokers.
+
+It uses the framing of node/wire.py, over one connection from each leader to each follower.
 
     HELLO      leader    JSON; the first frame
     WELCOME    follower  JSON; the response, sent again when its disk status or broker epoch changes
     OPEN       leader    partition, log start offset i64, log end offset i64, high watermark i64, and the leader epochs
                          (number i32, first offset i64)
     OPENED     follower  partition, end i64: its log is durable and matches up to there, and the rest is truncated
-    RECORDS    leader    partition, the offset i64 that these follow, high watermark i64, batches
+    RECORDS    leader    partition, the follower's expected log end offset i64, high watermark i64, batches
     FLUSHED    follower  the number u64 of RECORDS frames that are durable
     REFUSED    follower  partition: it cannot accept the records, and ignores all until the next OPEN
 
 A partition is encoded as its topic id, its number (i32) and the leader epoch (i32). A follower that knows a newer epoch accepts
-nothing for it. One that knows only an older epoch waits until the cluster log has caught up.
+nothing for it. One that knows only an older epoch waits until its metadata has caught up.
 """
 
 from __future__ import annotations
@@ -50,10 +51,10 @@ class ReplicaFrame(IntEnum):
 
 
 class BrokerHello(msgspec.Struct, frozen=True):
-    """The body of HELLO and WELCOME.
+    """The handshake message with which a broker identifies itself on a replication connection (frames HELLO and WELCOME).
 
-    - `directory` is the id of the sender's data directory, and `is_full` means that it cannot write there at the moment.
-    - `broker_epoch` is its broker epoch, or 0 while it is not registered.
+    - `directory` is the id of the sender's data directory, and `is_full` means that the sender cannot write there at the moment.
+    - `broker_epoch` is 0 while the sender is not registered.
     - `starts_inside_batches` means that its replicas accept a log start offset inside a batch. Those of release 0.1 do not.
     """
 
@@ -67,18 +68,18 @@ class BrokerHello(msgspec.Struct, frozen=True):
 
 
 class PartitionId(NamedTuple):
-    """A partition in one leader epoch."""
+    """Identifies a partition, by topic id and number, together with one of its leader epochs."""
 
     key: PartitionKey
     epoch: int
 
     def packed(self) -> bytes:
-        """Return the encoded form."""
+        """Encode the topic id, partition number and leader epoch, as they begin a replication message."""
         return _PARTITION.pack(*self.key, self.epoch)
 
 
 class LeaderLog(NamedTuple):
-    """The leader's log as OPEN describes it. `watermark` is the high watermark."""
+    """The leader's log start and end offsets, high watermark and leader epochs, from which a follower finds where to truncate."""
 
     start: int
     end: int
@@ -87,7 +88,7 @@ class LeaderLog(NamedTuple):
 
 
 def decode_hello(body: Buffer) -> BrokerHello:
-    """Decode the body of HELLO or WELCOME. Raises PeerError if it is malformed."""
+    """Decode a broker's replication handshake message (HELLO or WELCOME). Raises PeerError if it is malformed."""
     try:
         return msgspec.json.decode(body, type=BrokerHello)
     except msgspec.MsgspecError as error:
@@ -95,7 +96,10 @@ def decode_hello(body: Buffer) -> BrokerHello:
 
 
 def decode_partition(body: Buffer) -> tuple[PartitionId, memoryview]:
-    """Return the partition at the start of a frame, and the rest of the frame. Raises PeerError if it is too short."""
+    """Return the partition and leader epoch at the start of a replication message, and the rest.
+
+    Raises PeerError if it is too short.
+    """
     if len(body) < _PARTITION.size:
         raise PeerError("a replication frame is too short to name a partition")
     topic, number, epoch = _PARTITION.unpack_from(body)
@@ -103,33 +107,33 @@ def decode_partition(body: Buffer) -> tuple[PartitionId, memoryview]:
 
 
 def encode_end(end: int) -> bytes:
-    """Encode the end offset of OPENED."""
+    """Encode the follower's log end offset for the OPENED message, its reply to the leader's request to start replicating."""
     return _END.pack(end)
 
 
 def decode_end(rest: Buffer) -> int:
-    """Decode the end offset of OPENED."""
+    """Decode the follower's log end offset from an OPENED message, its reply to the leader's request to start replicating."""
     return int(_unpack(_END, rest)[0])
 
 
 def encode_follows(follows: int, watermark: int) -> bytes:
-    """Encode the preceding offset and the high watermark of RECORDS."""
+    """Encode the header of a RECORDS replication message: the log end offset that its batches follow, and the high watermark."""
     return _FOLLOWS.pack(follows, watermark)
 
 
 def decode_follows(rest: memoryview) -> tuple[int, int, memoryview]:
-    """Return the preceding offset, the high watermark and the batches of RECORDS."""
+    """Decode a RECORDS replication message: the log end offset that its batches follow, the high watermark, and the batches."""
     follows, watermark = _unpack(_FOLLOWS, rest[: _FOLLOWS.size])
     return follows, watermark, rest[_FOLLOWS.size :]
 
 
 def encode_leader_log(start: int, end: int, watermark: int, epochs: Sequence[LeaderEpoch]) -> bytes:
-    """Encode the leader's log for OPEN."""
+    """Encode the leader's offsets and leader epochs for the OPEN message, which starts the replication of a partition."""
     return _RANGE.pack(start, end, watermark) + b"".join([_EPOCH.pack(*epoch) for epoch in epochs])
 
 
 def decode_leader_log(rest: memoryview) -> LeaderLog:
-    """Decode the leader's log from OPEN."""
+    """Decode the leader's offsets and leader epochs from an OPEN message, which starts the replication of a partition."""
     start, end, watermark = _unpack(_RANGE, rest[: _RANGE.size])
     epochs = rest[_RANGE.size :]
     if len(epochs) % _EPOCH.size:
@@ -138,7 +142,7 @@ def decode_leader_log(rest: memoryview) -> LeaderLog:
 
 
 def decode_count(body: Buffer) -> int:
-    """Decode the frame count of FLUSHED."""
+    """Decode a follower's acknowledgement (FLUSHED): how many record messages of this connection it has made durable."""
     return int(_unpack(COUNT, body)[0])
 
 

@@ -1,1 +1,1 @@
-"""Topic metadata in the state machine: topics, their settings, replica assignments, leaders and ISRs."""
+"""The replicated metadata of topics: their settings, replica assignments, leaders and ISRs."""

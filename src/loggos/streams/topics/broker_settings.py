@@ -62,6 +62,9 @@ def check_broker_settings(node: int, settings: Iterable[tuple[str, str | None]])
 
 
 def topic_defaults(settings: Table[int, BrokerSettings], node: int) -> tuple[Setting, ...]:
-    """Return a broker's defaults under their topic names, for `settings_of`. Later entries override earlier ones."""
+    """Return a broker's dynamic settings under their topic-level names, as defaults for its topics.
+
+    Later entries override earlier ones.
+    """
     found = [setting for scope in (ALL_BROKERS, node) if scope in settings for setting in settings[scope].settings]
     return tuple([Setting(TOPIC_NAMES[each.name], each.value) for each in found if each.name in TOPIC_NAMES])

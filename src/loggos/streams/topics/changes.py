@@ -20,7 +20,10 @@ STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be prop
 
 
 class AddPartitions(Command, frozen=True, tag=6):
-    """Add partitions to a topic that has `previous_count` of them. `assignment` lists the replicas of each added partition."""
+    """Add partitions to a topic, if it still has `previous_count` of them.
+
+    `assignment` lists the replicas of each added partition.
+    """
 
     topic: TopicId
     previous_count: int
@@ -36,7 +39,7 @@ class ChangeSettings(Command, frozen=True, tag=7):
 
 
 class ReassignPartition(Command, frozen=True, tag=8):
-    """Move a partition's replicas to `nodes`, with the preferred leader first. No nodes cancels the reassignment in progress.
+    """Move a partition's replicas to `nodes`, with the preferred leader first. Empty `nodes` cancel the reassignment in progress.
 
     Adding a node starts a new leader epoch, even though the leader stays. The node may have had the partition before and deleted
     it since, so its earlier acknowledgements must not count.
@@ -49,7 +52,10 @@ class ReassignPartition(Command, frozen=True, tag=8):
 
 
 class ElectPreferred(Command, frozen=True, tag=9):
-    """Elect the preferred leader, where it is eligible, of each partition that still has this epoch. Returns how many changed."""
+    """Make the preferred replica the leader of each listed partition, where it is eligible. Returns how many leaders changed.
+
+    `partitions` are (topic id, number, partition epoch). A partition whose epoch has changed since is skipped.
+    """
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
@@ -63,7 +69,7 @@ class ElectUnclean(Command, frozen=True, tag=10):
 
 
 class DeleteBefore(Command, frozen=True, tag=11):
-    """Advance a partition's log start offset. The leader proposes this, because it knows that the offset is committed."""
+    """Advance a partition's log start offset for DeleteRecords. Its leader proposes this, after checking the high watermark."""
 
     topic: TopicId
     number: int
@@ -80,7 +86,7 @@ class ChangeBrokerSettings(Command, frozen=True, tag=12):
 
 
 class ReportStalls(Command, frozen=True, tag=19):
-    """The leader reports why followers make no progress. This only informs operators: no rule depends on it."""
+    """Store why followers of a partition make no progress, as its leader reports. This only informs operators."""
 
     topic: TopicId
     number: int
@@ -89,7 +95,7 @@ class ReportStalls(Command, frozen=True, tag=19):
 
 
 class TopicChanges:
-    """The handlers of the commands in this module."""
+    """The state machine's handlers for the commands that change existing topics: partitions, settings, replicas and leaders."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics

@@ -1,5 +1,6 @@
-"""The controller: proposes leader elections for partitions whose leader has failed or is shutting down. It runs on the cluster's
-leader.
+"""The controller: proposes leader elections for partitions whose leader has failed or is shutting down.
+
+It runs on the node that leads the cluster's Paxos log.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from loggos.streams.topics.rules import ElectLeaders, Topics
 
 
 def elections(topics: Topics, changed: Sequence[Collection[Any]]) -> list[Command]:
-    """Return the elections to propose. `changed` has the changed keys of brokers, partitions, topics and broker settings.
+    """Return the commands that elect new leaders for the partitions that need one.
 
-    Settings matter because they may allow an unclean election.
+    `changed` has four collections: the keys of the brokers, partitions, topics and broker settings that changed since the last
+    call. Settings matter because they may allow an unclean election.
     """
     brokers, partitions, *settings = changed
     keys: dict[PartitionKey, None] = dict.fromkeys(partitions)
@@ -39,9 +41,9 @@ class LeaderBalancer:
         self._due_ms: int | None = None
 
     def steps(self, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int]:
-        """Return the elections to propose, and the cluster time of the next check.
+        """Return the preferred leader elections to propose, and the time of the next check on the clock of `cluster_ms`.
 
-        The first call proposes nothing, because much is still changing just after the cluster has elected a leader.
+        The first call proposes nothing, because brokers and ISRs are still changing just after this node became the controller.
         """
         is_due = self._due_ms is not None and cluster_ms >= self._due_ms
         if is_due or self._due_ms is None:

@@ -1,4 +1,4 @@
-"""Validates requests for new topics and partitions, and turns them into commands. This module does no I/O.
+"""Validates requests for new topics and partitions, and turns them into commands for the metadata log. This module does no I/O.
 
 A topic with many partitions needs several commands, and has fewer partitions until the last one is applied.
 """
@@ -86,7 +86,10 @@ def plan_partitions(
 
 
 def _place(topics: Topics, racks: Mapping[int, str], partitions: int, replication_factor: int) -> Assignment:
-    """Choose the nodes of new partitions. The replication factor is never lowered. Raises KafkaError if it cannot be met."""
+    """Choose the brokers for the replicas of new partitions.
+
+    Raises KafkaError if there are too few for the replication factor.
+    """
     if not 0 < replication_factor <= len(racks):
         advice = f"the cluster has {len(racks)} brokers, so choose 1 to {len(racks)}"
         reason = f"replication factor {replication_factor} is not possible: {advice}"

@@ -1,4 +1,4 @@
-"""The state machine's rows for brokers, topics and partitions."""
+"""The records that the replicated state machine stores for brokers, topics and partitions."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ RECOVERED_PRODUCERS = "recovered producers"  # the Counter that holds the first 
 
 
 class BrokerRow(Record, frozen=True):
-    """A live broker.
+    """The metadata of a live broker.
 
-    `epoch` is the broker epoch, which is the epoch of its registration (node/registrations). `directory` is the id of its data
-    directory; a different id means that the data is gone.
+    `epoch` is the broker epoch, which changes whenever the broker registers again. `directory` is the id of its data directory; a
+    different id means that the data is gone. `is_draining` means that the broker is shutting down.
     """
 
     node: int
@@ -26,7 +26,7 @@ class BrokerRow(Record, frozen=True):
 
 
 class Setting(Record, frozen=True):
-    """The name and value of a setting, as text."""
+    """The name and value of a topic or broker setting, as text."""
 
     name: str
     value: str
@@ -49,9 +49,10 @@ class Topic(Record, frozen=True):
 
 
 class Replica(Record, frozen=True):
-    """A member of an ISR. It has all acknowledged records as long as its node uses this data directory.
+    """A member of an ISR. It has all acknowledged records as long as its node uses the data directory with the id `directory`.
 
-    For topics that acknowledge from memory, its broker epoch must also still equal `life`. For other topics `life` is 0.
+    In a topic that acknowledges writes from memory, a restart loses records too, so the broker must also still be in
+    `broker_epoch`. For other topics `broker_epoch` is 0.
     """
 
     node: int
@@ -60,9 +61,9 @@ class Replica(Record, frozen=True):
 
 
 class ReportedLogEnd(Record, frozen=True):
-    """The log end that a replica reports after it has lost its unsynced records.
+    """Where a replica's log ends after a restart has lost its unsynced records. The replica with the longest log is then elected.
 
-    `last` is the leader epoch of its last batch, `end` is its log end offset, and `part` is the broker epoch in which it
+    `last_epoch` is the leader epoch of its last batch, `end` is its log end offset, and `broker_epoch` is the one in which it
     reported.
     """
 
@@ -73,7 +74,7 @@ class ReportedLogEnd(Record, frozen=True):
 
 
 class Stall(Record, frozen=True):
-    """Why the follower on this node makes no progress, as its leader sees it."""
+    """Why a partition's follower on `node` makes no progress, as the leader sees it."""
 
     node: int
     why: str
@@ -88,7 +89,8 @@ class PartitionRow(Record, frozen=True):
     - During a reassignment, `replicas` has both the old and the new nodes. Those in `removing` are dropped once those in `adding`
       are in sync.
     - `start` is the offset set by DeleteRecords. Every replica's log starts there or later.
-    - `offered` collects the reported log ends while there is no leader because all ISR members have lost their unsynced records.
+    - `reported_ends` collects the replicas' log end offsets while there is no leader because all ISR members have lost their
+      unsynced records.
     """
 
     topic: TopicId
@@ -112,7 +114,7 @@ class PartitionRow(Record, frozen=True):
 
     @property
     def key(self) -> PartitionKey:
-        """The row's key: topic id and partition number."""
+        """The primary key: topic id and partition number."""
         return self.topic, self.number
 
     @property
@@ -122,7 +124,7 @@ class PartitionRow(Record, frozen=True):
 
 
 class Counter(Record, frozen=True):
-    """A named number that only increases."""
+    """A named number in the metadata that only increases, such as the next unused producer id."""
 
     name: str
     value: int

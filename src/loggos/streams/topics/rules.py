@@ -61,7 +61,10 @@ class DropTopic(Command, frozen=True, tag=2):
 
 
 class ElectLeaders(Command, frozen=True, tag=3):
-    """Elect a leader, if any is eligible, for each partition that still has this epoch. Returns how many changed."""
+    """Elect a leader for each listed partition that needs one and has an eligible replica. Returns how many partitions changed.
+
+    `partitions` are (topic id, number, partition epoch). A partition whose epoch has changed since is skipped.
+    """
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
@@ -77,11 +80,11 @@ class ChangeIsr(Command, frozen=True, tag=4):
 
 
 class ReserveProducerIds(Command, frozen=True, tag=5):
-    """Reserve PRODUCER_ID_BLOCK unused producer ids. Returns the first one."""
+    """Reserve a block of PRODUCER_ID_BLOCK unused producer ids for a broker. Returns the first one."""
 
 
 class ReportLogEnd(Command, frozen=True, tag=13):
-    """Report the log end of an ISR member that has lost its unsynced records (see `ReportedLogEnd`)."""
+    """Report an ISR member's log end offset after a restart has lost its unsynced records. The longest log is then elected."""
 
     topic: TopicId
     number: int
@@ -112,7 +115,7 @@ def _complete_reassignment(partition: PartitionRow) -> PartitionRow:
 
 
 class Topics:
-    """The tables and command handlers of brokers, topics and partitions."""
+    """The replicated tables and command handlers of brokers, topics and partitions."""
 
     def __init__(self) -> None:
         self.brokers: Table[int, BrokerRow] = Table(BrokerRow, lambda broker: broker.node)
@@ -139,7 +142,7 @@ class Topics:
         return self.topics[found[0]] if found else None
 
     def has_leader(self, partition: PartitionRow) -> bool:
-        """Return whether the partition's leader is live in the broker epoch in which it was elected."""
+        """Return whether the partition's leader is live, and has not restarted or registered again since its election."""
         broker = self.brokers.get(partition.leader)
         return broker is not None and broker.epoch == partition.leader_broker_epoch
 
@@ -149,7 +152,7 @@ class Topics:
         return broker is not None and broker.directory == replica.directory and replica.broker_epoch in (0, broker.epoch)
 
     def live_replicas(self, topic: TopicId) -> dict[Replica, int]:
-        """Return the ISR entry that each live broker would have for this topic, mapped to its broker epoch."""
+        """Map the `Replica` record that would represent each live broker in this topic's ISRs to that broker's epoch."""
         found = self.topics.get(topic)
         if found is not None and IN_MEMORY in found.settings:
             return {Replica(broker.node, broker.directory, broker.epoch): broker.epoch for broker in self.brokers}
@@ -159,7 +162,10 @@ class Topics:
         return next(replica for replica in self.live_replicas(topic) if replica.node == node)
 
     def elect(self, partition: PartitionRow) -> PartitionRow | None:
-        """Return the partition after any due election and the completion of its reassignment, or None if nothing changes."""
+        """Return the partition's metadata after electing a leader, if it needs one, and completing a reassignment that is ready.
+
+        Returns None if nothing changes.
+        """
         for wanted in dict.fromkeys((_complete_reassignment(partition), partition)):
             found = self._with_clean_leader(wanted)
             if found is not None:
@@ -177,7 +183,10 @@ class Topics:
         return UNCLEAN in (own or (everywhere.settings if everywhere is not None else ()))
 
     def _longest_log(self, partition: PartitionRow) -> int:
-        """Return the ISR member with the longest reported log, or 0 until all have reported in their current broker epochs."""
+        """Return the node id of the ISR member with the longest log, or 0 until every member has reported its log end offset.
+
+        Members report only in a topic that acknowledges from memory, after all of them have restarted and lost unsynced records.
+        """
         reports = {each.node: each for each in partition.reported_ends}
         for replica in partition.isr:
             broker = self.brokers.get(replica.node)
@@ -201,7 +210,10 @@ class Topics:
         return self.with_leader(partition, eligible[0], present) if eligible else None
 
     def with_leader(self, partition: PartitionRow, node: int, isr: Sequence[Replica]) -> PartitionRow:
-        """Return the partition led by `node` in the next leader epoch. An empty `isr` makes that node the only member."""
+        """Return the partition's metadata with `node` as leader in the next leader epoch.
+
+        An empty `isr` makes it the only ISR member.
+        """
         broker = self.brokers[node]
         return replace(
             partition,
@@ -224,10 +236,12 @@ class Topics:
     # --- events from other state machines ---------------------------------------------------------------------------------------
 
     def handle_event(self, event: Event) -> bool:
-        """Track brokers as they register, drain and are fenced. Return whether the event was relevant.
+        """Update the list of live brokers when one registers, starts shutting down or is fenced.
 
-        A fenced broker's partitions have no leader from this index on. The controller then elects others, in commands of bounded
-        size.
+        Return whether the event was relevant.
+
+        A fenced broker's partitions immediately count as leaderless. The controller then elects other leaders, a limited number
+        per command.
         """
         if isinstance(event, RegistrationLive) and event.part == DATA:
             self.brokers.put(BrokerRow(event.node, event.epoch, event.directory))
@@ -257,7 +271,7 @@ class Topics:
         return len(command.assignment)
 
     def check_assignment(self, assignment: Sequence[tuple[int, ...]]) -> None:
-        """Reject the command unless every partition has distinct replicas, of which at least one is live."""
+        """Raise CommandRejectedError unless each partition of a replica assignment has distinct replicas, at least one live."""
         if not assignment or not all(nodes and len(set(nodes)) == len(nodes) for nodes in assignment):
             raise CommandRejectedError("a topic needs partitions, each with replicas on different brokers")
         if not all(any(node in self.brokers for node in nodes) for nodes in assignment):

@@ -30,7 +30,7 @@ class InvalidSettingError(Exception):
 
 
 class Range(NamedTuple):
-    """The numbers from `low` to `high`, inclusive."""
+    """The values that a numeric setting allows: from `low` to `high`, inclusive."""
 
     low: float
     high: float
@@ -121,7 +121,7 @@ class TopicSettings:
 
     @property
     def compression_level(self) -> int | None:
-        """The level for `compression_type`, or None for the codec's default."""
+        """The compression level for the topic's compression.type, or None for the codec's default."""
         if self.compression_type == "gzip" and self.compression_gzip_level != GZIP_DEFAULT:
             return self.compression_gzip_level
         return self.compression_zstd_level if self.compression_type == "zstd" else None
@@ -152,7 +152,7 @@ def _definitions() -> dict[str, SettingDefinition]:
 
 
 def format_value(value: Any) -> str:
-    """Return a value in the text form of Kafka's protocol."""
+    """Return a setting's value as text, in the form that Kafka's protocol uses."""
     if isinstance(value, bool):
         return str(value).lower()
     return ",".join(value) if isinstance(value, tuple) else str(value)
@@ -174,7 +174,7 @@ def parse_value(name: str, text: str | None, definitions: Mapping[str, SettingDe
 
 
 def _value(definition: SettingDefinition, text: str) -> Any:
-    """Return the parsed value, or None if it is invalid."""
+    """Parse a setting's value from text. Return None if the setting's `definition` does not allow it."""
     if definition.kind is bool:
         is_allowed = not definition.allowed or text.lower() in definition.allowed
         return {"true": True, "false": False}.get(text.lower()) if is_allowed else None
@@ -201,7 +201,7 @@ def _is_word(definition: SettingDefinition, word: str) -> bool:
 
 
 def allowed_values(definition: SettingDefinition) -> str:
-    """Describe the values that a setting accepts, for an error message or the reference."""
+    """Describe the values that a setting accepts, for an error message or the documentation."""
     if definition.kind is bool:
         return "false, because there is no tiered storage" if definition.allowed else "true or false"
     if definition.name == "compression.gzip.level":
@@ -230,7 +230,10 @@ def settings_of(settings: tuple[Setting, ...]) -> TopicSettings:
 
 
 def check_topic_settings(wanted: Iterable[tuple[str, str | None]]) -> tuple[Setting, ...]:
-    """Like `check_settings`, but also raise InvalidSettingError if the settings contradict each other."""
+    """Validate a topic's settings, and return them normalised and sorted.
+
+    Raises InvalidSettingError if one is invalid or repeated, or if they contradict each other.
+    """
     found = check_settings(wanted)
     settings = settings_of(found)
     low = settings.min_compaction_lag_ms

@@ -1,7 +1,7 @@
 """Verifies that a transactional batch belongs to an open transaction before it is appended.
 
-If the local state does not show the partition in the producer's transaction, that state may be stale. The batch then waits for a
-read barrier and is checked again. Each producer's batches keep their order.
+If this broker's metadata does not show the partition in the producer's transaction, it may be stale. The batch then waits until
+the broker has caught up with the metadata log, and is checked again. Each producer's batches keep their order.
 
 From Produce version 12, clients do not send AddPartitionsToTxn, and the first batch adds the partition instead.
 """
@@ -43,7 +43,8 @@ def is_transactional(records: memoryview) -> bool:
 class TransactionVerifier:
     """Holds transactional batches back until their partition is known to be in the transaction.
 
-    `barrier()` waits for a read barrier. `join(name, identity, partition)` adds the partition to the transaction.
+    `barrier()` waits until this broker's metadata is up to date. `join(name, identity, partition)` adds the partition to the
+    transaction.
     """
 
     def __init__(
@@ -68,9 +69,10 @@ class TransactionVerifier:
         name: str,
         adds_partition: bool,
     ) -> None:
-        """Call `append` once the batch is verified, or else `on_done` with the error.
+        """Call `append` once the partition is known to be in the batch's open transaction, or else call `on_done` with the error.
 
-        `name` is the transactional id. `adds_partition` means that the client does not send AddPartitionsToTxn.
+        `name` is the transactional id. `adds_partition` means that the client does not send AddPartitionsToTxn (KIP-890), so the
+        broker adds the partition itself.
         """
         if not name:
             reason = "the request has a transactional batch, but no transactional id"

@@ -1,4 +1,4 @@
-"""Aborts timed-out transactions and expires unused transactional ids. It runs on the cluster's leader."""
+"""Aborts timed-out transactions and expires unused transactional ids. It runs on the node that leads the cluster's Paxos log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from loggos.streams.transactions.rules import AbortTimedOut, ExpireTransactional
 
 
 def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int | None]:
-    """Return the commands that are due for the changed transactional ids, and the cluster time of their next deadline."""
+    """Return the commands that abort timed-out transactions and delete expired transactional ids, and the next deadline.
+
+    Only the transactional ids in `changed[0]` are examined. The deadline is on the clock of `cluster_ms`, or None if there is
+    none.
+    """
     rows = [row for row in map(transactions.ids.get, changed[0]) if row is not None and not row.state.is_decided]
     due = [row for row in rows if _deadline_ms(row) <= cluster_ms]
     timed_out = [(row.name, row.number) for row in due if row.state is TransactionState.ONGOING]
@@ -24,5 +28,8 @@ def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], clus
 
 
 def _deadline_ms(row: TransactionRow) -> int:
-    """Return the cluster time at which the transaction times out, or at which the idle id expires."""
+    """Return when the open transaction of a transactional id times out or, if it has none, when the idle id expires.
+
+    The time is in milliseconds, on the monotonic clock that the metadata log replicates.
+    """
     return row.changed_ms + (row.timeout_ms if row.state is TransactionState.ONGOING else TRANSACTIONAL_ID_IDLE_MS)

@@ -1,4 +1,4 @@
-"""The transaction coordinator. All its state is in the state machine, so any broker can serve any transactional id."""
+"""The transaction coordinator. All its state is in the replicated metadata, so any broker can serve any transactional id."""
 
 from __future__ import annotations
 
@@ -42,7 +42,8 @@ IdentityResult = ProducerIdentity | Code
 class TransactionCoordinator:
     """Serves transactional producers on one broker.
 
-    Call `on_changes()` after each applied batch of the cluster log, and `check_partition(key)` when a partition's row changes.
+    Call `on_changes()` after each applied batch of the metadata log, and `check_partition(key)` when a partition's metadata
+    changes.
     """
 
     def __init__(self, broker: Broker) -> None:
@@ -63,10 +64,10 @@ class TransactionCoordinator:
         # the transactional ids that each connection has used
         self._connections: WeakKeyDictionary[KafkaConnection, set[str]] = WeakKeyDictionary()
 
-    # --- following the cluster log ----------------------------------------------------------------------------------------------
+    # --- following the metadata log ---------------------------------------------------------------------------------------------
 
     def on_changes(self) -> None:
-        """Write the markers of transactions that were decided, and wake the requests that wait for completed ones."""
+        """Write the markers of transactions that began to commit or abort, and wake the requests for those that completed."""
         changed = list(self._changed)
         self._changed.clear()
         for name in changed:
@@ -74,7 +75,7 @@ class TransactionCoordinator:
             self._wake(name)
 
     def on_restored(self) -> None:
-        """Wake the waiting requests after the state was restored from a snapshot."""
+        """Wake the requests that wait for a transaction to complete, after a snapshot has replaced the metadata."""
         self._changed.clear()
         for name in list(self._waiting):
             self._wake(name)
@@ -86,7 +87,10 @@ class TransactionCoordinator:
                     done.set_result(None)
 
     def tick(self) -> None:
-        """Retry marker reports, expire idle producers, and rebuild incomplete producer state. Call this periodically."""
+        """Retry recording written transaction markers, expire idle producers, and rebuild incomplete producer state.
+
+        Call this periodically.
+        """
         self._markers.tick()
         is_expiry_due = self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000
         logs = [each.log for each in self._partitions.values()]
@@ -107,7 +111,10 @@ class TransactionCoordinator:
         return row is not None and row.state.is_decided
 
     async def _await_completion(self, name: str, until: float) -> bool:
-        """Wait until the id has no decided but incomplete transaction. Return False if the loop time `until` passes first."""
+        """Wait until the transactional id `name` has no transaction that is still committing or aborting.
+
+        Returns False if the event loop's time passes `until` first.
+        """
         while self._is_ending(name):
             done = self._loop.create_future()
             self._waiting.setdefault(name, []).append(done)
@@ -118,13 +125,16 @@ class TransactionCoordinator:
         return True
 
     async def barrier(self) -> Code:
-        """Wait until all committed entries are applied locally. Return NONE, or the error code."""
+        """Wait until this broker has applied all committed metadata.
+
+        Return Code.NONE, or the Kafka error code if that is not confirmed.
+        """
         done: asyncio.Future[Index | None] = self._loop.create_future()
         self._context.log.read_barrier(lambda index: None if done.done() else done.set_result(index))
         return Code.COORDINATOR_NOT_AVAILABLE if await done is None else Code.NONE
 
     async def _execute(self, command: Command) -> int:
-        """Propose a command and return its result, which is a negated error code on failure (rules.py)."""
+        """Propose a command to the metadata log, and return its result: at least 0 on success, or a negated Kafka error code."""
         try:
             outcome = await self._context.propose(command)
         except (NotReadyError, OverloadedError):
@@ -136,7 +146,10 @@ class TransactionCoordinator:
         return outcome.marks[0] if outcome.is_done else -Code.INVALID_REQUEST
 
     def connection_id(self, connection: KafkaConnection, name: str) -> ConnectionId:
-        """Return the id of a connection, and record that it has used this transactional id."""
+        """Return a cluster-wide id for a client connection, and record that it has used the transactional id `name`.
+
+        Commands carry this id, so that a delayed request from a producer's older connection can be rejected.
+        """
         names = self._connections.setdefault(connection, set())
         is_known = name in names
         names.add(name)
@@ -147,7 +160,13 @@ class TransactionCoordinator:
     async def init_producer(
         self, name: str, timeout_ms: int, expected: ProducerIdentity | None, connection_id: ConnectionId, token: int = 0
     ) -> IdentityResult:
-        """Fence the id's previous producer. Return the identity of the next one, or the error code."""
+        """Fence the previous producer of the transactional id `name`.
+
+        Return the next producer id and epoch, or the Kafka error code.
+
+        `expected` is the client's current producer id and epoch, if any. `token` is the fencing token of the lock that an id of
+        the form "lock:PATH" is tied to.
+        """
         error = await self._bind(name.removeprefix(LOCK_PREFIX), token) if name.startswith(LOCK_PREFIX) else Code.NONE
         if error != Code.NONE:
             return error
@@ -163,7 +182,12 @@ class TransactionCoordinator:
         return Code.CONCURRENT_TRANSACTIONS
 
     async def _bind(self, path: str, token: int) -> Code:
-        """Bind a lock, so that the state machine is notified when it is lost."""
+        """Tie a transactional producer to the ZooKeeper-style lock at `path`, so that losing the lock fences it.
+
+        Return the error code.
+
+        `token` is the fencing token with which the producer claims to hold the lock.
+        """
         done: asyncio.Future[bool | None] = self._loop.create_future()
         try:
             self._context.locks.bind(
@@ -195,7 +219,10 @@ class TransactionCoordinator:
         return Code.CONCURRENT_TRANSACTIONS
 
     async def commit_offsets(self, name: str, identity: ProducerIdentity, commit: OffsetCommit, adds_group: bool) -> Code:
-        """Add offsets that are committed with the transaction, and return the error code."""
+        """Add consumer offsets to a producer's transaction (TxnOffsetCommit), and return the Kafka error code.
+
+        With `adds_group`, the group is added to the transaction too, because the client sends no AddOffsetsToTxn.
+        """
         if not name:
             return Code.INVALID_REQUEST
         return Code(-await self._execute(TxnOffsetCommit(name, identity, commit, adds_group)))
@@ -203,7 +230,7 @@ class TransactionCoordinator:
     async def end(
         self, name: str, identity: ProducerIdentity, is_commit: bool, connection_id: ConnectionId | None
     ) -> IdentityResult:
-        """Commit or abort a transaction. Return the producer's identity for the next one, or the error code.
+        """Commit or abort a transaction. Return the producer id and epoch for the next one, or the Kafka error code.
 
         `connection_id` is None for clients that get a new epoch with each transaction. This waits for the markers, for up to
         TRANSACTION_END_WAIT_MS, so that consumers normally see the records by the time the producer gets the response.

@@ -1,10 +1,10 @@
 """Writes the markers that end transactions, in the partitions that this broker leads.
 
-A marker is due wherever the state machine shows a partition in a decided transaction. The partition's leader writes it, or finds
-that an earlier leader did, and proposes MarkersWritten once the whole ISR has it. A failed attempt needs no handover, because the
-next leader finds the same rows.
+A marker is due wherever the metadata shows a partition in a transaction that is committing or aborting. The partition's leader
+writes it, or finds that an earlier leader did, and proposes the command MarkersWritten once the whole ISR has it. A failed
+attempt needs no handover, because the next leader finds the same metadata.
 
-After `loggos recover`, a partition may be ahead of the cluster log and hold transactions that the state machine does not know.
+After a disaster recovery (`loggos recover`), a partition may hold open transactions that the recovered metadata does not know.
 Its leader aborts those, because they would block read_committed consumers for ever.
 """
 
@@ -28,30 +28,36 @@ MarkerKey = tuple[TopicId, int, int, int]  # topic, partition, producer, transac
 
 
 class MarkerContext(Protocol):
-    """What the marker writer needs from its broker."""
+    """What the writer of transaction markers needs from its broker."""
 
     @property
     def partitions(self) -> Mapping[PartitionKey, LocalReplica]:
         """The local replicas, by partition."""
 
     def propose(self, command: Command, answer: Callable[[Outcome | None], None]) -> None:
-        """Propose a command. `answer` receives its outcome, or None if it was not accepted or the outcome is unknown."""
+        """Propose a command to the metadata log.
+
+        `answer` receives its outcome, or None if it was not queued or the outcome is unknown.
+        """
 
 
 class MarkerWriter:
-    """Writes the due transaction markers of one broker, and reports them to the cluster log."""
+    """Writes commit and abort markers to the partitions that this broker leads, and then records that in the metadata."""
 
     def __init__(self, env: Environment, broker: MarkerContext, tables: Transactions) -> None:
         self._env = env
         self._broker = broker
         self._tables = tables
-        self._in_flight: dict[MarkerKey, None] = {}  # markers that are written but not yet recorded in the cluster log
+        self._in_flight: dict[MarkerKey, None] = {}  # markers that are written but not yet recorded in the metadata log
         self._replicated: list[MarkerKey] = []  # markers that are waiting to be reported
         self._failed: dict[PartitionKey, None] = {}  # partitions whose report failed or has an unknown outcome
         self._is_proposing = False
 
     def tick(self) -> None:
-        """Retry failed reports and abort orphaned transactions. Call this periodically."""
+        """Retry recording written markers in the metadata, and abort transactions that a disaster recovery has orphaned.
+
+        Call this periodically.
+        """
         failed, self._failed = self._failed, {}
         for partition in failed:
             self.check_partition(partition)
@@ -71,13 +77,13 @@ class MarkerWriter:
                 partition.append_internal(marker, lambda result: None)
 
     def check_transaction(self, name: str) -> None:
-        """Write the due markers of a transactional id whose transaction may have been decided."""
+        """If the transactional id `name` is committing or aborting, write its markers to the partitions led by this broker."""
         row = self._tables.ids.get(name)
         for key in self._tables.partitions_of.of(name) if row is not None and row.state.is_decided else ():
             self._write_if_needed(self._tables.joined[key])
 
     def check_partition(self, partition: PartitionKey) -> None:
-        """Write the due markers of a partition whose leader may have changed."""
+        """Write the commit and abort markers that a partition still lacks, if this broker leads it."""
         for key in self._tables.joined_in.of(partition):
             self._write_if_needed(self._tables.joined[key])
 

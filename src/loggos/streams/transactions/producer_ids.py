@@ -1,4 +1,4 @@
-"""Allocates producer ids. Each broker reserves a block of ids in the cluster log, so no id is issued twice."""
+"""Allocates producer ids. Each broker reserves a block of ids through the metadata log, so no id is issued twice."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from loggos.streams.topics.rules import PRODUCER_ID_BLOCK, ReserveProducerIds
 
 
 class ProducerIds:
-    """One broker's supply of producer ids. `execute(command)` proposes a command, and returns None if its outcome is unknown."""
+    """One broker's supply of producer ids, which it reserves in blocks.
+
+    `execute(command)` proposes a command to the metadata log, and returns its outcome, or None if that is unknown.
+    """
 
     def __init__(self, execute: Callable[[Command], Awaitable[Outcome | None]]) -> None:
         self._execute = execute
@@ -19,7 +22,10 @@ class ProducerIds:
         self._lock = asyncio.Lock()
 
     async def allocate(self) -> int:
-        """Return an unused producer id. Raises NotReadyError if no block can be reserved at the moment."""
+        """Return an unused producer id.
+
+        Raises NotReadyError if the broker has none left and cannot reserve more at the moment.
+        """
         async with self._lock:
             taken = next(self._ids, None)
             if taken is None:

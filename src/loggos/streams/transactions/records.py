@@ -1,4 +1,4 @@
-"""The state machine's rows for transactions."""
+"""The records that the replicated state machine stores for Kafka transactions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class TransactionState(IntEnum):
 
     @property
     def is_decided(self) -> bool:
-        """Whether the transaction is decided but not yet complete."""
+        """Whether the transaction is committing or aborting: its outcome is fixed, but not all its markers are written yet."""
         return self in (TransactionState.COMMITTING, TransactionState.ABORTING)
 
 
@@ -49,15 +49,15 @@ class ProducerIdentity(Record, frozen=True):
 
 
 class TransactionRow(Record, frozen=True):
-    """The state of one transactional id.
+    """The stored state of one transactional id.
 
-    - `number` counts its transactions.
-    - `previous_identity` is the previous identity, if its holder may retry the request that replaced it.
-    - `marker` is the identity in the latest transaction's markers.
+    - `identity` is its producer id and epoch, and `number` counts its transactions.
+    - `previous_identity` is the id and epoch before the last bump, if that producer may retry the request that caused the bump.
+    - `marker` is the producer id and epoch in the latest transaction's markers.
     - `groups` are those whose offsets the transaction commits.
-    - `changed_ms` is the cluster time at which the transaction began or ended.
-    - `connection` is the latest connection that used the id.
-    - `token` is the fencing token of the lock that the id is bound to.
+    - `changed_ms` is when the transaction began or ended, on the metadata log's clock.
+    - `connection` is the latest client connection that used the id.
+    - `token` is the fencing token of the ZooKeeper-style lock that the id is tied to, if any.
     """
 
     name: str
@@ -75,7 +75,10 @@ class TransactionRow(Record, frozen=True):
 
 
 class TransactionPartition(Record, frozen=True):
-    """A partition in a producer's transaction. The row is deleted once the marker is replicated there."""
+    """A partition in a producer's transaction.
+
+    This record is deleted once the partition has replicated the transaction's marker.
+    """
 
     topic: TopicId
     partition: int
@@ -84,12 +87,12 @@ class TransactionPartition(Record, frozen=True):
 
     @property
     def key(self) -> JoinedKey:
-        """The row's key: topic id, partition and producer id."""
+        """The primary key: topic id, partition and producer id."""
         return self.topic, self.partition, self.producer
 
 
 class PendingOffset(Record, frozen=True):
-    """An offset that takes effect if its transaction commits."""
+    """A consumer offset that takes effect if its transaction commits."""
 
     producer: int
     group: str
@@ -101,12 +104,12 @@ class PendingOffset(Record, frozen=True):
 
     @property
     def key(self) -> PendingKey:
-        """The row's key: producer id, group, topic id and partition."""
+        """The primary key: producer id, group, topic id and partition."""
         return self.producer, self.group, self.topic, self.partition
 
 
 class BoundLock(Record, frozen=True):
-    """A held coordination lock whose loss fences the producer that is bound to it."""
+    """A ZooKeeper-style lock that is held and tied to a transactional id. Losing the lock fences that id's producer."""
 
     token: int
     path: str

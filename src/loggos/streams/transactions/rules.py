@@ -9,10 +9,10 @@ These invariants implement safety rule 27:
   producer, and aborts that producer's open transaction.
 - One log entry decides a transaction and commits its offsets. The transaction is complete once every partition has its marker on
   the disks of its ISR. The next one cannot begin before that.
-- A deleted partition is removed from its transactions at the same index.
+- A deleted partition is removed from its transactions by the same log entry.
 - Clients that keep their epoch across transactions (EndTxn below version 5) are served only on their latest connection. A late
   request on an older one was meant for an earlier transaction, and its result is STALE_CONNECTION.
-- An id that is bound to a lock is fenced at the index at which the lock is lost.
+- An id of the form "lock:PATH" is tied to that ZooKeeper-style lock, and the log entry that releases the lock also fences the id.
 
 A command's result is passed on to the client. It is at least 0 on success. Otherwise it is a negated error code, and nothing has
 changed.
@@ -83,7 +83,10 @@ class AddToTxn(Command, frozen=True, tag=41):
 
 
 class TxnOffsetCommit(Command, frozen=True, tag=42):
-    """Add offsets that take effect if the transaction commits. With `adds_group`, this also adds the group to the transaction."""
+    """Add consumer offsets that take effect if the transaction commits.
+
+    With `adds_group`, also add their group to the transaction.
+    """
 
     name: str
     identity: ProducerIdentity
@@ -106,35 +109,41 @@ class EndTxn(Command, frozen=True, tag=43):
 
 
 class AbortTimedOut(Command, frozen=True, tag=44):
-    """Abort the transactions (transactional id, number) that have exceeded their timeout."""
+    """Abort the listed transactions, which have exceeded their timeout.
+
+    Each is a transactional id and its transaction's number.
+    """
 
     transactions: tuple[tuple[str, int], ...]
 
 
 class MarkersWritten(Command, frozen=True, tag=45):
-    """Record the markers (topic, partition, producer, transaction number) that are replicated."""
+    """Record that commit or abort markers are replicated, which completes a transaction once all its partitions have theirs.
+
+    Each marker is given as (topic id, partition, producer id, transaction number).
+    """
 
     partitions: tuple[tuple[TopicId, int, int, int], ...]
 
 
 class ExpireTransactionalIds(Command, frozen=True, tag=46):
-    """Delete the transactional ids (name, changed_ms) that have been idle since that time."""
+    """Delete expired transactional ids, given as (name, time of last change). An id that has been used since then stays."""
 
     names: tuple[tuple[str, int], ...]
 
 
 def pack_identity(identity: ProducerIdentity) -> int:
-    """Encode an identity as a command result, which is at least 1."""
+    """Encode a producer id and epoch as one positive integer, so that a state machine command can return them as its result."""
     return ((identity.producer + 1) << 16) + identity.epoch
 
 
 def unpack_identity(result: int) -> ProducerIdentity:
-    """Decode the result of `pack_identity`."""
+    """Decode the producer id and epoch from the integer that `pack_identity` has made of them."""
     return ProducerIdentity((result >> 16) - 1, result & 0xFFFF)
 
 
 class Transactions:
-    """The tables and command handlers of transactions."""
+    """The replicated tables and command handlers of Kafka transactions."""
 
     def __init__(self, topics: Topics, groups: Groups) -> None:
         self._topics = topics
@@ -170,22 +179,22 @@ class Transactions:
 
     @property
     def first_live_producer(self) -> int:
-        """Producer ids below this were issued before the last `loggos recover`; 0 if there was none."""
+        """The first producer id that was issued after the last disaster recovery (`loggos recover`), or 0 if there was none."""
         counter = self._topics.counters.get(RECOVERED_PRODUCERS)
         return 0 if counter is None else counter.value
 
     def error(self, name: str, identity: ProducerIdentity) -> Code:
-        """Return NONE if this is the id's current producer, or else the error code."""
+        """Return Code.NONE if `identity` is the current producer of the transactional id `name`, or else the error code."""
         row = self.ids.get(name)
         if row is None or row.identity.producer != identity.producer:
             return Code.INVALID_PRODUCER_ID_MAPPING
         return Code.NONE if row.identity == identity else Code.PRODUCER_FENCED
 
     def _is_stale_connection(self, row: TransactionRow, connection: ConnectionId | None) -> bool:
-        """Return whether a later connection has used the id, or this connection's broker has been fenced.
+        """Return whether a request's connection is outdated: a later one has used the transactional id, or its broker is fenced.
 
-        Connections to different brokers cannot be ordered by number. One that has used the id before is then the older one,
-        because another has used it since.
+        Connections to the same broker are ordered by their numbers. One to another broker is outdated if it has used the id
+        before, because the connection in `row` has used the id since.
         """
         newest = row.connection
         if connection is None or newest is None:
@@ -219,7 +228,7 @@ class Transactions:
         return pack_identity(row.identity)
 
     def _holds_lock(self, command: InitProducer) -> bool:
-        """Return whether the command holds the lock that its id is bound to, or needs no lock."""
+        """Return whether a producer's transactional id is tied to no lock, or that lock is held with the producer's token."""
         bound = self.bound.get(command.token)
         return not command.name.startswith(LOCK_PREFIX) or (bound is not None and LOCK_PREFIX + bound.path == command.name)
 
@@ -277,7 +286,10 @@ class Transactions:
         return 0
 
     def _supersede(self, commit: OffsetCommit, stamps: Stamps) -> None:
-        """As in Kafka, the offset that was sent last counts, however an open transaction ends. It stays unstable until then."""
+        """Overwrite the pending offsets of open transactions with a later plain offset commit for the same partitions.
+
+        As in Kafka, the offset that was sent last then counts, whether the transaction commits or aborts.
+        """
         if not len(self.pending) or stamps.level < ORDERED_FROM_LEVEL:
             return
         for one in commit.positions:
@@ -327,7 +339,7 @@ class Transactions:
         return pack_identity(row.identity) if wants_new_epoch else 0
 
     def _decide(self, row: TransactionRow, state: TransactionState, stamps: Stamps) -> None:
-        """Decide a transaction, and commit or discard its pending offsets."""
+        """Move a transaction to `state`, which is COMMITTING or ABORTING, and commit or discard its pending consumer offsets."""
         marker = row.marker or row.identity
         by_group: dict[str, list[PartitionOffset]] = {}
         for key in self.offsets_of.of(marker.producer):
@@ -391,7 +403,10 @@ class Transactions:
             self._complete_if_marked(name, stamps)
 
     def handle_event(self, event: Event, stamps: Stamps) -> bool:
-        """Track bound locks, and fence the producer of a lock that is lost. Return whether the event was relevant."""
+        """Track the ZooKeeper-style locks that transactional ids are tied to, and fence the producer when its lock is released.
+
+        Returns whether the event was relevant.
+        """
         if isinstance(event, LockBound) and event.holder == LOCK_HOLDER:
             self.bound.put(BoundLock(event.czxid, event.path.decode()))
             return True
@@ -415,7 +430,10 @@ def _next_identity(identity: ProducerIdentity, spare_producer_id: int) -> Produc
 
 
 def _fenced(row: TransactionRow, may_retry: ProducerIdentity | None = None) -> TransactionRow:
-    """Return the row with its epoch raised. `may_retry` is the identity that may retry and learn the new one."""
+    """Return a transactional id's state with its producer epoch raised, which fences the current producer.
+
+    `may_retry` is the old producer id and epoch, if that producer may retry its request and so learn the new epoch.
+    """
     fenced = ProducerIdentity(row.identity.producer, min(row.identity.epoch + 1, EPOCH_LAST + 1))
     return replace(
         row, identity=fenced, previous_identity=may_retry, marker=None if row.state is TransactionState.ONGOING else row.marker

@@ -39,7 +39,7 @@ def assign_uniform(
 
 
 def _assign_unowned(free: list[PartitionKey], assigned: Assignments, subscriptions: Subscriptions) -> None:
-    """Give each partition to the subscriber that has the fewest."""
+    """Give each partition in `free` to the member with the fewest partitions among those that subscribe to its topic."""
     waiting = [(len(keys), member) for member, keys in assigned.items()]
     heapify(waiting)
     for key in free:
@@ -53,9 +53,9 @@ def _assign_unowned(free: list[PartitionKey], assigned: Assignments, subscriptio
 
 
 def _rebalance(assigned: Assignments, readers: Mapping[TopicId, list[str]]) -> None:
-    """Move partitions to subscribers that have at least two fewer, which matters when subscriptions differ.
+    """Move partitions from their owners to other subscribers (`readers`) that have at least two partitions fewer.
 
-    Each move reduces the sum of the squared counts, so the loop terminates.
+    This matters when subscriptions differ. Each move reduces the sum of the squared counts, so the loop terminates.
     """
     counts = [len(keys) for keys in assigned.values()]
     moved = max(counts, default=0) - min(counts, default=0) > 1

@@ -3,8 +3,8 @@
 Each heartbeat reports a member's subscription and owned partitions, and each response carries its assignment. No member waits for
 the others.
 
-All member state is in the state machine, apart from deadlines. A member is removed when its session expires, or when it does not
-revoke partitions in time.
+All member state is in the replicated state machine, apart from timeouts. A member is removed when its session expires, or when it
+does not revoke partitions in time.
 """
 
 from __future__ import annotations
@@ -35,8 +35,9 @@ STATIC_LEAVE_EPOCH: Final = -2
 class ConsumerHeartbeat(NamedTuple):
     """A ConsumerGroupHeartbeat request.
 
-    None (or -1 for `rebalance_ms`) means unchanged. `topics` are the subscribed topic names, and `pattern` is a regular
-    expression for further ones, or "" for none. `owned` are the partitions that the member reads.
+    A field that is None (or -1 for `rebalance_ms`) is unchanged since the last heartbeat. `topics` are the subscribed topic
+    names, and `pattern` is a regular expression for further ones, or "" for none. `owned` are the partitions that the member
+    reads.
     """
 
     member: str
@@ -53,7 +54,7 @@ class ConsumerHeartbeat(NamedTuple):
 
     @property
     def is_full(self) -> bool:
-        """Whether this is a full heartbeat, whose response must carry the whole assignment."""
+        """Whether the member is joining or has sent all its fields, so that the response must carry the whole assignment."""
         has_topics = self.topics is not None or self.pattern is not None
         return self.epoch == JOIN_EPOCH or (self.rebalance_ms != -1 and has_topics and self.owned is not None)
 
@@ -69,7 +70,7 @@ class HeartbeatResult(NamedTuple):
 
 
 class ConsumerGroup(BaseGroup):
-    """A group that uses the consumer protocol."""
+    """The coordinator's state of one group that uses the consumer protocol (KIP-848)."""
 
     def __init__(
         self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
@@ -106,6 +107,7 @@ class ConsumerGroup(BaseGroup):
 
     @property
     def has_members(self) -> bool:
+        """Whether the group has members."""
         return bool(self._rows.members_of.count(self.name))
 
     # --- stored state -----------------------------------------------------------------------------------------------------------
@@ -117,7 +119,10 @@ class ConsumerGroup(BaseGroup):
             self._renew_session(member.id)
 
     def _reload(self) -> None:
-        """Reload the group and check its topics. Members retry failed requests, but nothing else repeats a topic change."""
+        """Reload the group from the replicated metadata, and recompute the target assignment if its topics have changed.
+
+        Members retry failed requests, but nothing else would retry a failed reaction to a topic change.
+        """
         super()._reload()
         self.topics_changed(self._now_ms)
 

@@ -43,7 +43,10 @@ def compile_pattern(pattern: str) -> Callable[[str], bool]:
 
 
 class _Pattern:
-    """A compiled pattern with its results by topic. `view` is the version of the topic list that has been matched completely."""
+    """A compiled subscription pattern, and whether each topic matches it.
+
+    `view` is the number of the last change to the topic list that these results cover completely.
+    """
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
         self.matches = matches
@@ -52,7 +55,7 @@ class _Pattern:
 
 
 class PatternCache:
-    """Caches the patterns of this broker's groups, and the topics that match them."""
+    """Caches the regular expressions that this broker's groups subscribe to, and the topics that match them."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
@@ -64,7 +67,9 @@ class PatternCache:
         self._view += 1
 
     def match_new_topics(self, pattern: str) -> Iterator[None]:
-        """Match a pattern against the topics that it has not seen, and yield after every few.
+        """Match a pattern against the topics without a cached result.
+
+        This generator yields after every few, so other tasks can run.
 
         Raises KafkaError if the pattern cannot be compiled.
         """
@@ -98,5 +103,5 @@ class PatternCache:
         return {topic for topic, is_match in self._known[pattern].found.items() if is_match and topic in self._topics.topics}
 
     def retain(self, used: Collection[str]) -> None:
-        """Drop all patterns except these."""
+        """Drop the cached patterns that are not in `used`."""
         self._known = {pattern: known for pattern, known in self._known.items() if pattern in used}

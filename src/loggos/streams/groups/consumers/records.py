@@ -1,4 +1,4 @@
-"""The state machine's rows for groups that use the consumer protocol."""
+"""The records that the replicated state machine stores for groups that use the consumer protocol (KIP-848)."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ class ConsumerMember(Record, frozen=True):
 
     @property
     def key(self) -> MemberKey:
-        """The row's key: group and member id."""
+        """The primary key: group and member id."""
         return self.group, self.id
 
 
 class OwnedPartition(Record, frozen=True):
-    """A partition that a member owns. No other member gets the partition while this row exists.
+    """A partition that a group member owns. No other member gets the partition while this record exists.
 
-    `since` is the epoch in which it was assigned. `is_leaving` means that the member was asked to revoke it.
+    `since` is the member epoch in which it was assigned. `is_leaving` means that the member was asked to revoke it.
     """
 
     group: str
@@ -62,12 +62,12 @@ class OwnedPartition(Record, frozen=True):
 
     @property
     def key(self) -> OwnedKey:
-        """The row's key: group, topic id and partition."""
+        """The primary key: group, topic id and partition."""
         return self.group, self.topic, self.partition
 
 
 def partition_keys(shares: tuple[TopicPartitions, ...]) -> dict[PartitionKey, None]:
-    """Return the individual partitions as an ordered set."""
+    """Flatten per-topic partition lists into (topic id, partition) pairs, as the keys of a dict that serves as an ordered set."""
     return {(share.topic, partition): None for share in shares for partition in share.partitions}
 
 

@@ -24,7 +24,7 @@ from loggos.streams.topics.records import PartitionKey
 
 
 class BumpGroupEpoch(Command, frozen=True, tag=30):
-    """Start the group epoch after `previous`.
+    """Start the next group epoch of a KIP-848 group. The command is rejected unless the current epoch is `previous`.
 
     `members` are those that joined or changed their subscription, and `gone` those that left. `targets` has the target assignment
     of every member.
@@ -40,7 +40,10 @@ class BumpGroupEpoch(Command, frozen=True, tag=30):
 
 
 class ReconcileMember(Command, frozen=True, tag=31):
-    """Move a member that is in `epoch` one step towards its target. `owned` is what it reports to read, or None if unchanged."""
+    """Move a member with the member epoch `epoch` one step towards its target assignment, by revoking or granting partitions.
+
+    `owned` are the partitions that the member reports owning, or None if they are unchanged.
+    """
 
     group: str
     member: str
@@ -49,7 +52,7 @@ class ReconcileMember(Command, frozen=True, tag=31):
 
 
 class SuspendStaticMember(Command, frozen=True, tag=32):
-    """Mark a static member as temporarily away."""
+    """Record that a static member has left temporarily. It keeps its partitions until it returns or its session expires."""
 
     group: str
     member: str
@@ -64,8 +67,10 @@ class ResumeStaticMember(Command, frozen=True, tag=33):
 
 
 class ReconcileStep(NamedTuple):
-    """One step of a member's reconciliation: partitions that it must revoke (`leaving`), has revoked (`dropped`) and gets
-    (`taken`).
+    """One step of a member towards its target assignment.
+
+    The member must revoke the partitions in `leaving`, has revoked those in `dropped`, and is granted those in `taken`. `epoch`
+    is its member epoch after the step.
     """
 
     leaving: list[OwnedKey]
@@ -75,7 +80,7 @@ class ReconcileStep(NamedTuple):
 
 
 class ConsumerGroups:
-    """The tables and command handlers of consumer-protocol groups. The `groups` table is shared with classic groups."""
+    """The replicated tables and command handlers of KIP-848 groups. The `groups` table is shared with classic groups."""
 
     def __init__(self, groups: Table[str, Group]) -> None:
         self._groups = groups
@@ -109,7 +114,7 @@ class ConsumerGroups:
         return all(has_all) and all(member.epoch == group.generation for member in members)
 
     def member_error(self, group: str, member: str, epoch: int, partitions: Collection[PartitionKey] = ()) -> Code:
-        """Return NONE if the member may act in this epoch, or else the error code.
+        """Return Code.NONE if the member may commit or fetch offsets with this member epoch, or else the Kafka error code.
 
         An earlier epoch is accepted for partitions that the member has owned ever since (KIP-1251).
         """
@@ -121,7 +126,10 @@ class ConsumerGroups:
         return Code.NONE if epoch == row.epoch or (epoch < row.epoch and has_all) else Code.STALE_MEMBER_EPOCH
 
     def step(self, member: ConsumerMember, owned: Collection[PartitionKey] | None) -> ReconcileStep | None:
-        """Return the member's next reconciliation step, or None if there is none. `owned` is None if it was not reported."""
+        """Return which partitions the member must revoke or is granted next to approach its target assignment, or None.
+
+        `owned` are the partitions that the member reports owning, or None if its heartbeat omitted them.
+        """
         target = partition_keys(member.target)
         epoch = self._groups[member.group].generation
         held = [self.held[key] for key in self.owned_by.of(member.key)]
