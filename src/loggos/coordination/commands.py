@@ -178,7 +178,8 @@ def decode_reap(command: bytes) -> list[ReapItem]:
     """Decode a REAP command. Raises FrameError if it is truncated."""
     try:
         _, count = REAP_HEADER.unpack_from(command)
-        at, items = REAP_HEADER.size, []
+        at = REAP_HEADER.size
+        items = []
         for _ in range(count):
             pzxid, length = REAP_ITEM.unpack_from(command, at)
             at += REAP_ITEM.size + length

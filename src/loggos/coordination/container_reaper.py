@@ -38,7 +38,9 @@ class ContainerReaper:
         """Scan and propose if that is due. Call it every HEARTBEAT_MS with the monotonic clock."""
         if not leading:
             if self._next_scan_ms is not None:
-                self._seen, self._due, self._next_scan_ms = {}, deque(), None
+                self._seen = {}
+                self._due = deque()
+                self._next_scan_ms = None
             return
         if self._next_scan_ms is None or monotonic_ms >= self._next_scan_ms:
             self._next_scan_ms = monotonic_ms + self._check_ms
@@ -62,11 +64,11 @@ class ContainerReaper:
 
     def reap(self) -> None:
         """Propose one REAP command. If the log is overloaded, the next tick retries."""
-        part = list(islice(self._due, CONTAINERS_REAPED_PER_TICK_MAX))
+        items = list(islice(self._due, CONTAINERS_REAPED_PER_TICK_MAX))
         try:
-            self._log.propose(MACHINE_ID, encode_reap(part))
+            self._log.propose(MACHINE_ID, encode_reap(items))
         except OverloadedError:
             return
-        self.reaps_proposed += len(part)
-        for _ in part:
+        self.reaps_proposed += len(items)
+        for _ in items:
             self._due.popleft()

@@ -46,9 +46,11 @@ def bind(tree: Tree, stamps: Stamps, command: bytes) -> Outcome:
     except FrameError:
         return Outcome([], refused=MARSHALLING_ERROR)
     node = tree.nodes.get(event.path)
-    queue = node.children or () if node is not None else ()
+    if node is None:
+        return Outcome([NO_NODE])
+    queue = node.children or ()
     oldest = min([tree.nodes[path].czxid for path in queue], default=None) if len(queue) <= LOCK_QUEUE_MAX else None
-    is_held = node is not None and event.czxid in (node.czxid, oldest)
+    is_held = event.czxid in (node.czxid, oldest)
     return BindOutcome(event) if is_held else Outcome([NO_NODE])
 
 

@@ -117,8 +117,10 @@ class ClientMemoryBudget:
                 self.update(connection)
 
     def _evict_heaviest(self) -> None:
-        self._is_evicting, self._next_check_s = True, 0.0
-        before_bytes, before = self.total_bytes, self.evictions
+        self._is_evicting = True
+        self._next_check_s = 0.0
+        before_bytes = self.total_bytes
+        evictions_before = self.evictions
         for connection in self._heaviest_first():
             if self.total_bytes <= self._bytes_max // 4 * 3:
                 break
@@ -128,7 +130,7 @@ class ClientMemoryBudget:
         self._is_evicting = False
         logger.warning(
             "client memory budget exceeded",
-            {"held_bytes": before_bytes, "now": self.total_bytes, "evicted": self.evictions - before},
+            {"held_bytes": before_bytes, "now": self.total_bytes, "evicted": self.evictions - evictions_before},
         )
 
     def _heaviest_first(self) -> list[BudgetedConnection]:

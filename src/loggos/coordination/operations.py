@@ -75,13 +75,13 @@ class TreeOperations:
         self.acls = acls
 
     def create(
-        self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int, container: bool = False
+        self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int, container: bool = False
     ) -> tuple[bytes, Znode]:
         """Create a znode. Return its path, including any sequence suffix, and the znode.
 
         As in ZooKeeper, the opcode (`container`) decides whether it is a container, even if the flags say ephemeral.
         """
-        tree, session = self.tree, run.session
+        tree, session = self.tree, context.session
         if flags not in _FLAGS_KNOWN:
             raise OperationRejection(codec.UNIMPLEMENTED if flags in _FLAGS_UNIMPLEMENTED else codec.BAD_ARGUMENTS)
         parent_path = paths.parent_of(path)
@@ -98,13 +98,15 @@ class TreeOperations:
             raise OperationRejection(codec.NODE_EXISTS)
         if parent.owner > 0:
             raise OperationRejection(codec.NO_CHILDREN_FOR_EPHEMERALS)
-        names_max = LISTING_BYTES_MAX if run.stamps.level >= LARGE_PARENTS_LEVEL else LISTING_BYTES_MAX_BEFORE_LEVEL_4
-        held = parent.children.listing_bytes if parent.children else 0
-        is_near_limit = held + len(path) + _LISTING_OVERHEAD_BYTES > names_max  # a cheap upper bound, to skip the exact size
+        names_max = LISTING_BYTES_MAX if context.stamps.level >= LARGE_PARENTS_LEVEL else LISTING_BYTES_MAX_BEFORE_LEVEL_4
+        names_bytes = parent.children.listing_bytes if parent.children else 0
+        is_near_limit = (
+            names_bytes + len(path) + _LISTING_OVERHEAD_BYTES > names_max
+        )  # a cheap upper bound, to skip the exact size
         if is_near_limit and listing_bytes_with(parent, path) > names_max:
             what = f"a listing of a node's children takes at most {names_max + _LISTING_OVERHEAD_BYTES:,} bytes"
-            above = parent_path.decode("utf-8", "replace")
-            raise OperationRejection(codec.QUOTA_EXCEEDED, f"{what}, and {above} is full: use several parents")
+            parent_name = parent_path.decode("utf-8", "replace")
+            raise OperationRejection(codec.QUOTA_EXCEEDED, f"{what}, and {parent_name} is full: use several parents")
         owner: int = CONTAINER if container else 0
         if flags & codec.FLAG_EPHEMERAL and not container:
             if len(session.ephemerals) >= EPHEMERALS_PER_SESSION_MAX:
@@ -112,12 +114,12 @@ class TreeOperations:
                 raise OperationRejection(codec.QUOTA_EXCEEDED, f"{what}: use several sessions")
             owner = session.id
         # All checks have passed. Nothing below can fail.
-        node = tree.create(path, parent_path, data, acl, run.index, run.wall_ms, owner)
+        node = tree.create(path, parent_path, data, acl, context.index, context.wall_ms, owner)
         if owner > 0:
             session.ephemerals[path] = None
             if tree.undo is not None:
                 tree.undo.append((self._undo_add_ephemeral, (session, path)))
-        run.events.append(_new_tuple(TreeEvent, (run.position, CREATED, path, run.index, acl, parent.acl, 0)))
+        context.events.append(_new_tuple(TreeEvent, (context.position, CREATED, path, context.index, acl, parent.acl, 0)))
         return path, node
 
     def _undo_add_ephemeral(self, session: Session, path: bytes) -> None:
@@ -130,64 +132,66 @@ class TreeOperations:
         """Return the suffix of a sequential znode: the number of children ever created under the parent, as ten digits."""
         return b"%010d" % parent.creates
 
-    def delete(self, run: ApplyContext, path: bytes, version: int) -> None:
+    def delete(self, context: ApplyContext, path: bytes, version: int) -> None:
         """Delete a znode that has no children. Version -1 matches any version."""
         parent_path = paths.parent_of(path)
         if parent_path is None or path in paths.RESERVED_PATHS:
             raise OperationRejection(codec.BAD_ARGUMENTS)
-        self.require_permission(self.node_at(parent_path).acl, codec.PERM_DELETE, run.session)
+        self.require_permission(self.node_at(parent_path).acl, codec.PERM_DELETE, context.session)
         node = self.node_at(path)
         self.require_version(node.version, version)
         if node.children:
             raise OperationRejection(codec.NOT_EMPTY)
-        self._remove(run, path, parent_path, node)
+        self._remove(context, path, parent_path, node)
 
-    def _remove(self, run: ApplyContext, path: bytes, parent_path: bytes, node: Znode) -> None:
+    def _remove(self, context: ApplyContext, path: bytes, parent_path: bytes, node: Znode) -> None:
         tree = self.tree
         parent_acl = tree.nodes[parent_path].acl
-        tree.delete(path, parent_path, run.index)
+        tree.delete(path, parent_path, context.index)
         if node.owner > 0:
             owner = self.sessions[SessionId(node.owner)]
             del owner.ephemerals[path]
             if tree.undo is not None:
                 tree.undo.append((self._undo_remove_ephemeral, (owner, path)))
-        run.events.append(_new_tuple(TreeEvent, (run.position, DELETED, path, run.index, node.acl, parent_acl, node.czxid)))
+        context.events.append(
+            _new_tuple(TreeEvent, (context.position, DELETED, path, context.index, node.acl, parent_acl, node.czxid))
+        )
 
-    def reap(self, run: ApplyContext, path: bytes) -> None:
+    def reap(self, context: ApplyContext, path: bytes) -> None:
         """Delete an empty container without any checks. The caller has checked `may_reap`."""
-        self._remove(run, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
+        self._remove(context, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
 
-    def set_data(self, run: ApplyContext, path: bytes, data: bytes | None, version: int) -> Znode:
+    def set_data(self, context: ApplyContext, path: bytes, data: bytes | None, version: int) -> Znode:
         """Replace a znode's data and return the znode."""
         self.require_valid_path(path)
         node = self.node_at(path)
-        self.require_permission(node.acl, codec.PERM_WRITE, run.session)
+        self.require_permission(node.acl, codec.PERM_WRITE, context.session)
         self.require_version(node.version, version)
-        self.tree.set_data(path, node, data, run.index, run.wall_ms)
-        run.events.append(TreeEvent(run.position, CHANGED, path, Index(run.index), node.acl))
+        self.tree.set_data(path, node, data, context.index, context.wall_ms)
+        context.events.append(TreeEvent(context.position, CHANGED, path, Index(context.index), node.acl))
         return node
 
-    def set_acl(self, run: ApplyContext, path: bytes, acl: AclList, version: int) -> Znode:
+    def set_acl(self, context: ApplyContext, path: bytes, acl: AclList, version: int) -> Znode:
         """Replace a znode's ACL and return the znode. Only aversion changes, and no watch fires."""
         self.require_valid_path(path)
-        acl = self.resolve_acl(acl, run.session)
+        acl = self.resolve_acl(acl, context.session)
         node = self.node_at(path)
-        self.require_permission(node.acl, codec.PERM_ADMIN, run.session)
+        self.require_permission(node.acl, codec.PERM_ADMIN, context.session)
         self.require_version(node.aversion, version)
         self.tree.set_acl(path, node, acl)
         return node
 
-    def check(self, run: ApplyContext, path: bytes, version: int) -> Znode:
+    def check(self, context: ApplyContext, path: bytes, version: int) -> Znode:
         """Check that a znode exists, is readable and has this version, and return it."""
         self.require_valid_path(path)
         node = self.node_at(path)
-        self.require_permission(node.acl, codec.PERM_READ, run.session)
+        self.require_permission(node.acl, codec.PERM_READ, context.session)
         self.require_version(node.version, version)
         return node
 
-    def authenticate(self, run: ApplyContext, scheme: bytes, identity: bytes) -> None:
+    def authenticate(self, context: ApplyContext, scheme: bytes, identity: bytes) -> None:
         """Add an identity that the server has verified to the session. It lasts until the session's next attach."""
-        session, proved = run.session, (scheme, identity)
+        session, proved = context.session, (scheme, identity)
         if proved in session.identities:
             return
         if len(session.identities) > AUTH_IDS_PER_CONNECTION_MAX:
@@ -195,13 +199,13 @@ class TreeOperations:
             raise OperationRejection(codec.AUTH_FAILED, f"{what}: use several sessions")
         session.identities = (*session.identities, proved)
 
-    def end_session(self, run: ApplyContext, session: Session) -> None:
+    def end_session(self, context: ApplyContext, session: Session) -> None:
         """Remove a session and delete its ephemerals in path order. The caller must have called `sessions.before_change`."""
         for path in sorted(session.ephemerals):
-            self._remove(run, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
+            self._remove(context, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
         assert not session.ephemerals, session.id
         del self.sessions[session.id]
-        run.ended.append(session.id)
+        context.ended.append(session.id)
 
     # --- checks -----------------------------------------------------------------------------------------------------------------
 

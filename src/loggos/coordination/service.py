@@ -150,7 +150,7 @@ class ClientConnection(Flushable, Protocol):
         """Answer the reads that waited for this command. Called once all its replies are queued."""
         ...
 
-    def attached(self, answer: Attached) -> None:
+    def attached(self, result: Attached) -> None:
         """Receive the result of the connection's ATTACH command."""
 
     def notify(self, event: int, path: bytes, index: int) -> None:
@@ -200,11 +200,10 @@ class CoordinationService:
         self._attaching: dict[int, ClientConnection] = {}
         self._held_attaches: dict[int, bytes] = {}  # ATTACH commands that wait for a leader, by nonce
         self._next_nonce = entropy.below(1 << 62)
-        self._gathering: list[ClientConnection] = []
+        self._clients_with_writes: list[ClientConnection] = []
         self._flush_scheduled = False
-        self._stalled: OrderedDict[ClientConnection, None] = (
-            OrderedDict()
-        )  # not a dict, whose first key is slow to find after deletions
+        # The clients whose writes the log has not accepted yet. A plain dict is slow to find its first key after deletions.
+        self._stalled: OrderedDict[ClientConnection, None] = OrderedDict()
         self._dirty: dict[Flushable, None] = {}
         self._leaderless_since_s: float | None = clock.monotonic()
         self.write_refusal = ""  # why writes that need space are rejected; "" while they are accepted
@@ -329,16 +328,16 @@ class CoordinationService:
 
     def schedule_flush_writes(self, client: ClientConnection) -> None:
         """Call the client's `flush_writes` at the end of this loop turn. A client calls this at most once per turn."""
-        self._gathering.append(client)
+        self._clients_with_writes.append(client)
         if not self._flush_scheduled:
             self._flush_scheduled = True
             assert self._loop is not None, "start() comes first"
-            self._loop.call_soon(self._flush_gathered)
+            self._loop.call_soon(self._flush_collected_writes)
 
-    def _flush_gathered(self) -> None:
+    def _flush_collected_writes(self) -> None:
         self._flush_scheduled = False
-        gathering, self._gathering = self._gathering, []
-        for client in gathering:
+        clients, self._clients_with_writes = self._clients_with_writes, []
+        for client in clients:
             if not client.flush_writes():
                 self._stalled[client] = None
 
@@ -447,27 +446,27 @@ class CoordinationService:
         """Return how many replies of a command precede an event: those of the operations before the one that caused it."""
         return event.position
 
-    def _attached(self, answer: Attached) -> None:
+    def _attached(self, result: Attached) -> None:
         """Handle a session that was attached to a connection, on this node or on another."""
-        if answer.session:
-            self.session_tracker.renew(answer.session)
-            old = self.clients.get(answer.session)
-            if old is not None and old.generation < answer.generation:
+        if result.session:
+            self.session_tracker.renew(result.session)
+            old = self.clients.get(result.session)
+            if old is not None and old.generation < result.generation:
                 old.close("the session was resumed on a newer connection")
-        if answer.node != self.node:
+        if result.node != self.node:
             return
-        client = self._attaching.pop(answer.nonce, None)
+        client = self._attaching.pop(result.nonce, None)
         if client is None:
             return  # the client has disconnected meanwhile; the session will expire
-        if answer.session:
-            self.clients[answer.session] = client
-            if answer.is_new:
+        if result.session:
+            self.clients[result.session] = client
+            if result.is_new:
                 self.counters.sessions_created += 1
             else:
                 self.counters.sessions_resumed += 1
         else:
             self.counters.sessions_refused += 1
-        client.attached(answer)
+        client.attached(result)
 
     def _session_ended(self, session: SessionId, is_expired: bool) -> None:
         """Close the connection of an ended session. The end is logged by the node that served it, and an expiry also by the
@@ -553,8 +552,8 @@ class CoordinationService:
     def metrics(self) -> dict[str, int | float]:
         """Return the counters and gauges by name, for mntr."""
         counters = self.counters
-        plain = [one.name for one in fields(counters) if one.type in ("int", "float")]
-        values: dict[str, int | float] = {name: getattr(counters, name) for name in plain}
+        numeric = [one.name for one in fields(counters) if one.type in ("int", "float")]
+        values: dict[str, int | float] = {name: getattr(counters, name) for name in numeric}
         values.update(counters.requests)
         watches = self.watches.summary()
         values.update(

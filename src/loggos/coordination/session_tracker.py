@@ -173,8 +173,8 @@ class SessionTracker:
                 self.renew(session)
             return
         for first in range(0, len(sessions), SESSIONS_PER_HEARTBEAT_MAX):
-            part = sessions[first : first + SESSIONS_PER_HEARTBEAT_MAX]
-            self._log.send_to_peer(leader, MACHINE_ID, struct.pack(f">{len(part)}q", *part))
+            batch = sessions[first : first + SESSIONS_PER_HEARTBEAT_MAX]
+            self._log.send_to_peer(leader, MACHINE_ID, struct.pack(f">{len(batch)}q", *batch))
 
     def receive_heartbeats(self, sender: NodeId, message: bytes) -> None:
         """Renew the sessions whose heartbeats another node has relayed. Ignored unless this node is the leader."""

@@ -217,9 +217,10 @@ class DigestWalk(StateWalk):
         self._total += _hash(record)
         self._bytes += len(record)
 
-    def digesting(self) -> DigestSteps:
+    def digest_steps(self) -> DigestSteps:
         """Compute the digest in bounded steps, the first of which does no work. Returns None if a snapshot starts meanwhile."""
-        steps, is_done = self.steps(), False
+        steps = self.steps()
+        is_done = False
         try:
             while not is_done:
                 yield
@@ -251,24 +252,26 @@ def _hash(record: bytes) -> int:
 RestoredTree = tuple[Tree, SessionTable]
 
 
-def restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
+def restore_steps(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
     """Rebuild the tree and the sessions from a snapshot, in steps of about a millisecond.
 
     Raises InternalError if the snapshot is incomplete or malformed.
     """
     try:
-        return (yield from _restoring(chunks, acls))
+        return (yield from _restore_steps(chunks, acls))
     except (struct.error, FrameError, KeyError) as error:
         raise InternalError(f"the snapshot has an unreadable record or an orphaned znode: {error!r}") from error
 
 
-def _restoring(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
+def _restore_steps(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, None, RestoredTree]:
     state = _RestoreState(acls)
-    rest, number = b"", 0
+    rest = b""
+    number = 0
     for chunk in chunks:
-        data, at = rest + chunk if rest else chunk, 0
+        data = rest + chunk if rest else chunk
+        at = 0
         while (end := _end_of_record(data, at)) <= len(data):
-            state.take(data[at + 4 : end])
+            state.add(data[at + 4 : end])
             at = end
             number += 1
             if number % RESTORE_STEP_ITEMS == 0:
@@ -297,7 +300,7 @@ class _RestoreState:
         self.is_begun = self.is_ended = False
         self._acls = acls
 
-    def take(self, record: bytes) -> None:
+    def add(self, record: bytes) -> None:
         kind = record[0] if record else 0
         if not self.is_begun:
             if record != _MAGIC:

@@ -118,7 +118,7 @@ class CoordinationStateMachine:
 
         Raises InternalError, without changing anything, if the snapshot is incomplete.
         """
-        tree, sessions = yield from snapshot.restoring(chunks, self.acls)
+        tree, sessions = yield from snapshot.restore_steps(chunks, self.acls)
         return lambda: self._replace_state(tree, sessions)
 
     def _replace_state(self, tree: Tree, sessions: SessionTable) -> None:
@@ -147,7 +147,7 @@ class CoordinationStateMachine:
         """
         if snapshot.has_active_walk(self.tree):
             return None
-        return (yield from self.make_digest_walk().digesting())
+        return (yield from self.make_digest_walk().digest_steps())
 
     def make_digest_walk(self) -> DigestWalk:
         """Start the walk that `digesting` uses."""
@@ -165,9 +165,9 @@ class CoordinationStateMachine:
         except struct.error:
             return Outcome([], refused=MARSHALLING_ERROR)
         if count == 1 and command.startswith(_SET_DATA, _FAST_PATH_OPCODE_AT):
-            plain = self._apply_fast_path_command(first_index, stamps, command, answer)
-            if plain is not None:
-                return plain
+            result = self._apply_fast_path_command(first_index, stamps, command, answer)
+            if result is not None:
+                return result
         session = self.sessions.get(session_id)
         outcome = Outcome([], session_id, generation, first_sequence)
         at = _REQUESTS_BYTES
@@ -190,15 +190,15 @@ class CoordinationStateMachine:
             at = commands.skip_frames(command, at, duplicates)
             count -= duplicates
         self.sessions.before_change(session)
-        run = ApplyContext(session, stamps, answer)
-        outcome.codes = self._apply_frames(run, command, at, first_index, count)
-        if not run.closed:
+        context = ApplyContext(session, stamps, answer)
+        outcome.codes = self._apply_frames(context, command, at, first_index, count)
+        if not context.closed:
             session.sequence = last
             session.last_seen = first_index + count - 1
-        outcome.events, outcome.marks = run.events, run.marks
-        outcome.ended = run.ended
+        outcome.events, outcome.marks = context.events, context.marks
+        outcome.ended = context.ended
         if answer:
-            outcome.replies, outcome.limit = run.replies, run.limit
+            outcome.replies, outcome.limit = context.replies, context.limit
         return outcome
 
     def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> FastPathResult | None:
@@ -242,10 +242,10 @@ class CoordinationStateMachine:
 
     def _apply_fast_path_command(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome | None:
         """Try the fast path, and build the full outcome that `apply` returns."""
-        plain = self.apply_fast(command, 0, len(command), Index(first_index), stamps)
-        if plain is None:
+        result = self.apply_fast(command, 0, len(command), Index(first_index), stamps)
+        if result is None:
             return None
-        mark, session, xid, path, node = plain
+        mark, session, xid, path, node = result
         outcome = Outcome([OK], session.id, session.generation, session.sequence)
         outcome.marks = [mark]
         outcome.events = [_new_tuple(TreeEvent, (0, CHANGED, path, first_index, OPEN_ACL, OPEN_ACL, 0))]
@@ -261,30 +261,30 @@ class CoordinationStateMachine:
             outcome.refused = SESSION_MOVED
         return not outcome.refused
 
-    def _apply_frames(self, run: ApplyContext, command: bytes, at: int, index: int, count: int) -> list[int]:
+    def _apply_frames(self, context: ApplyContext, command: bytes, at: int, index: int, count: int) -> list[int]:
         """Apply `count` frames from offset `at` and return their codes. A truncated or undersized frame gets MarshallingError."""
         codes: list[int] = []
         size = len(command)
-        find, general = self._handlers.get, self._apply_operation
+        handler_for, default_handler = self._handlers.get, self._apply_operation
         for position in range(count):
-            run.index, run.position = index + position, position
+            context.index, context.position = index + position, position
             if at + _HEAD_BYTES > size:
-                codes.append(self._fail(run, 0, MARSHALLING_ERROR))
+                codes.append(self._fail(context, 0, MARSHALLING_ERROR))
                 continue
             length, xid, opcode = _HEAD(command, at)
             end = at + 4 + length
             if length < 8 or end > size:
-                codes.append(self._fail(run, 0, MARSHALLING_ERROR))
+                codes.append(self._fail(context, 0, MARSHALLING_ERROR))
                 at = size if length < 0 else end
-            elif run.closed:
-                codes.append(self._fail(run, xid, SESSION_EXPIRED))
+            elif context.closed:
+                codes.append(self._fail(context, xid, SESSION_EXPIRED))
                 at = end
             else:
-                codes.append(find(opcode, general)(run, opcode, xid, command, at + _HEAD_BYTES, end))
+                codes.append(handler_for(opcode, default_handler)(context, opcode, xid, command, at + _HEAD_BYTES, end))
                 at = end
         return codes
 
-    def _set_data(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+    def _set_data(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
         """Apply a successful setData inline, because it is the hot operation. Other cases go to `_apply_operation`."""
         try:
             path_end = at + 4 + _INT32(command, at)[0]
@@ -292,7 +292,7 @@ class CoordinationStateMachine:
             data_end = path_end + 4 + _INT32(command, path_end)[0]
             version = _INT32(command, data_end)[0]
         except struct.error:
-            return self._apply_operation(run, opcode, xid, command, at, end)
+            return self._apply_operation(context, opcode, xid, command, at, end)
         tree = self.tree
         node = tree.nodes.get(path)
         if (
@@ -300,129 +300,129 @@ class CoordinationStateMachine:
             or not at < path_end <= data_end - 4
             or data_end + 4 > end
             or (version != -1 and not self.operations.version_matches(node.version, version))
-            or (node.acl is not OPEN_ACL and not permits(node.acl, PERM_WRITE, run.session.identities))
+            or (node.acl is not OPEN_ACL and not permits(node.acl, PERM_WRITE, context.session.identities))
         ):
-            return self._apply_operation(run, opcode, xid, command, at, end)
-        index = run.index
-        tree.set_data(path, node, command[path_end + 4 : data_end], index, run.wall_ms)
-        run.marks.append(node.version)
-        run.events.append(_new_tuple(TreeEvent, (run.position, CHANGED, path, index, node.acl, OPEN_ACL, 0)))
-        if run.answer:
-            run.replies.append(encode_stat_reply(xid, index, node))
+            return self._apply_operation(context, opcode, xid, command, at, end)
+        index = context.index
+        tree.set_data(path, node, command[path_end + 4 : data_end], index, context.wall_ms)
+        context.marks.append(node.version)
+        context.events.append(_new_tuple(TreeEvent, (context.position, CHANGED, path, index, node.acl, OPEN_ACL, 0)))
+        if context.answer:
+            context.replies.append(encode_stat_reply(xid, index, node))
         return OK
 
-    def _apply_operation(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+    def _apply_operation(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
         """Decode and execute any operation except multi, and encode its reply."""
         decode = DECODERS.get(opcode)
         if decode is None:
-            return self._fail(run, xid, UNIMPLEMENTED)
+            return self._fail(context, xid, UNIMPLEMENTED)
         try:
-            body = self._executors[opcode](run, *decode(Reader(command, at, end)))
+            body = self._executors[opcode](context, *decode(Reader(command, at, end)))
         except FrameError:
-            return self._fail(run, xid, MARSHALLING_ERROR)
+            return self._fail(context, xid, MARSHALLING_ERROR)
         except OperationRejection as rejection:
-            run.limit = rejection.limit or run.limit
-            return self._fail(run, xid, rejection.code)
-        run.marks.append(crc32c(body))
-        if run.answer:
-            run.replies.append(codec.encode_reply(xid, run.index, OK, body))
+            context.limit = rejection.limit or context.limit
+            return self._fail(context, xid, rejection.code)
+        context.marks.append(crc32c(body))
+        if context.answer:
+            context.replies.append(codec.encode_reply(xid, context.index, OK, body))
         return OK
 
-    def _fail(self, run: ApplyContext, xid: int, code: int) -> int:
-        run.marks.append(code)
-        if run.answer:
-            run.replies.append(codec.encode_reply(xid, run.index, code))
+    def _fail(self, context: ApplyContext, xid: int, code: int) -> int:
+        context.marks.append(code)
+        if context.answer:
+            context.replies.append(codec.encode_reply(xid, context.index, code))
         return code
 
     # --- single operations: each changes the state and returns the body of its reply --------------------------------------------
 
-    def _do_create(self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, _ = self.operations.create(run, path, data, self.acls.intern(acl), flags)
+    def _do_create(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
+        created, _ = self.operations.create(context, path, data, self.acls.intern(acl), flags)
         return codec.encode_buffer(created)
 
-    def _do_create2(self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, node = self.operations.create(run, path, data, self.acls.intern(acl), flags)
+    def _do_create2(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
+        created, node = self.operations.create(context, path, data, self.acls.intern(acl), flags)
         return codec.encode_buffer(created) + encode_stat(node)
 
-    def _do_create_container(self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, node = self.operations.create(run, path, data, self.acls.intern(acl), flags, container=True)
+    def _do_create_container(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
+        created, node = self.operations.create(context, path, data, self.acls.intern(acl), flags, container=True)
         return codec.encode_buffer(created) + encode_stat(node)
 
-    def _do_delete(self, run: ApplyContext, path: bytes, version: int) -> bytes:
-        self.operations.delete(run, path, version)
+    def _do_delete(self, context: ApplyContext, path: bytes, version: int) -> bytes:
+        self.operations.delete(context, path, version)
         return b""
 
-    def _do_set_data(self, run: ApplyContext, path: bytes, data: bytes | None, version: int) -> bytes:
-        return encode_stat(self.operations.set_data(run, path, data, version))
+    def _do_set_data(self, context: ApplyContext, path: bytes, data: bytes | None, version: int) -> bytes:
+        return encode_stat(self.operations.set_data(context, path, data, version))
 
-    def _do_set_acl(self, run: ApplyContext, path: bytes, acl: AclList, version: int) -> bytes:
-        return encode_stat(self.operations.set_acl(run, path, self.acls.intern(acl), version))
+    def _do_set_acl(self, context: ApplyContext, path: bytes, acl: AclList, version: int) -> bytes:
+        return encode_stat(self.operations.set_acl(context, path, self.acls.intern(acl), version))
 
-    def _do_check(self, run: ApplyContext, path: bytes, version: int) -> bytes:
-        return encode_stat(self.operations.check(run, path, version))
+    def _do_check(self, context: ApplyContext, path: bytes, version: int) -> bytes:
+        return encode_stat(self.operations.check(context, path, version))
 
-    def _do_auth(self, run: ApplyContext, scheme: bytes, identity: bytes) -> bytes:
-        self.operations.authenticate(run, scheme, identity)
+    def _do_auth(self, context: ApplyContext, scheme: bytes, identity: bytes) -> bytes:
+        self.operations.authenticate(context, scheme, identity)
         return b""
 
-    def _do_close(self, run: ApplyContext) -> bytes:
-        self.operations.end_session(run, run.session)
-        run.closed = True
+    def _do_close(self, context: ApplyContext) -> bytes:
+        self.operations.end_session(context, context.session)
+        context.closed = True
         return b""
 
     # --- multi --------------------------------------------------------------------------------------------------------------
 
-    def _multi(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+    def _multi(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
         """Apply a multi atomically, under one index.
 
         A failed multi has OK in its reply header and an error code in each result.
         """
         try:
-            parts = read_multi_operations(Reader(command, at, end), run.stamps.level)
-            if len(parts) > (limit := multi_operations_max(run.stamps.level)):
-                run.limit = f"a multi has at most {limit:,} operations: split it into several"
-                return self._fail(run, xid, BAD_ARGUMENTS)
-            code, bodies = self._run_multi(run, parts)
+            operations = read_multi_operations(Reader(command, at, end), context.stamps.level)
+            if len(operations) > (limit := multi_operations_max(context.stamps.level)):
+                context.limit = f"a multi has at most {limit:,} operations: split it into several"
+                return self._fail(context, xid, BAD_ARGUMENTS)
+            code, bodies = self._run_multi(context, operations)
         except FrameError:
-            return self._fail(run, xid, MARSHALLING_ERROR)
+            return self._fail(context, xid, MARSHALLING_ERROR)
         body = b"".join(bodies)
-        run.marks.append(crc32c(body))
-        if run.answer:
-            run.replies.append(codec.encode_reply(xid, run.index, OK, body + codec.MULTI_END))
+        context.marks.append(crc32c(body))
+        if context.answer:
+            context.replies.append(codec.encode_reply(xid, context.index, OK, body + codec.MULTI_END))
         return code
 
-    def _run_multi(self, run: ApplyContext, parts: list[tuple[int, Arguments]]) -> tuple[int, list[bytes]]:
+    def _run_multi(self, context: ApplyContext, operations: list[tuple[int, Arguments]]) -> tuple[int, list[bytes]]:
         """Return the code of the operation that failed (0 if none did) and all results. On FrameError nothing has changed."""
-        events_before = len(run.events)
+        events_before = len(context.events)
         bodies: list[bytes] = []
         self.tree.undo = []
-        for position, (opcode, arguments) in enumerate(parts):
+        for position, (opcode, arguments) in enumerate(operations):
             try:
-                bodies.append(self._run_multi_operation(run, opcode, arguments))
+                bodies.append(self._run_multi_operation(context, opcode, arguments))
             except (OperationRejection, FrameError) as rejection:
-                self.roll_back_multi(run, events_before)
+                self.roll_back_multi(context, events_before)
                 if not isinstance(rejection, OperationRejection):
                     raise
-                run.limit = rejection.limit or run.limit
-                after = len(parts) - position - 1
+                context.limit = rejection.limit or context.limit
+                after = len(operations) - position - 1
                 codes = [OK] * position + [rejection.code] + [RUNTIME_INCONSISTENCY] * after
                 header = codec.MULTI_HEADER.pack
                 return rejection.code, [header(codec.OP_ERROR, False, code) + codec.INT32.pack(code) for code in codes]
         self.tree.undo = None
         return OK, bodies
 
-    def roll_back_multi(self, run: ApplyContext, events_before: int) -> None:
+    def roll_back_multi(self, context: ApplyContext, events_before: int) -> None:
         """Undo the changes of a failed multi and discard its events."""
         self.tree.roll_back()
-        del run.events[events_before:]
+        del context.events[events_before:]
 
-    def _run_multi_operation(self, run: ApplyContext, opcode: int, arguments: Arguments) -> bytes:
+    def _run_multi_operation(self, context: ApplyContext, opcode: int, arguments: Arguments) -> bytes:
         execute = self._executors.get(opcode)
         if execute is None:
             raise OperationRejection(UNIMPLEMENTED)
         if opcode == codec.OP_CREATE and arguments[-1] in TTL_FLAGS:  # ZooKeeper fails only once it reaches this operation
             raise FrameError("a create in a multi has a TTL flag but no TTL")
-        body = execute(run, *arguments)
+        body = execute(context, *arguments)
         if opcode == codec.OP_CHECK:
             body = b""
         return codec.MULTI_HEADER.pack(codec.OP_CREATE2 if opcode == codec.OP_CREATE_CONTAINER else opcode, False, OK) + body
@@ -490,14 +490,14 @@ class CoordinationStateMachine:
             if session is None or not self.may_expire(session, last_seen):
                 continue
             self.sessions.before_change(session)
-            run = ApplyContext(session, stamps, False)
-            run.position = len(outcome.codes)
-            run.index = first_index + run.position
-            self.operations.end_session(run, session)
+            context = ApplyContext(session, stamps, False)
+            context.position = len(outcome.codes)
+            context.index = first_index + context.position
+            self.operations.end_session(context, session)
             outcome.codes.append(OK)
-            marks.append(len(run.events))
-            events += run.events
-            ended += run.ended
+            marks.append(len(context.events))
+            events += context.events
+            ended += context.ended
         outcome.events, outcome.ended, outcome.marks = events, ended, marks
         return outcome
 
@@ -515,14 +515,14 @@ class CoordinationStateMachine:
         except FrameError:
             return Outcome([], refused=MARSHALLING_ERROR)
         outcome = Outcome([])
-        run = ApplyContext(_SYSTEM_SESSION, stamps, False)
+        context = ApplyContext(_SYSTEM_SESSION, stamps, False)
         for path, pzxid in items:
             if self.may_reap(path, pzxid):
-                run.position = len(outcome.codes)
-                run.index = first_index + run.position
-                self.operations.reap(run, path)
+                context.position = len(outcome.codes)
+                context.index = first_index + context.position
+                self.operations.reap(context, path)
                 outcome.codes.append(OK)
-        outcome.events = run.events
+        outcome.events = context.events
         return outcome
 
 

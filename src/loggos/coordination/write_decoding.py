@@ -63,7 +63,7 @@ DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_CLOSE_SESSION: _no_arguments,
 }
 # The operations that a multi may contain. createTTL is decoded only so that it can be rejected with an error of its own.
-_PART_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
+_MULTI_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_CREATE: _create,
     codec.OP_CREATE2: _create,
     codec.OP_DELETE: _path_version,
@@ -85,20 +85,20 @@ def read_multi_operations(reader: Reader, level: int) -> list[tuple[int, Argumen
     Decoding stops one operation past the limit, so that the caller can detect an oversized multi. Raises FrameError if the
     request is malformed.
     """
-    parts: list[tuple[int, Arguments]] = []
+    operations: list[tuple[int, Arguments]] = []
     limit = multi_operations_max(level)
-    while len(parts) <= limit:
+    while len(operations) <= limit:
         opcode, done, _ = reader.int32(), reader.boolean(), reader.int32()
         if done:
             break
-        decode = _PART_DECODERS.get(opcode)
+        decode = _MULTI_DECODERS.get(opcode)
         if decode is None:
             raise FrameError(f"operation {opcode} cannot be part of a multi")
         arguments = decode(reader)
         if opcode in _CREATES:
             opcode = _create_opcode(opcode, arguments[-1], level)
-        parts.append((opcode, arguments))
-    return parts
+        operations.append((opcode, arguments))
+    return operations
 
 
 def _create_opcode(opcode: int, flags: int, level: int) -> int:

@@ -11,12 +11,12 @@ import asyncio
 from loggos.base.ids import Index
 from loggos.base.interfaces import Log
 from loggos.files.context import resolve_future
-from loggos.files.limits import ROUND_GAP_MS, ROUND_GAP_MS_MAX
+from loggos.files.limits import BATCH_GAP_MS, BATCH_GAP_MS_MAX
 
 
-def round_gap_s(waiters: int) -> float:
+def batch_gap_s(waiters: int) -> float:
     """Return the seconds from the start of a round that served this many requests to the start of the next round."""
-    return min((waiters - 1) * ROUND_GAP_MS, ROUND_GAP_MS_MAX) / 1000
+    return min((waiters - 1) * BATCH_GAP_MS, BATCH_GAP_MS_MAX) / 1000
 
 
 class ReadBarriers:
@@ -41,12 +41,13 @@ class ReadBarriers:
         return passed
 
     def _begin(self) -> None:
-        waiters, self._waiting, began_s = self._waiting, [], self._loop.time()
+        waiters, self._waiting = self._waiting, []
+        began_s = self._loop.time()
 
         def done(index: Index | None) -> None:
             for each in waiters:
                 resolve_future(each, index is not None)
-            self._loop.call_at(began_s + round_gap_s(len(waiters) + len(self._waiting)), self._begin)
+            self._loop.call_at(began_s + batch_gap_s(len(waiters) + len(self._waiting)), self._begin)
 
         self._is_busy = bool(waiters)
         if waiters:

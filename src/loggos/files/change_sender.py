@@ -142,8 +142,8 @@ class ChangeSender(BaseLogListener):
         """Expire requests and propose the batch again. Runs periodically while changes are pending."""
         self._advance()
         now_s = self._loop.time()
-        for those, result in ((self._in_flight, _UNKNOWN), (self._queue, _NOT_SENT)):
-            for waiting in those:
+        for changes, result in ((self._in_flight, _UNKNOWN), (self._queue, _NOT_SENT)):
+            for waiting in changes:
                 if waiting.until_s is not None and waiting.until_s < now_s:
                     resolve_future(waiting.done, result)
         self._queue = deque([waiting for waiting in self._queue if not waiting.done.done()])

@@ -104,8 +104,8 @@ class FilesContext(Protocol):
 
 def address_of(context: FilesContext, node: int, protocol: str) -> str:
     """Return the last address that a node's data process registered for a protocol, or "" if there is none."""
-    part = context.members.registrations.get((node, REGISTRATION))
-    return next((address.at for address in part.addresses if address.protocol == protocol), "") if part else ""
+    registration = context.members.registrations.get((node, REGISTRATION))
+    return next((address.at for address in registration.addresses if address.protocol == protocol), "") if registration else ""
 
 
 async def paced(items: Iterable[Item], every: int = SLICE_ITEMS) -> AsyncIterator[Item]:

@@ -96,8 +96,8 @@ class FilesStateMachine(TableStateMachine):
             AttributeOps(tree).handlers,
         ):
             self._change_handlers.update(handlers)
-        every: Any = Union[tuple(self._change_handlers)]  # noqa: UP007  # built from runtime values
-        self._decode_change = msgspec.msgpack.Decoder(every).decode
+        any_change: Any = Union[tuple(self._change_handlers)]  # noqa: UP007  # built from runtime values
+        self._decode_change = msgspec.msgpack.Decoder(any_change).decode
         namespace_tables = tree.directories, tree.leaves, tree.deleted, leases.all, snapshots.snapshottable, snapshots.all
         tables = self.receipts, self.bound_locks, ids.table, blocks.stores, blocks.all, *namespace_tables
         super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep})
@@ -155,11 +155,11 @@ class FilesStateMachine(TableStateMachine):
                 self.leases.abandon_all(lambda lease: lease.token == token, stamps.wall_ms)
             case LockBound(path, token, holder) if holder == LOCK_HOLDER:
                 self.bound_locks.put(BoundLock(token, path))
-            case RegistrationLive(node, part, epoch) if part == REGISTRATION:
+            case RegistrationLive(node, kind, epoch) if kind == REGISTRATION:
                 self.receipts.put(replace(self.receipts.get(node) or BatchReceipt(node, 0, (0, 0)), epoch=epoch))
-            case RegistrationDraining(node, part) if part == REGISTRATION:
+            case RegistrationDraining(node, kind) if kind == REGISTRATION:
                 self.blocks.leave(node)
-            case RegistrationFenced(node, part) if part == REGISTRATION and node in self.receipts:
+            case RegistrationFenced(node, kind) if kind == REGISTRATION and node in self.receipts:
                 self.receipts.put(replace(self.receipts[node], epoch=0))
                 self.blocks.leave(node)
                 self.leases.abandon_all(lambda lease: lease.node == node, stamps.wall_ms)

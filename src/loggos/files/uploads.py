@@ -24,9 +24,9 @@ from loggos.files.store.small_files import ChangeFactory
 
 
 class UploadSource(Protocol):
-    """The body of an upload. `announced` is its size in bytes, if that is known in advance."""
+    """The body of an upload. `content_length` is its size in bytes, if that is known in advance."""
 
-    announced: int | None
+    content_length: int | None
 
     def has_arrived(self, size: int) -> bool:
         """Return whether `ends_within` can answer without waiting."""
@@ -57,17 +57,17 @@ class Upload:
 
         Raises FilesError or the source's error, and then leaves the file unchanged unless the kind is UNKNOWN.
         """
-        small = self._files.SIZES.packet_payload
-        if self._creation is not None or source.has_arrived(small):
-            await self._run(source, small)
+        small_bytes = self._files.SIZES.packet_payload
+        if self._creation is not None or source.has_arrived(small_bytes):
+            await self._run(source, small_bytes)
             return
         # The append has no lease while it waits for its body, so it follows renames itself. The barrier excludes earlier ones.
         await self._files.read_barrier()
-        self._is_current = source.has_arrived(small)
+        self._is_current = source.has_arrived(small_bytes)
         listeners = self._files.machine.names.rename_listeners
         listeners.append(self._follow_rename)
         try:
-            await self._run(source, small)
+            await self._run(source, small_bytes)
         finally:
             listeners.remove(self._follow_rename)
 
@@ -75,14 +75,14 @@ class Upload:
         if paths.is_within(self._path, old):
             self._path = new + self._path[len(old) :]
 
-    async def _run(self, source: UploadSource, small: int) -> None:
+    async def _run(self, source: UploadSource, small_bytes: int) -> None:
         files = self._files
-        if await source.ends_within(small, SMALL_UPLOAD_MS / 1000):
-            chunks, size = await source.take(small)
+        if await source.ends_within(small_bytes, SMALL_UPLOAD_MS / 1000):
+            chunks, size = await source.take(small_bytes)
             replication = await self._check_and_get_replication(size)
             await self._pack(chunks, size, replication, lambda content: WriteFile(self._by, self._path, self._creation, content))
             return
-        lease = await files.sender.prepare(BeginUpload(self._by, self._path, self._creation, source.announced or 0))
+        lease = await files.sender.prepare(BeginUpload(self._by, self._path, self._creation, source.content_length or 0))
         try:
             await self._stream(source, lease)
         except FilesError as error:
@@ -113,22 +113,21 @@ class Upload:
         return (self._creation or checks.require_file(resolved.node, self._path)).replication
 
     async def _pack(self, chunks: Sequence[Buffer], size: int, replication: int, make_change: ChangeFactory) -> None:
-        await (
-            self._files.packer(replication).store(chunks, size, make_change)
-            if size
-            else self._files.sender.submit(make_change(b""))
-        )
+        if size:
+            await self._files.packer(replication).store(chunks, size, make_change)
+        else:
+            await self._files.sender.submit(make_change(b""))
 
     async def _stream(self, source: UploadSource, lease: int) -> None:
         def check_capacity(size: int, count: int) -> ResolvedPath:
             return self._contents.check_capacity(self._contents.lease(lease, self._path), self._creation, size, count)
 
         make_change = partial(CompleteUpload, self._by, self._path, lease, self._creation)
-        shape = self._creation or checks.require_file(check_capacity(0, 0).node, self._path)
-        writer = BlockWriter(self._files, lease, shape.replication, shape.block_size)
+        layout = self._creation or checks.require_file(check_capacity(0, 0).node, self._path)
+        writer = BlockWriter(self._files, lease, layout.replication, layout.block_size)
         chunks, size = await source.take(writer.next_write_size)
         if size < writer.next_write_size:
-            await self._pack(chunks, size, shape.replication, make_change)
+            await self._pack(chunks, size, layout.replication, make_change)
             return
         while size:
             check_capacity(writer.size + size, extents.count(writer.extents) + 1)

@@ -150,7 +150,7 @@ class MissingAndHealthy(SmallFiles):
     RULES = ("healthy",)
 
     class KEEPER(BlockReconciler):
-        def audit(self, block):
+        def report_if_missing(self, block):
             pass
 
 
@@ -158,8 +158,8 @@ class DeletesWhatItHasNotHeardOf(SmallFiles):
     RULES = ("replica",)
 
     class KEEPER(BlockReconciler):
-        def is_garbage(self, number):
-            return number not in self._blocks or super().is_garbage(number)
+        def is_garbage(self, block_id):
+            return block_id not in self._blocks or super().is_garbage(block_id)
 
 
 class TrimsTooMany(SmallFiles):

@@ -104,10 +104,10 @@ class ScrubsWhatComesLater(CoordinationStateMachine):
 class StoresForItsClients(CoordinationStateMachine):
     """What is stored depends on whether this node owes the client an answer; no entry nor result shows it."""
 
-    def _set_data(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        code = super()._set_data(run, opcode, xid, command, at, end)
-        if run.answer and code == 0 and run.events:
-            znode = self.tree.nodes[run.events[-1].path]
+    def _set_data(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+        code = super()._set_data(context, opcode, xid, command, at, end)
+        if context.answer and code == 0 and context.events:
+            znode = self.tree.nodes[context.events[-1].path]
             znode.data = (znode.data or b"") + b"!"
         return code
 
@@ -115,15 +115,15 @@ class StoresForItsClients(CoordinationStateMachine):
 class KeepsFailedMultis(CoordinationStateMachine):
     """What a multi did before one of its parts failed stays."""
 
-    def roll_back_multi(self, run: ApplyContext, events_before: int) -> None:
+    def roll_back_multi(self, context: ApplyContext, events_before: int) -> None:
         self.tree.undo = None
-        del run.events[events_before:]
+        del context.events[events_before:]
 
 
 class TellsFailedMultis(CoordinationStateMachine):
     """Watchers are told of what a failed multi took back."""
 
-    def roll_back_multi(self, run: ApplyContext, events_before: int) -> None:
+    def roll_back_multi(self, context: ApplyContext, events_before: int) -> None:
         self.tree.roll_back()
 
 

@@ -49,7 +49,7 @@ from loggos.coordination.zookeeper.interfaces import ConnectionManager
 from loggos.coordination.zookeeper.output import OutputQueue
 from loggos.coordination.zookeeper.queued_read import QueuedRead
 from loggos.coordination.zookeeper.states import ATTACHING, CLOSED, CONNECTING, ENDING, LIVE
-from loggos.coordination.zookeeper.write_batching import RUN_BYTES_MAX, WriteBatcher
+from loggos.coordination.zookeeper.write_batching import BATCH_BYTES_MAX, WriteBatcher
 
 
 class ZooKeeperConnection(asyncio.Protocol):
@@ -59,13 +59,15 @@ class ZooKeeperConnection(asyncio.Protocol):
     """
 
     __slots__ = (
-        "_dirty", "_gathering", "_pending_bytes", "_reply_overrides", "_waiting", "address", "answered_to", "batcher",
+        "_dirty", "_has_writes", "_pending_bytes", "_reply_overrides", "_waiting", "address", "last_answered", "batcher",
         "close_reason", "counters", "established_ms", "generation", "handshake", "heartbeat_pending", "input", "output", "port",
         "sequence", "server", "service", "session", "state", "stats", "syncs", "timeout_ms",
     )  # fmt: skip
 
     def __init__(self, server: ConnectionManager) -> None:
-        self.server, self.service, self.counters = server, server.service, server.service.counters
+        self.server = server
+        self.service = server.service
+        self.counters = server.service.counters
         self.state = CONNECTING
         self.address, self.port, self.established_ms = "", 0, 0
         self.session = SessionId(0)
@@ -78,10 +80,10 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.stats = ConnectionStats(self.service.clock, self.counters)
         self.handshake: Handshake | None = Handshake(self)
         self._dirty = False  # the service will call `flush`
-        self._gathering = False  # the service will call `flush_writes`
+        self._has_writes = False  # the service will call `flush_writes`
         self._pending_bytes = 0  # the size of all unanswered requests
         self.sequence = 0  # the sequence number of the last write taken from the input
-        self.answered_to = 0  # the sequence number of the last write whose reply is queued
+        self.last_answered = 0  # the sequence number of the last write whose reply is queued
         self._reply_overrides: dict[int, bytes] = {}  # by sequence: what to send instead of the reply to a generated write
         self._waiting: list[QueuedRead] = []  # reads that wait for earlier writes
         self.syncs = 0  # unfinished syncs and subtree counts, which later writes wait for
@@ -123,11 +125,11 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     # --- the session -------------------------------------------------------------------------------------------------------
 
-    def attached(self, answer: Attached) -> None:
+    def attached(self, result: Attached) -> None:
         """Pass the result of the connect request to the handshake."""
         handshake, self.handshake = self.handshake, None
         assert handshake is not None, "a connection is attached once"
-        handshake.attached(answer)
+        handshake.attached(result)
 
     def start_session(self, reply: bytes) -> None:
         """Send the connect reply, and process the requests that arrived during the handshake."""
@@ -151,19 +153,19 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.counters.bytes_received += len(data)
-        held = self.input
-        if held.held or held.is_blocked:
-            if held.keep_more(data):
+        buffer = self.input
+        if buffer.held or buffer.is_blocked:
+            if buffer.append(data):
                 self.service.budget.update(self)
                 self._record_heartbeat()
-                if self.state == ATTACHING and len(held.held) > CLIENT_EARLY_BYTES_MAX:
-                    held.pause(BLOCKED)
+                if self.state == ATTACHING and len(buffer.held) > CLIENT_EARLY_BYTES_MAX:
+                    buffer.pause(BLOCKED)
                 return
             data = self._release_held()
         if self.state == LIVE:
             if not self.heartbeat_pending:
                 self._record_heartbeat()
-            if self.sequence != self.answered_to or len(data) < 12 or not self._handle_single_request(data):
+            if self.sequence != self.last_answered or len(data) < 12 or not self._handle_single_request(data):
                 self._parse_requests(data)
         elif self.state < LIVE:
             self._handle_handshake(data)
@@ -181,7 +183,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     def _buffer_partial(self, data: bytes, at: int) -> None:
         """Buffer the unprocessed input from `at` on. It counts against the memory budget and the frame deadline."""
         if at < len(data):
-            self.input.keep(data, at)
+            self.input.store(data, at)
             self.server.frame_started(self)
             self.service.budget.update(self)
 
@@ -219,9 +221,9 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def _parse_requests(self, data: bytes) -> None:
         """Process every complete request in `data`. This is the hot loop: writes are only counted, and copied as one slice."""
-        head, plain_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
+        head, accepted_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
         size = len(data)
-        at = run_at = count = 0
+        at = batch_at = count = 0
         opcode = xid = 0
         while size - at >= 12:
             length, xid, opcode = head(data, at)
@@ -231,22 +233,22 @@ class ZooKeeperConnection(asyncio.Protocol):
                 return
             if after > size:
                 break
-            if opcode in plain_writes and not self.syncs:
-                if count and (after - run_at > RUN_BYTES_MAX or count >= REQUESTS_PER_COMMAND_MAX):
-                    self._add_writes(data[run_at:at], count)
-                    run_at, count = at, 0
+            if opcode in accepted_writes and not self.syncs:
+                if count and (after - batch_at > BATCH_BYTES_MAX or count >= REQUESTS_PER_COMMAND_MAX):
+                    self._add_writes(data[batch_at:at], count)
+                    batch_at, count = at, 0
                 count += 1
                 at = after
                 continue
             if count:
-                self._add_writes(data[run_at:at], count)
+                self._add_writes(data[batch_at:at], count)
                 count = 0
             if not self._handle_request(opcode, xid, data[at:after]):
-                run_at = at
+                batch_at = at
                 break
-            at = run_at = after
+            at = batch_at = after
         if count:
-            self._add_writes(data[run_at:at], count)
+            self._add_writes(data[batch_at:at], count)
         self.stats.last_opcode, self.stats.last_xid = opcode, xid
         self._finish_parsing(data, at)
 
@@ -290,7 +292,7 @@ class ZooKeeperConnection(asyncio.Protocol):
                 self._buffer_partial(data, at)
             if self._waiting:
                 self.service.budget.update(self)
-            if self.sequence - self.answered_to > CLIENT_PIPELINE_MAX or self._pending_bytes > CLIENT_PIPELINE_BYTES_MAX:
+            if self.sequence - self.last_answered > CLIENT_PIPELINE_MAX or self._pending_bytes > CLIENT_PIPELINE_BYTES_MAX:
                 self.input.pause(PIPELINE)
         if self.output.frames:
             self.flush()
@@ -312,7 +314,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._queue_read(opcode, xid, frame)
             self.syncs += 1
             self._drain()
-        elif self.sequence != self.answered_to or self._waiting:
+        elif self.sequence != self.last_answered or self._waiting:
             self._queue_read(opcode, xid, frame)
         else:
             self.stats.record_zero_latency()
@@ -338,7 +340,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     def _drain(self) -> None:
         """Answer the queued reads whose earlier writes have been applied."""
         waiting = self._waiting
-        while waiting and waiting[0].after <= self.answered_to and waiting[0].done:
+        while waiting and waiting[0].after <= self.last_answered and waiting[0].done:
             if self.output.is_congested and self.state == LIVE:
                 return  # each reply may have megabytes, so wait until the client has read
             first = waiting[0]
@@ -421,8 +423,8 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def _schedule_flush_writes(self) -> None:
         """Ask the service to call `flush_writes` at the end of this loop turn."""
-        if not self._gathering:
-            self._gathering = True
+        if not self._has_writes:
+            self._has_writes = True
             self.service.schedule_flush_writes(self)
 
     def _seal(self) -> None:
@@ -430,7 +432,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self._pending_bytes += self.batcher.seal(self.session, self.generation, self.sequence, self.service.clock.monotonic())
 
     def flush_writes(self) -> bool:
-        self._gathering = False
+        self._has_writes = False
         if self.state >= CLOSED:
             return True
         if self.batcher.count:
@@ -454,14 +456,14 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.output.frames.extend(replies)
         else:
             self.output.frames.extend(replies[from_position:to_position])
-        self.answered_to += to_position - from_position
+        self.last_answered += to_position - from_position
         if not self._dirty:
             self._dirty = True
             self.service.schedule_flush(self)
 
     def _queue_overridden_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
         for position in range(from_position, to_position):
-            reply = self._reply_overrides.pop(self.answered_to + 1 + position - from_position, replies[position])
+            reply = self._reply_overrides.pop(self.last_answered + 1 + position - from_position, replies[position])
             if reply:
                 self.output.frames.append(reply)
 
@@ -470,7 +472,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._queue_overridden_replies([reply], 0, 1)
         else:
             self.output.frames.append(reply)
-        self.answered_to += 1
+        self.last_answered += 1
         if not self._dirty:
             self._dirty = True
             self.service.schedule_flush(self)
@@ -481,7 +483,7 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def _batch_applied(self, count: int) -> None:
         last, size, when_s = self.batcher.in_flight.popleft()
-        assert last == self.answered_to, (last, self.answered_to)
+        assert last == self.last_answered, (last, self.last_answered)
         self._pending_bytes -= size
         self.stats.record_latency(when_s, count)
         if self._waiting:
@@ -492,7 +494,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._resume(PIPELINE)
 
     def _is_half_answered(self) -> bool:
-        unanswered = self.sequence - self.answered_to
+        unanswered = self.sequence - self.last_answered
         return unanswered <= CLIENT_PIPELINE_MAX // 2 and self._pending_bytes <= CLIENT_PIPELINE_BYTES_MAX // 2
 
     # --- the memory budget ------------------------------------------------------------------------------------------------------
@@ -593,4 +595,4 @@ class ZooKeeperConnection(asyncio.Protocol):
     @property
     def outstanding(self) -> int:
         """The number of requests that were accepted and not answered yet."""
-        return self.sequence - self.answered_to + len(self._waiting)
+        return self.sequence - self.last_answered + len(self._waiting)

@@ -258,7 +258,9 @@ def crst(server: ServerView) -> str:
     for connection in server.connections:
         last = connection.stats
         stats = connection.stats = ConnectionStats(connection.service.clock, connection.counters)
-        stats.received, stats.last_opcode, stats.last_xid = connection.outstanding, last.last_opcode, last.last_xid
+        stats.received = connection.outstanding
+        stats.last_opcode = last.last_opcode
+        stats.last_xid = last.last_xid
         connection.output.sent = 0
     return "Connection stats reset.\n"
 

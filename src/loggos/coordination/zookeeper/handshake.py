@@ -141,20 +141,23 @@ class Handshake:
         """Return whether the client has seen a later zxid than this node. Serving it would break monotonic reads."""
         return last_zxid_seen > self._service.index
 
-    def attached(self, answer: Attached) -> None:
+    def attached(self, result: Attached) -> None:
         """Answer the connect request with the result of its ATTACH command."""
-        connection, refusal = self._connection, encode_connect_reply(0, 0, bytes(PASSWORD_BYTES), self._read_only_flag())
-        if not answer.session:
+        connection = self._connection
+        refusal = encode_connect_reply(0, 0, bytes(PASSWORD_BYTES), self._read_only_flag())
+        if not result.session:
             connection.server.handshake_done(connection)
             connection.queue(refusal)
             connection.close_after_flush("unknown session or wrong password", REFUSED)
             return
-        connection.session, connection.generation, connection.timeout_ms = answer.session, answer.generation, answer.timeout_ms
-        if self._has_foreign_history and not answer.is_new:
+        connection.session = result.session
+        connection.generation = result.generation
+        connection.timeout_ms = result.timeout_ms
+        if self._has_foreign_history and not result.is_new:
             connection.end_session(refusal)
             return
         connection.server.handshake_done(connection)
-        connection.start_session(encode_connect_reply(answer.timeout_ms, answer.session, answer.password, self._read_only_flag()))
+        connection.start_session(encode_connect_reply(result.timeout_ms, result.session, result.password, self._read_only_flag()))
 
     def _read_only_flag(self) -> bool | None:
         """Return the reply's readOnly flag: False, since a session can write, or None for an old client that did not send it."""

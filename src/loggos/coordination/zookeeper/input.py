@@ -30,13 +30,13 @@ class InputBuffer:
         self.is_blocked = False
         self.paused = 0  # the bits of all current reasons
 
-    def keep(self, data: bytes, at: int) -> None:
+    def store(self, data: bytes, at: int) -> None:
         """Buffer `data` from offset `at` on. The buffer must be empty."""
         assert not self.held
         self.held += data[at:]
         self.needed_bytes = 4 + INT32.unpack_from(data, at)[0] if len(data) - at >= 4 else 4
 
-    def keep_more(self, data: bytes) -> bool:
+    def append(self, data: bytes) -> bool:
         """Append to the buffer. Return True if its first request is still incomplete or blocked."""
         self.held += data
         return self.is_blocked or len(self.held) < self.needed_bytes

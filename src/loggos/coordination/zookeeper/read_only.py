@@ -63,7 +63,8 @@ class ReadOnlySession:
 
     def receive(self, data: bytes) -> int:
         """Answer the complete requests in `data` until the output is congested. Return the number of bytes consumed."""
-        connection, at = self._connection, 0
+        connection = self._connection
+        at = 0
         while len(data) - at >= 12 and connection.state == READ_ONLY and not connection.output.is_congested:
             length, xid, opcode = REQUEST_HEAD.unpack_from(data, at)
             if not 8 <= length <= JUTE_FRAME_BYTES_MAX:

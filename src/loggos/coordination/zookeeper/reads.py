@@ -142,12 +142,15 @@ def _client_view(client: ReadingClient, path: bytes, node: Znode) -> Znode:
     if path == CONFIG and not node.data:
         data = client.service.options.members()
     elif path.startswith(QUOTA) and path.endswith(QUOTA_STATS):
-        held = client.service.subtree_counter.estimate(path[len(QUOTA) : -len(QUOTA_STATS)] or ROOT)
-        data = b"%s%d,bytes=%d" % (_COUNT, held.nodes, held.data_bytes)
+        usage = client.service.subtree_counter.estimate(path[len(QUOTA) : -len(QUOTA_STATS)] or ROOT)
+        data = b"%s%d,bytes=%d" % (_COUNT, usage.nodes, usage.data_bytes)
     else:
         return node
     shown = Znode(data, node.acl, node.czxid, node.ctime, node.owner, node.epoch)
-    shown.aversion, shown.children, shown.creates, shown.pzxid = node.aversion, node.children, node.creates, node.pzxid
+    shown.aversion = node.aversion
+    shown.children = node.children
+    shown.creates = node.creates
+    shown.pzxid = node.pzxid
     return shown
 
 

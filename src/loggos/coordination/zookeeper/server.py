@@ -74,13 +74,13 @@ class ZooKeeperServer:
     def admit(self, connection: ManagedConnection) -> bool:
         """Track a new connection. Return False if it exceeds a limit and must be closed."""
         options = self.service.options
-        here = self._by_address.get(connection.address, 0)
+        from_address = self._by_address.get(connection.address, 0)
         self.connections[connection] = None
-        self._by_address[connection.address] = here + 1
-        is_crowded = here >= options.connections_per_address_max
-        if is_crowded or len(self.connections) > options.connections_max:
+        self._by_address[connection.address] = from_address + 1
+        is_address_full = from_address >= options.connections_per_address_max
+        if is_address_full or len(self.connections) > options.connections_max:
             self.service.counters.connections_refused += 1
-            if not self._evict_idle(connection.address if is_crowded else None):
+            if not self._evict_idle(connection.address if is_address_full else None):
                 return False
         self.service.counters.connections_accepted += 1
         self._handshaking[connection] = self._deadline_s()

@@ -10,8 +10,8 @@ from loggos.base.ids import SessionId
 from loggos.base.limits import COMMAND_BYTES_MAX, JUTE_FRAME_BYTES_MAX, REQUESTS_PER_COMMAND_MAX
 from loggos.coordination.commands import REQUESTS_HEADER, encode_request_chunks
 
-RUN_BYTES_MAX: Final = COMMAND_BYTES_MAX - REQUESTS_HEADER.size
-assert RUN_BYTES_MAX >= 4 + JUTE_FRAME_BYTES_MAX, "every legal frame fits a command"
+BATCH_BYTES_MAX: Final = COMMAND_BYTES_MAX - REQUESTS_HEADER.size
+assert BATCH_BYTES_MAX >= 4 + JUTE_FRAME_BYTES_MAX, "every legal frame fits a command"
 
 
 class WriteBatcher:
@@ -33,7 +33,7 @@ class WriteBatcher:
     def fits(self, chunk: bytes, count: int) -> bool:
         """Return whether these writes fit into the open batch."""
         return not self.count or (
-            self._size_bytes + len(chunk) <= RUN_BYTES_MAX and self.count + count <= REQUESTS_PER_COMMAND_MAX
+            self._size_bytes + len(chunk) <= BATCH_BYTES_MAX and self.count + count <= REQUESTS_PER_COMMAND_MAX
         )
 
     def add(self, chunk: bytes, count: int) -> None:

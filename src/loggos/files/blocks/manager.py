@@ -48,7 +48,7 @@ class BlockManager:
         self.handlers: ChangeHandlers = {
             CommitBlock: self.commit,
             SealBlock: self.seal,
-            ReportCorrupt: self.damaged,
+            ReportCorrupt: self.mark_corrupt,
             ReplicaCopied: self.add_replica,
             TrimReplicas: self.trim,
             MoveReplica: self.move,
@@ -61,33 +61,33 @@ class BlockManager:
     def committed_length(self, content: bytes) -> int:
         """Return the total length of the extents. Raises FilesError if any of their bytes is not committed."""
         total = 0
-        for number, offset, size in extents.unpack(content):
-            if offset + size > self._block(number).length:
-                raise _block_closed(number)
+        for block_id, offset, size in extents.unpack(content):
+            if offset + size > self._block(block_id).length:
+                raise _block_closed(block_id)
             total += size
         return total
 
-    def count_use(self, content: bytes, replication: int, times: int) -> None:
+    def update_references(self, content: bytes, replication: int, sign: int) -> None:
         """Count a reference to the extents: `times` is 1 to add one and -1 to remove one.
 
         When one file replaces another, add before removing, or a block that both use would be dropped in between.
         """
-        for number, _, size in extents.unpack(content):
-            block = self.all[number]
+        for block_id, _, size in extents.unpack(content):
+            block = self.all[block_id]
             # the fast path for nearly every small file
-            if times > 0 and len(block.uses) == 1 and block.uses[0][0] == replication:
+            if sign > 0 and len(block.uses) == 1 and block.uses[0][0] == replication:
                 self.all.put(replace(block, uses=((replication, block.uses[0][1] + size),)))
                 continue
             uses = dict(block.uses)
-            left = uses.pop(replication, 0) + times * size
+            left = uses.pop(replication, 0) + sign * size
             assert left >= 0, block
             if left:
                 uses[replication] = left
             self._put_or_drop(replace(block, uses=tuple(sorted(uses.items()))))
 
-    def unpin(self, number: int) -> None:
+    def lease_ended(self, block_id: int) -> None:
         """Seal a block whose writer's lease has ended, and drop it if no file uses it."""
-        self._put_or_drop(replace(self.all[number], lease=0, is_sealed=True))
+        self._put_or_drop(replace(self.all[block_id], lease=0, is_sealed=True))
 
     def _put_or_drop(self, block: Block) -> None:
         if block.uses or block.lease:
@@ -95,10 +95,10 @@ class BlockManager:
         else:
             self.all.drop(block.id)
 
-    def _block(self, number: int) -> Block:
-        block = self.all.get(number)
+    def _block(self, block_id: int) -> Block:
+        block = self.all.get(block_id)
         if block is None:
-            raise _block_closed(number)
+            raise _block_closed(block_id)
         return block
 
     # --- replicas --------------------------------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ class BlockManager:
         self.all.put(replace(self._block(change.block), is_sealed=True))
         return 0
 
-    def damaged(self, change: ReportCorrupt, origin: ChangeOrigin) -> int:
+    def mark_corrupt(self, change: ReportCorrupt, origin: ChangeOrigin) -> int:
         """Mark a replica as corrupt and seal its block.
 
         Returns 1 if the replica counted as intact until then, and 0 otherwise.
@@ -140,9 +140,9 @@ class BlockManager:
     def trim(self, change: TrimReplicas, origin: ChangeOrigin) -> int:
         """Drop the block's excess replicas, if it still has any."""
         block = self._block(change.block)
-        if gone := placement.excess_replicas(block, self.stores):
-            holders = _without(block.holders, *gone)
-            damaged = _without(block.damaged, *gone)
+        if excess := placement.excess_replicas(block, self.stores):
+            holders = _without(block.holders, *excess)
+            damaged = _without(block.damaged, *excess)
             self.all.put(replace(block, holders=holders, damaged=damaged, move=None, is_sealed=True))
         return 0
 

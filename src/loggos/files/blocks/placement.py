@@ -25,70 +25,77 @@ def choose_nodes(
     taken = list(racks)
     chosen = list[int]()
     while left and len(chosen) < count:
-        best = min(left, key=lambda store: (taken.count(store.rack), store.node not in preferred, _rank(seed, store.node)))
+        best = min(
+            left,
+            key=lambda data_node: (taken.count(data_node.rack), data_node.node not in preferred, _rank(seed, data_node.node)),
+        )
         left.remove(best)
         taken.append(best.rack)
         chosen.append(best.node)
     return chosen
 
 
-def live_holders(block: Block, stores: DataNodes) -> list[int]:
+def live_holders(block: Block, data_nodes: DataNodes) -> list[int]:
     """Return the live nodes that hold an intact replica of the block."""
-    return [node for node in block.holders if stores[node].is_live]
+    return [node for node in block.holders if data_nodes[node].is_live]
 
 
-def in_service_holders(block: Block, stores: DataNodes) -> list[int]:
+def in_service_holders(block: Block, data_nodes: DataNodes) -> list[int]:
     """Return the live nodes that hold an intact replica and are neither in maintenance nor being decommissioned."""
-    return [node for node in block.holders if stores[node].is_in_service]
+    return [node for node in block.holders if data_nodes[node].is_in_service]
 
 
-def is_moving(block: Block, stores: DataNodes) -> bool:
+def is_moving(block: Block, data_nodes: DataNodes) -> bool:
     """Return whether the balancer has requested a move of this block that is unfinished and still possible."""
-    if block.move is None or not stores[block.move[1]].accepts_replicas or block.move[0] not in in_service_holders(block, stores):
+    if (
+        block.move is None
+        or not data_nodes[block.move[1]].accepts_replicas
+        or block.move[0] not in in_service_holders(block, data_nodes)
+    ):
         return False
-    return block.move[1] not in block.holders or bool(excess_replicas(block, stores))
+    return block.move[1] not in block.holders or bool(excess_replicas(block, data_nodes))
 
 
-def replication_target(block: Block, stores: DataNodes, gone: Collection[int]) -> int | None:
+def replication_target(block: Block, data_nodes: DataNodes, gone: Collection[int]) -> int | None:
     """Return the node that should fetch a replica next, or None.
 
     `gone` lists the nodes that have been down too long to wait for.
     """
-    candidates = [store for store in stores if store.accepts_replicas and store.node not in block.holders]
-    if not candidates or not any(stores[node].is_live for node in (*block.holders, *block.damaged)):
+    candidates = [data_node for data_node in data_nodes if data_node.accepts_replicas and data_node.node not in block.holders]
+    if not candidates or not any(data_nodes[node].is_live for node in (*block.holders, *block.damaged)):
         return None
-    holders = [stores[node] for node in block.holders]
+    holders = [data_nodes[node] for node in block.holders]
     # A decommissioning holder may leave only when enough other holders are in service.
-    is_decommissioning = any(store.mode is AdminState.DECOMMISSION for store in holders)
+    is_decommissioning = any(data_node.mode is AdminState.DECOMMISSION for data_node in holders)
     racks = [
-        store.rack
-        for store in holders
-        if _counts_as_replica(store, gone) and (store.mode is AdminState.SERVICE or not is_decommissioning)
+        data_node.rack
+        for data_node in holders
+        if _counts_as_replica(data_node, gone) and (data_node.mode is AdminState.SERVICE or not is_decommissioning)
     ]
-    if len(racks) >= block.target_replication and any(store.is_in_service for store in holders):
-        if block.move is not None and is_moving(block, stores) and block.move[1] not in block.holders:
+    if len(racks) >= block.target_replication and any(data_node.is_in_service for data_node in holders):
+        if block.move is not None and is_moving(block, data_nodes) and block.move[1] not in block.holders:
             return block.move[1]
         # There are enough replicas, so another one is needed only to reach a second rack.
         is_in_one_rack = block.target_replication > 1 and racks.count(racks[0]) == len(racks)
-        candidates = [store for store in candidates if is_in_one_rack and store.rack != racks[0]]
+        candidates = [data_node for data_node in candidates if is_in_one_rack and data_node.rack != racks[0]]
     return next(iter(choose_nodes(candidates, 1, block.id, racks, block.damaged)), None)
 
 
-def _counts_as_replica(store: DataNode, gone: Collection[int]) -> bool:
-    return store.mode is AdminState.MAINTENANCE or (store.mode is AdminState.SERVICE and store.node not in gone)
+def _counts_as_replica(data_node: DataNode, gone: Collection[int]) -> bool:
+    return data_node.mode is AdminState.MAINTENANCE or (data_node.mode is AdminState.SERVICE and data_node.node not in gone)
 
 
-def excess_replicas(block: Block, stores: DataNodes) -> list[int]:
+def excess_replicas(block: Block, data_nodes: DataNodes) -> list[int]:
     """Return the nodes whose replicas can be deleted. There are none unless enough replicas are in service."""
-    good = in_service_holders(block, stores)
-    if len(good) < block.target_replication:
+    in_service = in_service_holders(block, data_nodes)
+    if len(in_service) < block.target_replication:
         return []
-    found = [*block.damaged, *(node for node in block.holders if stores[node].mode is AdminState.DECOMMISSION)]
-    if len(good) > block.target_replication:
-        if block.move is not None and all(node in good for node in block.move):
+    found = [*block.damaged, *(node for node in block.holders if data_nodes[node].mode is AdminState.DECOMMISSION)]
+    if len(in_service) > block.target_replication:
+        if block.move is not None and all(node in in_service for node in block.move):
             return [*found, block.move[0]]
-        kept = choose_nodes([stores[node] for node in good], block.target_replication, block.id)
-        found += [node for node in good if node not in kept]
+        kept = choose_nodes([data_nodes[node] for node in in_service], block.target_replication, block.id)
+        found += [node for node in in_service if node not in kept]
     return found
 
 
@@ -98,8 +105,8 @@ class BalancerPlan:
     `used` and `capacity` give the bytes of each node that is in service.
     """
 
-    def __init__(self, stores: DataNodes, used: Mapping[int, int], capacity: Mapping[int, int], threshold: float) -> None:
-        self._stores = stores
+    def __init__(self, data_nodes: DataNodes, used: Mapping[int, int], capacity: Mapping[int, int], threshold: float) -> None:
+        self._data_nodes = data_nodes
         self._used = dict(used)
         self._capacity = capacity
         self._threshold = threshold
@@ -113,16 +120,16 @@ class BalancerPlan:
 
         Later calls assume that the returned move was carried out.
         """
-        stores = self._stores
+        data_nodes = self._data_nodes
         size = block.length
-        racks = len({stores[node].rack for node in block.holders})
+        racks = len({data_nodes[node].rack for node in block.holders})
         nodes = sorted(self._used, key=self._excess)
         for source in [node for node in reversed(nodes) if node in block.holders]:
-            for to in [node for node in nodes if node not in block.holders and stores[node].accepts_replicas]:
-                is_needed = self._excess(source) > self._threshold or self._excess(to) < -self._threshold
-                racks_after = len({stores[to if node == source else node].rack for node in block.holders})
-                if is_needed and self._excess(to, size) <= self._excess(source, -size) and racks_after >= racks:
+            for target in [node for node in nodes if node not in block.holders and data_nodes[node].accepts_replicas]:
+                is_needed = self._excess(source) > self._threshold or self._excess(target) < -self._threshold
+                racks_after = len({data_nodes[target if node == source else node].rack for node in block.holders})
+                if is_needed and self._excess(target, size) <= self._excess(source, -size) and racks_after >= racks:
                     self._used[source] -= size
-                    self._used[to] += size
-                    return source, to
+                    self._used[target] += size
+                    return source, target
         return None

@@ -64,8 +64,8 @@ async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
         tail = file.extents[first * extents.SIZE :]
         leaf = files.machine.tree.leaf_of(resolved.directories[-1], name_prefix(name))
         sizes = [size for _, _, size in extents.unpack(tail)]
-        is_worth = sum(sizes) < MERGE_PACKETS_MAX * files.SIZES.packet and MERGE_GROWTH * sizes[0] <= sum(sizes)
-        if is_worth and leaf is not None and file.id not in files.merging_appends:
+        is_worthwhile = sum(sizes) < MERGE_PACKETS_MAX * files.SIZES.packet and MERGE_GROWTH * sizes[0] <= sum(sizes)
+        if is_worthwhile and leaf is not None and file.id not in files.merging_appends:
             files.merging_appends.add(file.id)
             await _move(files, [_ExtentRun(leaf.key, name, first, tail, file.replication)])
             files.merging_appends.remove(file.id)
@@ -85,9 +85,11 @@ async def repack(files: FileService) -> None:
         if files.env.loop.time() >= due_s:
             due_s = files.env.loop.time() + period_s
             failed.clear()
-            bad = {block.id async for block in paced(files.machine.blocks.all.walk()) if _needs_repacking(block, files.SIZES)}
-            if bad:
-                await _evacuate(files, bad)
+            to_repack = {
+                block.id async for block in paced(files.machine.blocks.all.walk()) if _needs_repacking(block, files.SIZES)
+            }
+            if to_repack:
+                await _evacuate(files, to_repack)
 
 
 async def _compact_round(files: FileService, full: set[int], failed: set[int]) -> None:
@@ -173,7 +175,8 @@ def _needs_repacking(block: Block, sizes: IoSizes) -> bool:
     """
     unused = block.length - block.used_bytes
     is_shared = block.piece == sizes.pack_piece or unused > 0
-    return not block.lease and (unused > max(block.used_bytes, sizes.waste) if block.holders else is_shared)
+    is_mostly_unused = unused > max(block.used_bytes, sizes.waste)
+    return not block.lease and (is_mostly_unused if block.holders else is_shared)
 
 
 async def _evacuate(files: FileService, blocks: Collection[int]) -> None:
@@ -213,7 +216,12 @@ async def _move(files: FileService, runs: list[_ExtentRun]) -> None:
 async def _read(files: FileService, content: bytes) -> bytes:
     files.machine.blocks.committed_length(content)
     return b"".join(
-        [part for place in files.locate(content) async for packet in files.reader.read_range(*place) for part in packet]
+        [
+            part
+            for block_range in files.locate(content)
+            async for packet in files.reader.read_range(*block_range)
+            for part in packet
+        ]
     )
 
 

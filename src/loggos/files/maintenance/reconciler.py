@@ -83,12 +83,12 @@ class BlockReconciler(BaseLogListener):
             if files.sender.epoch not in (0, self._epoch):
                 self._epoch = files.sender.epoch
                 async for block in paced(self._blocks.walk()):
-                    self.audit(block)
+                    self.report_if_missing(block)
                 rack = "/".join([name for name in (location.region, location.zone, location.rack) if name])
                 await files.sender.send(JoinStore(rack, files.superuser.user))
                 files.has_joined.set()
 
-    def audit(self, block: Block) -> None:
+    def report_if_missing(self, block: Block) -> None:
         """Report the block if the log lists this node as a holder but its file is missing."""
         if block.length and self._node in block.holders and block.id not in self._block_store.held:
             self._files.reader.report_corrupt(block.id, self._node)
@@ -105,8 +105,8 @@ class BlockReconciler(BaseLogListener):
             for packer in files.packers.values():
                 packer.close_if_idle()
             last: asyncio.Future[ChangeResult] | None = None
-            async for number in paced(self._blocks_to_check()):
-                if (change := self._reconcile(number)) is not None:
+            async for block_id in paced(self._blocks_to_check()):
+                if (change := self._reconcile(block_id)) is not None:
                     last = files.sender.send(change)
             self._fetch_more()
             await self._delete_garbage()
@@ -120,7 +120,7 @@ class BlockReconciler(BaseLogListener):
         timeout_s = self._files.context.section.gone_after_s
         self._down_since_s = {each.node: self._down_since_s.get(each.node, now_s) for each in self._stores if not each.is_live}
         gone = [node for node, since_s in self._down_since_s.items() if now_s - since_s >= timeout_s]
-        retries = {number: None for number, (_, at_s) in self._failed.items() if at_s <= now_s}
+        retries = {block_id: None for block_id, (_, at_s) in self._failed.items() if at_s <= now_s}
         due = self._changed | self._block_store.arrived | retries
         if self._stores_changed or gone != self._gone:
             due |= dict.fromkeys(
@@ -133,52 +133,52 @@ class BlockReconciler(BaseLogListener):
             seen.clear()
         return due
 
-    def _reconcile(self, number: int) -> Command | None:
+    def _reconcile(self, block_id: int) -> Command | None:
         """Queue a block for fetching or deletion if necessary. Returns a change for the log, or None."""
-        block = self._blocks.get(number)
+        block = self._blocks.get(block_id)
         stores = self._stores
-        self.statistics.update(number, block)
-        self.under_replicated.pop(number, None)
-        if number in self._block_store.held and self.is_garbage(number):
-            self._garbage.setdefault(number, self._loop.time())
+        self.statistics.update(block_id, block)
+        self.under_replicated.pop(block_id, None)
+        if block_id in self._block_store.held and self.is_garbage(block_id):
+            self._garbage.setdefault(block_id, self._loop.time())
         if block is None or not block.length:
-            self._failed.pop(number, None)
+            self._failed.pop(block_id, None)
             return None
-        self.audit(block)
+        self.report_if_missing(block)
         if (live := len(placement.live_holders(block, stores))) < block.target_replication:
-            self.under_replicated[number] = live
+            self.under_replicated[block_id] = live
         if placement.replication_target(block, stores, self._gone) != self._node:
-            self._failed.pop(number, None)
+            self._failed.pop(block_id, None)
         elif not block.is_sealed:
-            return SealBlock(number)
-        elif self._failed.get(number, (0, 0.0))[1] <= self._loop.time():
-            heapq.heappush(self._fetch_queue, (live, number))
+            return SealBlock(block_id)
+        elif self._failed.get(block_id, (0, 0.0))[1] <= self._loop.time():
+            heapq.heappush(self._fetch_queue, (live, block_id))
         # Every node sees the excess, so only the first holder in service proposes to trim it.
         if placement.excess_replicas(block, stores) and placement.in_service_holders(block, stores)[0] == self._node:
-            return TrimReplicas(number)
+            return TrimReplicas(block_id)
         return None
 
     # --- deleting --------------------------------------------------------------------------------------------------------------
 
-    def is_garbage(self, number: int) -> bool:
+    def is_garbage(self, block_id: int) -> bool:
         """Return whether the log does not list this node's replica of the block."""
-        block = self._blocks.get(number)
+        block = self._blocks.get(block_id)
         if block is None:
             # A higher id was allocated in an entry that this node has not applied yet.
-            return number <= self._files.machine.ids.last
+            return block_id <= self._files.machine.ids.last
         return self._node not in (*block.holders, *block.damaged)
 
     async def _delete_garbage(self) -> None:
         old_s = self._loop.time() - DELETION_DELAY_MS / 1000
-        for number in [number for number, since_s in self._garbage.items() if since_s <= old_s]:
-            if number not in self._fetching:
-                del self._garbage[number]
+        for block_id in [block_id for block_id, since_s in self._garbage.items() if since_s <= old_s]:
+            if block_id not in self._fetching:
+                del self._garbage[block_id]
                 try:
-                    if self.is_garbage(number):
-                        await self._block_store.remove(number)
+                    if self.is_garbage(block_id):
+                        await self._block_store.remove(block_id)
                 except (StorageError, OutOfSpaceError) as error:
-                    logger.warning("cannot delete block %d, will retry: %s", number, error)
-                    self._garbage[number] = old_s + DISK_ERROR_BACKOFF_MS / 1000
+                    logger.warning("cannot delete block %d, will retry: %s", block_id, error)
+                    self._garbage[block_id] = old_s + DISK_ERROR_BACKOFF_MS / 1000
 
     # --- fetching --------------------------------------------------------------------------------------------------------------
 

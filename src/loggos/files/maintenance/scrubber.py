@@ -56,28 +56,28 @@ async def _one_pass(files: FileService, checkpoint: File | None, began_ms: int, 
                 await checkpoint.write(0, [_MARK.pack(began_ms, block)])
         return files.env.loop.time()
 
-    blocks = sorted(number for number in files.block_store.held if number >= first)
+    blocks = sorted(block_id for block_id in files.block_store.held if block_id >= first)
     damaged = 0
     saved_s = await save_position(first or 1)
-    for number in blocks:
-        damaged += await _is_damaged(files, number)
+    for block_id in blocks:
+        damaged += await _is_damaged(files, block_id)
         if files.env.loop.time() - saved_s > SCRUB_CHECKPOINT_MS / 1000:
-            saved_s = await save_position(number + 1)
+            saved_s = await save_position(block_id + 1)
     await save_position(0)
     files.peers.status.scrub_passes += 1
     if blocks:
         logger.info("scrubbed %d replicas, %d of them corrupt", len(blocks), damaged)
 
 
-async def _is_damaged(files: FileService, number: int) -> bool:
-    block = files.machine.blocks.all.get(number)
+async def _is_damaged(files: FileService, block_id: int) -> bool:
+    block = files.machine.blocks.all.get(block_id)
     if block is None or files.node not in block.holders:
         return False
-    await files.block_store.close_handle(number)  # An open file stays readable after it was deleted, which would hide the loss.
+    await files.block_store.close_handle(block_id)  # An open file stays readable after it was deleted, which would hide the loss.
     for first, count in files.reader.packets(block, 0, block.length):
         found = await files.reader.read_replica(files.node, block, first, count, bypasses_cache=True)
         if isinstance(found, BlockRequestError) or not all(found):
-            return await files.reader.report_corrupt(number, files.node) == 1
+            return await files.reader.report_corrupt(block_id, files.node) == 1
         files.peers.status.scrubbed_bytes += count * block.piece
         await asyncio.sleep(count * block.piece / files.context.section.scrub_bytes_per_s)
     return False

@@ -39,9 +39,9 @@ def users(tree: InodeTree) -> Iterator[str]:
         yield from (user for user, _ in traversal.children(tree, homes))
 
 
-def roots(tree: InodeTree, of: Iterable[str]) -> Iterator[tuple[str, Directory]]:
+def roots(tree: InodeTree, user_names: Iterable[str]) -> Iterator[tuple[str, Directory]]:
     """Yield the path and inode of the trash directory of each of these users that has one."""
-    for user in of:
+    for user in user_names:
         if isinstance(trash := tree.resolve(["user", user, ".Trash"]).node, Directory):
             yield root(user), trash
 

@@ -83,17 +83,18 @@ def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bo
 
 def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) -> StoredAcl:
     """Return the inode's mode and ACL after the edit. Raises FilesError if the result is not a valid ACL."""
-    (access, default), given = _full_acl(node), _parse(texts)
-    if len(given[0]) + len(given[1]) < len(texts):
+    access, default = _full_acl(node)
+    given_access, given_default = _parse(texts)
+    if len(given_access) + len(given_default) < len(texts):
         raise _invalid("multiple entries with same scope, type and name.", path)
     if edit is AclEdit.REMOVE_ALL:
         access = {principal: access[principal] for principal in _BASE}
     if edit in (AclEdit.REMOVE_ALL, AclEdit.REMOVE_DEFAULT):
         default = {}
-    access = _edit_scope(access, edit, given[0], {}, path)
+    access = _edit_scope(access, edit, given_access, {}, path)
     if not all(principal in access for principal in _BASE):
         raise _invalid("the user, group and other entries are required.", path)
-    default = _edit_scope(default, edit, given[1], {principal: access[principal] for principal in _BASE}, path)
+    default = _edit_scope(default, edit, given_default, {principal: access[principal] for principal in _BASE}, path)
     if default and not isinstance(node, Directory):
         raise _invalid(f"only directories may have a default ACL. Path: {path}", path)
     return _to_stored(access, default, node.mode & STICKY)

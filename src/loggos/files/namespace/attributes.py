@@ -60,7 +60,8 @@ class AttributeOps:
 
     def set_owner(self, change: SetOwner, origin: ChangeOrigin) -> int:
         """Set the owner and the group. Only the superuser may give an inode to another user."""
-        (resolved, node), by = self._resolve_owned(change), change.by
+        resolved, node = self._resolve_owned(change)
+        by = change.by
         if not by.is_super and change.owner not in ("", by.user):
             raise FilesError(ErrorKind.ACCESS_DENIED, f"User {by.user} is not a super user (non-super user cannot change owner).")
         if not by.is_super and change.group not in ("", *by.groups):
@@ -98,7 +99,8 @@ class AttributeOps:
 
     def set_xattr(self, change: SetXattr, origin: ChangeOrigin) -> int:
         """Create or replace an extended attribute, as the change's flags allow."""
-        (resolved, xattrs), short = self._xattrs(change), change.name.partition(".")[2]
+        resolved, xattrs = self._xattrs(change)
+        short = change.name.partition(".")[2]
         if change.name in xattrs and not change.may_replace:
             raise FilesError(ErrorKind.IO, f"XAttr: {short} already exists. The REPLACE flag must be specified.")
         if change.name not in xattrs and not change.may_create:

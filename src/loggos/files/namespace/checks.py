@@ -93,7 +93,7 @@ def require_directory(resolved: ResolvedPath) -> Directory:
 
 def check_parent_is_directory(resolved: ResolvedPath, kind: ErrorKind = ErrorKind.PARENT_NOT_DIRECTORY) -> None:
     """Check that no ancestor of the path is a file."""
-    if resolved.is_blocked:
+    if resolved.has_file_ancestor:
         raise FilesError(kind, f"{resolved.path_at(len(resolved.directories))} (is not a directory)")
 
 

@@ -108,10 +108,10 @@ class DirectoryOps:
         if is_lenient and source.node is not None and source.names and source.names == target.names:
             checks.check_parent_write(by, source)
             return 1
-        if (obstacle := _rename_error(source, target, change.onto is RenameMode.OVERWRITE)) is not None:
+        if (error := _rename_error(source, target, change.onto is RenameMode.OVERWRITE)) is not None:
             if is_lenient:
                 return 0
-            raise obstacle
+            raise error
         node = checks.require_inode(source)
         self._check_move(by, source, target)
         if target.node is not None:
@@ -127,16 +127,15 @@ class DirectoryOps:
         for resolved in (source, target):
             checks.check_parent_write(by, resolved)
             if isinstance(resolved.node, Directory):
-                self._snapshots.check_no_snapshots(
-                    resolved.path
-                )  # As in HDFS. Snapshots therefore never reach the trash, which could not expire them.
+                # As in HDFS. Snapshots therefore never reach the trash, which could not expire them.
+                self._snapshots.check_no_snapshots(resolved.path)
         checks.check_new_names(target)
         if target.node is None and source.directories[-1] is not target.directories[-1]:
             checks.check_child_limit(target)
         common = sum([one is other for one, other in zip(source.directories, target.directories, strict=False)])
-        comes = usage(source.node)
-        goes = usage(target.node)
-        checks.check_quotas(target, comes.names - goes.names, comes.space - goes.space, common)
+        added = usage(source.node)
+        removed = usage(target.node)
+        checks.check_quotas(target, added.names - removed.names, added.space - removed.space, common)
 
 
 def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) -> FilesError | None:
@@ -151,7 +150,7 @@ def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) 
         return FilesError(ErrorKind.EXISTS, f"The source {old} and destination {new} are the same")
     if paths.is_within(new, old):
         return FilesError(ErrorKind.IO, f"Rename destination {new} is a directory or file under source {old}")
-    if target.is_blocked:
+    if target.has_file_ancestor:
         return FilesError(ErrorKind.PARENT_NOT_DIRECTORY, f"rename destination parent {paths.parent(new)} is a file.")
     if target.parents_missing:
         return FilesError(ErrorKind.NOT_FOUND, f"rename destination parent {paths.parent(new)} not found.")

@@ -48,9 +48,10 @@ def batching_key(change: object) -> object:
 
 def _quota_needed(resolved: ResolvedPath, creation: CreateOptions | None, size: int) -> int:
     """Return the space quota that an upload needs. As in HDFS, its last block counts as full."""
-    shape = creation or checks.require_file(resolved.node, resolved.path)
-    length = size + (shape.length if isinstance(shape, File) else 0)
-    return (length + -length % shape.block_size) * shape.replication - usage(resolved.node).space if size else 0
+    layout = creation or checks.require_file(resolved.node, resolved.path)
+    length = size + (layout.length if isinstance(layout, File) else 0)
+    whole_blocks_bytes = length + -length % layout.block_size
+    return whole_blocks_bytes * layout.replication - usage(resolved.node).space if size else 0
 
 
 def _check_extent_limit(count: int, path: str) -> None:
@@ -111,10 +112,10 @@ class FileOps:
             return False
         parent = resolved.directories[-1]
         mode, acl = acls.inherit(parent, options.mode, options.unmasked, is_directory=False)
-        shape = by.user, parent.group, mode, now_ms, now_ms, options.replication, options.block_size
-        files = (File(self._ids.next(), *shape, size, each.extents, acl) for each, size in zip(changes, sizes, strict=True))
+        attributes = by.user, parent.group, mode, now_ms, now_ms, options.replication, options.block_size
+        files = (File(self._ids.next(), *attributes, size, each.extents, acl) for each, size in zip(changes, sizes, strict=True))
         self._tree.put_siblings(resolved, zip(prefixes, files, strict=True), now_ms)
-        self._blocks.count_use(b"".join([change.extents for change in changes]), options.replication, 1)
+        self._blocks.update_references(b"".join([change.extents for change in changes]), options.replication, 1)
         return True
 
     def _can_create_all(self, resolved: ResolvedPath, prefixes: list[bytes]) -> bool:
@@ -124,7 +125,7 @@ class FileOps:
         if len({*prefixes} - _RESERVED_PREFIXES) < len(prefixes) or max(map(len, prefixes)) > NAME_BYTES_MAX:
             return False
         has_quota = any(each.name_quota is not None or each.space_quota is not None for each in resolved.directories)
-        return not has_quota and not any(self._tree.has(parent, begin) for begin in prefixes)
+        return not has_quota and not any(self._tree.has(parent, prefix) for prefix in prefixes)
 
     def begin(self, change: BeginUpload, origin: ChangeOrigin) -> int:
         """Start an upload and return its lease id. If the file does not exist, an empty placeholder is created."""
@@ -147,11 +148,11 @@ class FileOps:
         self._leases.end(lease)
         return 0
 
-    def lease(self, number: int, path: str) -> WriteLease:
+    def lease(self, lease_id: int, path: str) -> WriteLease:
         """Return an upload's lease. Raises FilesError if the lease has ended or the file was deleted."""
-        if number not in self._leases.all and self._tree.resolve(paths.split(path)).node is None:
+        if lease_id not in self._leases.all and self._tree.resolve(paths.split(path)).node is None:
             raise file_not_found(f"{path} (it was deleted while it was being written)")
-        return self._leases.require(number)
+        return self._leases.require(lease_id)
 
     def check_capacity(self, lease: WriteLease, creation: CreateOptions | None, size: int, count: int) -> ResolvedPath:
         """Check that the leased file can take `size` bytes in `count` extents, and return its resolved path."""
@@ -168,7 +169,7 @@ class FileOps:
             appending = f"Cannot append to directory {path}; already exists as a directory."
             raise FilesError(ErrorKind.EXISTS, f"{path} already exists as a directory" if creation else appending)
         if resolved.node is None and creation is not None:
-            if resolved.parents_missing and not creation.parents and not resolved.is_blocked:
+            if resolved.parents_missing and not creation.parents and not resolved.has_file_ancestor:
                 raise FilesError(ErrorKind.NOT_FOUND, f"Parent directory doesn't exist: {paths.parent(path)}")
             self._names.check_new(by, resolved, (size + -size % creation.block_size) * creation.replication)
             return resolved
@@ -198,7 +199,7 @@ class FileOps:
         whole = file.extents + content
         _check_extent_limit(extents.count(whole), resolved.path)
         self._tree.update(resolved, extents=whole, length=file.length + size, modified_ms=now_ms)
-        self._blocks.count_use(content, file.replication, 1)
+        self._blocks.update_references(content, file.replication, 1)
 
     def _replace(self, resolved: ResolvedPath, file: File, now_ms: int | None = None) -> None:
         self._tree.put(resolved, file, now_ms)
@@ -275,13 +276,13 @@ class FileOps:
         size = self._blocks.committed_length(change.new)
         assert size == extents.length(change.old), change
         leaf = self._tree.leaves.get(change.leaf)
-        begin = name_prefix(change.name)
+        prefix = name_prefix(change.name)
         start = change.first * extents.SIZE
-        file = None if leaf is None else self._tree.find_in_leaf(leaf, begin)
+        file = None if leaf is None else self._tree.find_in_leaf(leaf, prefix)
         if leaf is None or not isinstance(file, File) or not file.extents.startswith(change.old, start):
             return 0
         content = file.extents[:start] + change.new + file.extents[start + len(change.old) :]
-        self._tree.replace_entry(leaf, begin, replace(file, extents=content))
-        self._blocks.count_use(change.new, file.replication, 1)
-        self._blocks.count_use(change.old, file.replication, -1)
+        self._tree.replace_entry(leaf, prefix, replace(file, extents=content))
+        self._blocks.update_references(change.new, file.replication, 1)
+        self._blocks.update_references(change.old, file.replication, -1)
         return 1

@@ -43,7 +43,7 @@ class LeaseManager:
         self._tree = tree
         self.all: Table[int, WriteLease] = Table(WriteLease, lambda lease: lease.id)
         self._by_file = self.all.group(lambda lease: lease.file)
-        self.handlers: ChangeHandlers = {AcquireLease: self.reserve, ReleaseLease: self.release, AllocateBlock: self.allocate}
+        self.handlers: ChangeHandlers = {AcquireLease: self.acquire, ReleaseLease: self.release, AllocateBlock: self.allocate}
 
     def lease_on(self, file: File) -> WriteLease | None:
         """Return the lease on the file, or None."""
@@ -55,11 +55,11 @@ class LeaseManager:
             reason = f"this file lease is currently owned by an upload through node {lease.node}: wait for its end"
             raise FilesError(ErrorKind.BEING_WRITTEN, f"Failed to {action} {path} because {reason}")
 
-    def require(self, number: int) -> WriteLease:
+    def require(self, lease_id: int) -> WriteLease:
         """Return the lease with this id. Raises FilesError if it has ended."""
-        if number not in self.all:
+        if lease_id not in self.all:
             raise FilesError(ErrorKind.RETRY, "The upload has lost its lease, and nothing of it is kept: write again")
-        return self.all[number]
+        return self.all[lease_id]
 
     def grant(self, node: int, file: int = 0, path: str = "", made_file: bool = False, token: int = 0) -> int:
         """Create a lease and return its id."""
@@ -70,7 +70,7 @@ class LeaseManager:
     def end(self, lease: WriteLease) -> None:
         """Remove a lease, and stop protecting its blocks."""
         for block in self.all.drop(lease.id).blocks:
-            self._blocks.unpin(block)
+            self._blocks.lease_ended(block)
 
     def abandon(self, lease: WriteLease, now_ms: int) -> None:
         """End the lease of a failed upload, and delete its placeholder file."""
@@ -78,9 +78,9 @@ class LeaseManager:
         if lease.made_file:
             self._tree.put(self._tree.resolve(paths.split(lease.path)), None, now_ms)
 
-    def abandon_all(self, which: Callable[[WriteLease], bool], now_ms: int) -> None:
+    def abandon_all(self, predicate: Callable[[WriteLease], bool], now_ms: int) -> None:
         """Abandon every lease for which `which` returns true."""
-        for lease in list(filter(which, self.all)):
+        for lease in list(filter(predicate, self.all)):
             self.abandon(lease, now_ms)
 
     def path_changed(self, old: str, new: str | None) -> None:
@@ -93,7 +93,7 @@ class LeaseManager:
 
     # --- change handlers --------------------------------------------------------------------------------------------------------
 
-    def reserve(self, change: AcquireLease, origin: ChangeOrigin) -> int:
+    def acquire(self, change: AcquireLease, origin: ChangeOrigin) -> int:
         """Grant a lease that belongs to no file, and return its id."""
         return self.grant(origin.node)
 

@@ -52,17 +52,17 @@ class ResolvedPath:
 
     - `directories`: the ancestors that exist, starting at the root.
     - `node`: the inode at the path, or None.
-    - `is_blocked`: one of the ancestors is a file.
+    - `has_file_ancestor`: one of the ancestors is a file.
     - `is_shared`: a row on the path is shared with a snapshot.
     """
 
-    __slots__ = ("directories", "is_blocked", "is_shared", "names", "node")
+    __slots__ = ("directories", "has_file_ancestor", "is_shared", "names", "node")
 
     def __init__(self, names: Sequence[str]) -> None:
         self.names = names
         self.directories: list[Directory] = []
         self.node: Inode | None = None
-        self.is_blocked = self.is_shared = False
+        self.has_file_ancestor = self.is_shared = False
 
     @property
     def path(self) -> str:
@@ -114,7 +114,7 @@ class InodeTree:
         node: Inode | None = self.directories[top]
         for name in names:
             if not isinstance(node, Directory):
-                resolved.is_blocked = node is not None
+                resolved.has_file_ancestor = node is not None
                 return resolved
             resolved.directories.append(node)
             prefix = name_prefix(name)
@@ -138,9 +138,9 @@ class InodeTree:
         start, end = _entry_span(leaf, prefix)
         return self.inode_of(leaf.entries[start]) if start < end else None
 
-    def inode_of(self, found: bytes) -> Inode:
+    def inode_of(self, entry: bytes) -> Inode:
         """Return the inode that a directory entry refers to."""
-        value = value_of(found)
+        value = value_of(entry)
         return self.directories[value] if isinstance(value, int) else value
 
     def page(self, directory: Directory, after: str, count: int) -> list[tuple[str, Inode]]:
@@ -190,14 +190,14 @@ class InodeTree:
             parent = self._set_entry(parent, prefix, file)
             count += 1
             length += file.length
-            space = space + file.length * file.replication
+            space += file.length * file.replication
         parent = replace(parent, children=parent.children + count, modified_ms=now_ms)
         self._add_usage((*resolved.directories[:-1], parent), count, 0, length, space)
 
-    def _add_usage(self, directories: Iterable[Directory], files: int, below: int, length: int, space: int) -> None:
+    def _add_usage(self, directories: Iterable[Directory], files: int, folders: int, length: int, space: int) -> None:
         """Store the directories with these amounts added to their usage totals."""
         for each in directories:
-            sums = each.files + files, each.folders + below, each.length + length, each.space + space
+            sums = each.files + files, each.folders + folders, each.length + length, each.space + space
             self.directories.put(replace(each, files=sums[0], folders=sums[1], length=sums[2], space=sums[3]))
 
     def update(self, resolved: ResolvedPath, **attributes: object) -> None:
@@ -299,14 +299,14 @@ class InodeTree:
     def share(self, node: Inode) -> None:
         """Count one more reference to an inode."""
         if isinstance(node, File):
-            self._blocks.count_use(node.extents, node.replication, 1)
+            self._blocks.update_references(node.extents, node.replication, 1)
         else:
             self.directories.put(replace(node, shares=node.shares + 1))
 
     def release(self, node: Inode) -> None:
         """Count one reference less to an inode. A non-empty directory that has none left is queued for `sweep`."""
         if isinstance(node, File):
-            self._blocks.count_use(node.extents, node.replication, -1)
+            self._blocks.update_references(node.extents, node.replication, -1)
             return
         directory = self.directories[node.key]  # Unsharing the path may have changed its reference count.
         if directory.shares:

@@ -57,7 +57,8 @@ def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocat
     for chunk in chunks:
         view = memoryview(chunk)
         while len(view) >= remaining:
-            out[at : at + remaining], view = view[:remaining], view[remaining:]
+            out[at : at + remaining] = view[:remaining]
+            view = view[remaining:]
             at = at + remaining + SUM_BYTES
             remaining = payload
         out[at : at + len(view)] = view

@@ -86,12 +86,12 @@ class BlockReader:
             BlockRequest(FrameType.READ, block.id, first * block.piece, count * block.piece, bypasses_cache=True)
             for first, count in strides
         ]
-        asked = (self._peers.request(node, call) for call in calls)
-        ahead = next(asked)
+        responses = (self._peers.request(node, call) for call in calls)
+        next_response = next(responses)
         self._scans += 1
         try:
             for first, count in strides:
-                stored, ahead = await ahead, next(asked, ahead)
+                stored, next_response = await next_response, next(responses, next_response)
                 if isinstance(stored, BlockRequestError) or not all(
                     found := self._verify_and_report(node, block, first, count, stored)
                 ):
@@ -126,15 +126,15 @@ class BlockReader:
         Raises FilesError if a piece is intact nowhere.
         """
         found: list[memoryview | None] = [None] * count
-        reason: list[str] = []
+        reasons: list[str] = []
         for node in self._sources(block):
             got = await self.read_replica(node, block, first, count, bypasses_cache)
             if not isinstance(got, BlockRequestError):
-                found = [one or other for one, other in zip(found, got, strict=True)] if reason else got
+                found = [one or other for one, other in zip(found, got, strict=True)] if reasons else got
                 if all(found):
                     return cast(list[memoryview], found)
-            reason.append(f"node {node}: {got if isinstance(got, BlockRequestError) else 'damaged or lost'}")
-        raise FilesError(ErrorKind.BLOCK_MISSING, f"Could not obtain block: blk_{block.id} ({'; '.join(reason)})")
+            reasons.append(f"node {node}: {got if isinstance(got, BlockRequestError) else 'damaged or lost'}")
+        raise FilesError(ErrorKind.BLOCK_MISSING, f"Could not obtain block: blk_{block.id} ({'; '.join(reasons)})")
 
     def _sources(self, block: Block) -> list[int]:
         peers = self._peers

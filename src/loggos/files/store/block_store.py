@@ -74,7 +74,8 @@ class BlockStore:
         reserve = min(BULK_RESERVE_BYTES, volume // BULK_RESERVE_DIVISOR)
         log_reserve = min(DISK_RESERVE_BYTES, volume // RESERVE_VOLUME_SHARE)  # Below this, the log rejects writes.
         unreserved = await self._disk.free_bytes() - reserve
-        self.capacity, self.free = volume - reserve, max(unreserved, 0)
+        self.capacity = volume - reserve
+        self.free = max(unreserved, 0)
         self.compaction_reserve = (reserve - log_reserve) * 3 // 4
         self.compaction_free = max(unreserved + self.compaction_reserve, 0)
         self.is_full = self.free <= (reserve // 8 if self.is_full else 0)
@@ -98,12 +99,14 @@ class BlockStore:
             self.held[block] = self.arrived[block] = None
         await self._disk.sync_dir(DIRECTORY)
 
-    async def write(self, block: int, offset: int, chunks: Sequence[Buffer], is_read: bool, uses_reserve: bool = False) -> None:
-        """Write to a block file durably. `is_read` keeps the data in the page cache."""
+    async def write(
+        self, block: int, offset: int, chunks: Sequence[Buffer], keep_cached: bool, uses_reserve: bool = False
+    ) -> None:
+        """Write to a block file durably. `keep_cached` keeps the data in the page cache."""
         self._reserve_space(sum(map(len, chunks)), uses_reserve)
         handle = await self._handle(block)
         try:
-            handle.file.keep_cached = is_read
+            handle.file.keep_cached = keep_cached
             await self.write_durably(handle.file, offset, chunks)
         finally:
             await handle.release()

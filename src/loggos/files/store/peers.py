@@ -58,13 +58,13 @@ class BlockPeers:
         """Return whether the node has failed a request recently."""
         return node in self._excluded_until_s and self._loop.time() < self._excluded_until_s[node]
 
-    def request(self, node: int, call: BlockRequest) -> asyncio.Future[BlockResponse]:
+    def request(self, node: int, request: BlockRequest) -> asyncio.Future[BlockResponse]:
         """Send a request and return a future for its response. An error is returned as the result, and is not raised."""
         future: asyncio.Future[BlockResponse] = self._loop.create_future()
-        self.call(node, call, lambda answer: resolve_future(future, answer))
+        self.call(node, request, lambda answer: resolve_future(future, answer))
         return future
 
-    def call(self, node: int, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
+    def call(self, node: int, request: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
         """Send a request. `callback` is called exactly once with the response or the error."""
         self._count += 1
         self._in_flight[self._count] = node, self._loop.time(), callback
@@ -72,9 +72,9 @@ class BlockPeers:
         answered = partial(self._complete, self._count)
         self._timer = self._timer or self._loop.call_later(RETRY_MS / 1000, self._tick)
         if node == self.own_id:
-            self._context.env.spawner.spawn(self._call_self(call, answered), "blocks-call")
+            self._context.env.spawner.spawn(self._call_self(request, answered), "blocks-call")
         elif (link := self._link(node)) is not None:
-            link.call(call, answered)
+            link.call(request, answered)
         else:
             answered(BlockRequestError("it is down"))
 
@@ -84,15 +84,16 @@ class BlockPeers:
         node, since_s, callback = out
         if isinstance(answer, BlockRequestError):
             now_s = self._loop.time()
-            self.failures[node], self._excluded_until_s[node] = str(answer), now_s + EXCLUSION_MS / 1000 + 2 * (now_s - since_s)
+            self.failures[node] = str(answer)
+            self._excluded_until_s[node] = now_s + EXCLUSION_MS / 1000 + 2 * (now_s - since_s)
         callback(answer)
 
-    async def _call_self(self, call: BlockRequest, answered: Callable[[BlockResponse], None]) -> None:
-        answered(await self._handle(call, is_own=True))
+    async def _call_self(self, request: BlockRequest, answered: Callable[[BlockResponse], None]) -> None:
+        answered(await self._handle(request, is_own=True))
 
     def _is_down(self, node: int) -> bool:
-        part = self._context.members.registrations.get((node, REGISTRATION))
-        return part is None or part.is_fenced
+        registration = self._context.members.registrations.get((node, REGISTRATION))
+        return registration is None or registration.is_fenced
 
     def _link(self, node: int) -> PeerClient | None:
         link = self._links.get(node)
@@ -127,22 +128,22 @@ class BlockPeers:
             oldest.abort()
         return PeerHandler(self._context.env, hello(self._context.config.cluster, self.own_id), self._handle, self._incoming)
 
-    async def _handle(self, call: BlockRequest, is_own: bool = False) -> BlockResponse:
+    async def _handle(self, request: BlockRequest, is_own: bool = False) -> BlockResponse:
         """Carry out a request on the local block store.
 
         Written data stays in the page cache only on the node that received the upload, because it is most likely to be read
         there.
         """
         try:
-            match call.kind:
+            match request.kind:
                 case FrameType.WRITE:
                     await self._block_store.write(
-                        call.block, call.offset, call.chunks, is_own and not call.bypasses_cache, call.uses_reserve
+                        request.block, request.offset, request.chunks, is_own and not request.bypasses_cache, request.uses_reserve
                     )
                 case FrameType.READ:
-                    return await self._block_store.read(call.block, call.offset, call.size, call.bypasses_cache)
+                    return await self._block_store.read(request.block, request.offset, request.size, request.bypasses_cache)
                 case FrameType.CREATE:
-                    await self._block_store.create(call.block, call.uses_reserve)
+                    await self._block_store.create(request.block, request.uses_reserve)
                 case FrameType.STATUS:
                     status = replace(self.status, capacity=self._block_store.capacity, free=self._block_store.free)
                     return msgspec.msgpack.encode(replace(status, compaction_free=self._block_store.compaction_free))

@@ -55,7 +55,7 @@ class WritePipeline:
         )
         return start
 
-    async def call(self, call: BlockRequest) -> None:
+    async def call(self, request: BlockRequest) -> None:
         """Send a request to all holders, without waiting for their responses."""
         await self._packet_slots.acquire()
         if not (waiting := list(self.holders)):
@@ -63,7 +63,7 @@ class WritePipeline:
             return
         self._in_flight += 1
         for node in tuple(waiting):
-            self._peers.call(node, call, partial(self._answered, waiting, node))
+            self._peers.call(node, request, partial(self._answered, waiting, node))
 
     def _answered(self, waiting: list[int], node: int, answer: BlockResponse) -> None:
         if isinstance(answer, BlockRequestError) and node in self.holders:
@@ -116,8 +116,16 @@ class PipelineFactory:
         """Return the nodes that are about to join. During the first writes, that includes every voter that has never joined."""
         context = self._context
         stores = self._stores
-        parts = [part for part in context.members.registrations if not part.is_fenced and address_of(context, part.node, BLOCKS)]
-        found = [part.node for part in parts if part.node not in stores or stores[part.node].epoch != part.epoch]
+        registrations = [
+            registration
+            for registration in context.members.registrations
+            if not registration.is_fenced and address_of(context, registration.node, BLOCKS)
+        ]
+        found = [
+            registration.node
+            for registration in registrations
+            if registration.node not in stores or stores[registration.node].epoch != registration.epoch
+        ]
         now_s = context.env.loop.time()
         self._first_write_s = self._first_write_s or now_s
         if now_s - self._first_write_s < JOIN_WAIT_MS / 1000:
@@ -132,13 +140,13 @@ class PipelineFactory:
         began_s = loop.time()
         while True:
             waited_ms = (loop.time() - began_s) * 1000
-            able = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
+            available = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
             # Waiting briefly for a starting node is cheaper than re-replicating the block afterwards.
-            awaits_join = len(able) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
-            has_enough_nodes = len(able) >= self.min_replicas(replication)
+            awaits_join = len(available) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
+            has_enough_nodes = len(available) >= self.min_replicas(replication)
             if has_enough_nodes and not awaits_join and waited_ms < 4 * PLACEMENT_TIMEOUT_MS:
                 holders = placement.choose_nodes(
-                    able, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
+                    available, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
                 )
                 block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
                 pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
@@ -161,8 +169,8 @@ class PipelineFactory:
         return pipeline
 
     def _is_out_of_space(self, replication: int) -> bool:
-        reason = self._unavailable_reasons()
-        full = [reason.get(store.node) == DISK_FULL for store in self._stores if store.mode is AdminState.SERVICE]
+        reasons = self._unavailable_reasons()
+        full = [reasons.get(store.node) == DISK_FULL for store in self._stores if store.mode is AdminState.SERVICE]
         return True in full and full.count(False) < self.min_replicas(replication)
 
     def _unavailable_reasons(self) -> dict[int, str]:

@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 from loggos.base.interfaces import Buffer
 from loggos.base.state_machine import Command
-from loggos.files.batching import round_gap_s
+from loggos.files.batching import batch_gap_s
 from loggos.files.blocks import extents
 from loggos.files.change_sender import ChangeSender, unwrap_result
 from loggos.files.commands import AcquireLease, ReleaseLease
 from loggos.files.context import FilesContext, resolve_future
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import PACK_IDLE_MS, PLACEMENT_TIMEOUT_MS, ROUND_GAP_MS_MAX
+from loggos.files.limits import BATCH_GAP_MS_MAX, PACK_IDLE_MS, PLACEMENT_TIMEOUT_MS
 from loggos.files.state_machine import ChangeResult
 from loggos.files.store.block_format import IoSizes
 from loggos.files.store.pipeline import PipelineFactory, WritePipeline
@@ -132,5 +132,5 @@ class SmallFilePacker:
         if committed is not None and size < self._sizes.packet:
             # Without this wait, clients split into three small batches: at the disks, at the log, and in transit.
             if len(batch) > 1:
-                await asyncio.wait([committed], timeout=2 * ROUND_GAP_MS_MAX / 1000)
-            await asyncio.sleep(began_s + round_gap_s(len(batch) + len(self._queue)) - self._loop.time())
+                await asyncio.wait([committed], timeout=2 * BATCH_GAP_MS_MAX / 1000)
+            await asyncio.sleep(began_s + batch_gap_s(len(batch) + len(self._queue)) - self._loop.time())

@@ -139,12 +139,14 @@ class PeerClient(_Endpoint):
         self._early = []
         self.write(early)
 
-    def call(self, call: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
+    def call(self, request: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
         """Send a request. `callback` receives the response or the error."""
         self._count += 1
         self._calls[self._count] = callback
-        flags = _BYPASS_CACHE * call.bypasses_cache | _RESERVE * call.uses_reserve
-        buffers = frame(call.kind, _CALL.pack(self._count, call.block, call.offset, call.size, flags), *call.chunks)
+        flags = _BYPASS_CACHE * request.bypasses_cache | _RESERVE * request.uses_reserve
+        buffers = frame(
+            request.kind, _CALL.pack(self._count, request.block, request.offset, request.size, flags), *request.chunks
+        )
         if self._early:
             self._early += buffers
         else:
@@ -182,34 +184,36 @@ class PeerHandler(_Endpoint):
         env: Environment,
         greeting: bytes,
         answer: Callable[[BlockRequest], Awaitable[BlockResponse]],
-        all: dict[PeerHandler, bool],
+        connections: dict[PeerHandler, bool],
     ) -> None:
         super().__init__(env, self._received)
         self._env = env
         self._greeting = greeting
         self._answer = answer
-        self._all = all
+        self._connections = connections
         self._load = 0
-        all[self] = False
+        connections[self] = False
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._all.pop(self, None)
+        self._connections.pop(self, None)
 
     def _received(self, kind: FrameType, body: memoryview) -> None:
-        if not self._all.get(self):
+        if not self._connections.get(self):
             if kind is not FrameType.HELLO or body != self._greeting:
                 raise PeerError("the HELLO frame is missing, or names another node or cluster")
-            self._all[self] = True
+            self._connections[self] = True
             return
         number, block, offset, size, flags = _CALL.unpack_from(body)
         if not FrameType.CREATE <= kind <= FrameType.SCRUB or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
             raise PeerError("received an invalid block request")
         self._add_load(1)
-        call = BlockRequest(kind, block, offset, size, (body[_CALL.size :],), bool(flags & _BYPASS_CACHE), bool(flags & _RESERVE))
-        self._env.spawner.spawn(self._reply(number, call), "blocks-call")
+        request = BlockRequest(
+            kind, block, offset, size, (body[_CALL.size :],), bool(flags & _BYPASS_CACHE), bool(flags & _RESERVE)
+        )
+        self._env.spawner.spawn(self._reply(number, request), "blocks-call")
 
-    async def _reply(self, number: int, call: BlockRequest) -> None:
-        answer = await self._answer(call)
+    async def _reply(self, number: int, request: BlockRequest) -> None:
+        answer = await self._answer(request)
         kind, body = (
             (FrameType.FAILED, str(answer).encode()) if isinstance(answer, BlockRequestError) else (FrameType.DONE, answer)
         )

@@ -60,13 +60,18 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
     found = []
     for node in sorted(call.machine.blocks.stores.keys()):
         store = call.machine.blocks.stores[node]
-        who = {"node": node, "webhdfs": address_of(call.files.context, node, WEBHDFS), "rack": store.rack, "live": store.is_live}
-        holds = {"blocks": counts.blocks[node], "used": counts.used[node], "needed": counts.needed[node]}
+        identity = {
+            "node": node,
+            "webhdfs": address_of(call.files.context, node, WEBHDFS),
+            "rack": store.rack,
+            "live": store.is_live,
+        }
+        block_counts = {"blocks": counts.blocks[node], "used": counts.used[node], "needed": counts.needed[node]}
         found.append(
             {
-                **who,
+                **identity,
                 "mode": store.mode.name.lower(),
-                **holds,
+                **block_counts,
                 **msgspec.to_builtins(statuses.get(node, transfer_protocol.DataNodeStatus())),
             }
         )
@@ -81,7 +86,8 @@ async def fsck(call: WebHdfsCall) -> HttpResponse:
     """
     top = await call.require_inode()
     blocks = call.machine.blocks
-    live, under_replicated = dict[int, int](), set[int]()  # live replicas by block; the blocks that have too few for these files
+    live: dict[int, int] = {}  # the number of live replicas, by block id
+    under_replicated: set[int] = set()  # the blocks that have too few replicas for a file in this subtree
     counts = {"damagedReplicas": 0, "missingFiles": 0}
     missing: list[dict[str, object]] = []
     async for path, node in paced(traversal.descendants(call.machine.tree, call.path, top)):

@@ -77,8 +77,8 @@ def _acl(edit: AclEdit, call: WebHdfsCall) -> UserChange:
 async def acl_status(call: WebHdfsCall) -> HttpResponse:
     """GETACLSTATUS: return the inode's ACL."""
     node = await call.require_inode()
-    shape = {"entries": node.acl, "group": node.group, "owner": node.owner, "permission": f"{node.mode:o}"}
-    return json({"AclStatus": shape | {"stickyBit": bool(node.mode & STICKY)}})
+    fields = {"entries": node.acl, "group": node.group, "owner": node.owner, "permission": f"{node.mode:o}"}
+    return json({"AclStatus": fields | {"stickyBit": bool(node.mode & STICKY)}})
 
 
 def _xattr_name(text: str) -> str:

@@ -55,7 +55,7 @@ class HttpRequest:
     """A request's head, and its body as an `UploadSource`. Header names are in lower case. Raises FrameError for invalid HTTP."""
 
     __slots__ = (
-        "_held", "_held_bytes", "_left", "announced", "awaits_continue", "closes", "connection", "has_ended", "headers",
+        "_held", "_held_bytes", "_left", "content_length", "awaits_continue", "closes", "connection", "has_ended", "headers",
         "is_http_10", "method", "target", "_is_after_chunk", "_is_in_trailer",
     )  # fmt: skip
 
@@ -66,20 +66,20 @@ class HttpRequest:
         self.method = match[1]
         self.target = match[2]
         self.is_http_10 = match[3] == "0"
-        self.headers, self.announced, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
-        self.has_ended = self.announced == 0
-        self._left = self.announced or 0  # of the body, or of its chunk
+        self.headers, self.content_length, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
+        self.has_ended = self.content_length == 0
+        self._left = self.content_length or 0  # of the body, or of its chunk
         self._is_after_chunk = self._is_in_trailer = False
         self._held: list[Buffer] = []
         self._held_bytes = 0
 
     def has_arrived(self, size: int) -> bool:
         """Return whether `ends_within` can answer without waiting."""
-        return (self.announced is not None and self.announced >= size) or self._gather(size)
+        return (self.content_length is not None and self.content_length >= size) or self._gather(size)
 
     async def ends_within(self, size: int, timeout_s: float) -> bool:
         """Return whether the body is shorter than `size` bytes and arrives completely within the timeout."""
-        if self.announced is not None and self.announced >= size:
+        if self.content_length is not None and self.content_length >= size:
             return False
         if not self._gather(size):
             with suppress(TimeoutError):
@@ -126,7 +126,7 @@ class HttpRequest:
                 self._held.append(part)
                 self._held_bytes += len(part)
                 self._left -= len(part)
-                self.has_ended = not self._left and self.announced is not None
+                self.has_ended = not self._left and self.content_length is not None
                 if len(self._held) > HTTP_CHUNKS_MAX:
                     self._held = [b"".join(self._held)]
             else:
@@ -158,10 +158,10 @@ def _headers(text: str, is_http_10: bool) -> tuple[Mapping[str, str], int | None
         value = value.strip(" \t")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     closes = is_http_10 or "close" in headers.get("connection", "").lower()
-    return headers, _announced(headers), closes, not is_http_10 and headers.get("expect", "").lower() == "100-continue"
+    return headers, _content_length(headers), closes, not is_http_10 and headers.get("expect", "").lower() == "100-continue"
 
 
-def _announced(headers: dict[str, str]) -> int | None:
+def _content_length(headers: dict[str, str]) -> int | None:
     length = headers.get("content-length")
     coding = headers.get("transfer-encoding")
     if coding is None and (length is None or _LENGTH.fullmatch(length)):
@@ -189,16 +189,16 @@ class HttpConnection(asyncio.Protocol):
     def __init__(
         self,
         env: Environment,
-        answer: Callable[[HttpRequest], Awaitable[HttpResponse]],
+        handle: Callable[[HttpRequest], Awaitable[HttpResponse]],
         reject: Callable[[str], HttpResponse],
-        all: dict[HttpConnection, None],
+        connections: dict[HttpConnection, None],
         traffic: HttpTraffic | None = None,
     ) -> None:
         self._env = env
         self._loop = env.loop
-        self._handle = answer
+        self._handle = handle
         self._reject = reject
-        self._all = all
+        self._connections = connections
         self._traffic = traffic or HttpTraffic()
         self.waits_since_s: float | None = None
         self.is_idle = True
@@ -212,7 +212,7 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.peer: str = (transport.get_extra_info("peername") or ("",))[0]
-        self._all[self] = None
+        self._connections[self] = None
         self._env.spawner.spawn(self._serve(), "webhdfs")
 
     def data_received(self, data: bytes) -> None:
@@ -232,7 +232,7 @@ class HttpConnection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._has_eof = True
         self._is_write_paused = False
-        self._all.pop(self, None)
+        self._connections.pop(self, None)
         self._wake()
 
     def pause_writing(self) -> None:
@@ -247,7 +247,8 @@ class HttpConnection(asyncio.Protocol):
             resolve_future(self._waiter, None)
 
     async def _wait(self) -> None:
-        self._waiter, self.waits_since_s = self._loop.create_future(), self._loop.time()
+        self._waiter = self._loop.create_future()
+        self.waits_since_s = self._loop.time()
         try:
             await self._waiter
         finally:
@@ -289,7 +290,8 @@ class HttpConnection(asyncio.Protocol):
             if len(self._received) == 1:
                 break
             self._received.popleft()
-            self._received[0], self._at = first[at:] + self._received[0], 0
+            self._received[0] = first[at:] + self._received[0]
+            self._at = 0
         return None
 
     def _consume(self, size: int) -> None:
@@ -337,11 +339,11 @@ class HttpConnection(asyncio.Protocol):
         self.is_idle = False
         request = HttpRequest(self, head)
         reply = await self._handle(request)
-        holds_back = request.awaits_continue and not request.has_ended
-        await self._send(request, reply, request.closes or holds_back)
-        if not request.has_ended and not holds_back:
+        withholds_body = request.awaits_continue and not request.has_ended
+        await self._send(request, reply, request.closes or withholds_body)
+        if not request.has_ended and not withholds_body:
             await request.skip()
-        return not (request.closes or holds_back)
+        return not (request.closes or withholds_body)
 
     async def _send(self, request: HttpRequest, reply: HttpResponse, closes: bool) -> None:
         is_chunked = reply.rest is not None and reply.size is None and not request.is_http_10

@@ -19,7 +19,7 @@ JsonObject = dict[str, Any]
 def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObject:
     """Return the FileStatus object of an inode."""
     file = node if isinstance(node, File) else None
-    shape = {
+    fields = {
         "accessTime": node.accessed_ms,
         "aclBit": True,
         "blockSize": file.block_size if file else 0,
@@ -37,10 +37,10 @@ def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObje
         "type": "FILE" if file else "DIRECTORY",
     }
     if not node.acl:
-        del shape["aclBit"]
+        del fields["aclBit"]
     if not has_snapshots and node.id != ROOT:
-        del shape["snapshotEnabled"]
-    return shape
+        del fields["snapshotEnabled"]
+    return fields
 
 
 def blocks_of(files: FileService, file: File, start: int, end: int) -> Iterator[tuple[Block, int, int]]:
@@ -57,9 +57,10 @@ def _datanodes(files: FileService, block: Block) -> list[JsonObject]:
     found = []
     for node in placement.live_holders(block, stores):
         name = address_of(files.context, node, BLOCKS)
-        (host, port), web = parse_address(name), parse_address(address_of(files.context, node, WEBHDFS))[1]
+        host, port = parse_address(name)
+        _, web_port = parse_address(address_of(files.context, node, WEBHDFS))
         where = {"hostName": host, "ipAddr": host, "name": name, "networkLocation": f"/{stores[node].rack or 'default-rack'}"}
-        ports = {"infoPort": web, "infoSecurePort": 0, "ipcPort": port, "xferPort": port}
+        ports = {"infoPort": web_port, "infoSecurePort": 0, "ipcPort": port, "xferPort": port}
         found.append({"adminState": "NORMAL", "storageID": f"node-{node}", **where, **ports})
     return found
 

@@ -32,10 +32,10 @@ def _status(call: WebHdfsCall, node: Inode, name: str = "") -> json_objects.Json
 async def file_status(call: WebHdfsCall) -> HttpResponse:
     """GETFILESTATUS: return the status of a file or directory."""
     node = await call.require_inode()
-    shape = _status(call, node)
+    fields = _status(call, node)
     if isinstance(node, File) and call.flag("truncations"):  # lets a reader tell an append from a truncate and append
-        shape["truncations"] = node.truncations
-    return json({"FileStatus": shape})
+        fields["truncations"] = node.truncations
+    return json({"FileStatus": fields})
 
 
 def _page(call: WebHdfsCall, after: str) -> tuple[Inode, list[json_objects.JsonObject]]:
@@ -97,19 +97,19 @@ async def _quota_fields(call: WebHdfsCall) -> tuple[Inode, json_objects.JsonObje
 
 async def content_summary(call: WebHdfsCall) -> HttpResponse:
     """GETCONTENTSUMMARY: return the usage totals and quotas of a subtree."""
-    node, shape = await _quota_fields(call)
+    node, fields = await _quota_fields(call)
     sums = usage(node)
     policy = "Replicated" if isinstance(node, File) else ""
-    shape |= {"directoryCount": sums.folders, "ecPolicy": policy, "fileCount": sums.files, "length": sums.length}
+    fields |= {"directoryCount": sums.folders, "ecPolicy": policy, "fileCount": sums.files, "length": sums.length}
     # The totals exclude snapshots.
-    shape |= {f"snapshot{what}": 0 for what in ("DirectoryCount", "FileCount", "Length", "SpaceConsumed")}
-    return json({"ContentSummary": dict(sorted(shape.items()))})
+    fields |= {f"snapshot{what}": 0 for what in ("DirectoryCount", "FileCount", "Length", "SpaceConsumed")}
+    return json({"ContentSummary": dict(sorted(fields.items()))})
 
 
 async def quota_usage(call: WebHdfsCall) -> HttpResponse:
     """GETQUOTAUSAGE: return the quotas of a subtree and their usage."""
-    node, shape = await _quota_fields(call)
-    return json({"QuotaUsage": {"fileAndDirectoryCount": usage(node).names, **shape}})
+    node, fields = await _quota_fields(call)
+    return json({"QuotaUsage": {"fileAndDirectoryCount": usage(node).names, **fields}})
 
 
 async def block_locations(call: WebHdfsCall) -> HttpResponse:
@@ -125,14 +125,14 @@ async def block_locations(call: WebHdfsCall) -> HttpResponse:
     last = [
         json_objects.located_block(files, *each) for each in json_objects.blocks_of(files, file, file.length - 1, file.length)
     ]
-    shape = {
+    fields = {
         "fileLength": file.length,
         "isLastBlockComplete": True,
         "isUnderConstruction": call.machine.leases.lease_on(file) is not None,
         "lastLocatedBlock": last[0] if last else None,
         "locatedBlocks": [json_objects.located_block(files, *each) for each in blocks],
     }
-    return json({"LocatedBlocks": shape})
+    return json({"LocatedBlocks": fields})
 
 
 async def check_access(call: WebHdfsCall) -> HttpResponse:
@@ -170,7 +170,7 @@ async def trash_roots(call: WebHdfsCall) -> HttpResponse:
 async def server_defaults(call: WebHdfsCall) -> HttpResponse:
     """GETSERVERDEFAULTS: return the configured defaults."""
     section = call.files.context.section
-    shape = {
+    fields = {
         "replication": section.replication,
         "encryptDataTransfer": False,
         "defaultStoragePolicyId": 7,
@@ -182,7 +182,7 @@ async def server_defaults(call: WebHdfsCall) -> HttpResponse:
         "blockSize": section.block_bytes,
         "bytesPerChecksum": 512,  # as GETFILECHECKSUM uses it
     }
-    return json({"FsServerDefaults": shape})
+    return json({"FsServerDefaults": fields})
 
 
 OPERATIONS: Operations = {

@@ -136,14 +136,14 @@ class WebHdfsServer:
         await self._files.bind_lock(call.required("lock").encode(), token)
         call.by = replace(call.by, token=token)
 
-    async def _path_of(self, number: int) -> str:
+    async def _path_of(self, inode_id: int) -> str:
         """Return the path of the inode with this id. There is no index by id, so this scans the tree."""
         await self._files.read_barrier()
         tree = self._files.machine.tree
         async for path, node in paced(traversal.descendants(tree, "/", tree.root)):
-            if node.id == number:
+            if node.id == inode_id:
                 return path
-        raise FilesError(ErrorKind.NOT_FOUND, f"File for given inode path does not exist: /.reserved/.inodes/{number}")
+        raise FilesError(ErrorKind.NOT_FOUND, f"File for given inode path does not exist: /.reserved/.inodes/{inode_id}")
 
 
 def _unknown_operation(call: WebHdfsCall, method: str) -> FilesError:

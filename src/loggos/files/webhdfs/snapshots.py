@@ -82,8 +82,8 @@ async def list_snapshottable(call: WebHdfsCall) -> HttpResponse:
     for path in sorted(allowed.path for allowed in snapshots.snapshottable):
         directory = checks.require_directory(call.machine.tree.resolve(paths.split(path)))
         if call.by.is_super or directory.owner == call.by.user:
-            shape = {"dirStatus": json_objects.status(directory, path.rpartition("/")[2]), "parentFullPath": paths.parent(path)}
-            found.append({**shape, "snapshotNumber": snapshots.by_directory.count(directory.id), "snapshotQuota": SNAPSHOTS_MAX})
+            fields = {"dirStatus": json_objects.status(directory, path.rpartition("/")[2]), "parentFullPath": paths.parent(path)}
+            found.append({**fields, "snapshotNumber": snapshots.by_directory.count(directory.id), "snapshotQuota": SNAPSHOTS_MAX})
     return json({"SnapshottableDirectoryList": found})
 
 

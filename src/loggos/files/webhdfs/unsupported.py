@@ -47,8 +47,8 @@ async def _link_target(call: WebHdfsCall) -> HttpResponse:
 OPERATIONS: Operations = {
     **{
         (each.split()[0], each.split()[1]): partial(_unsupported, reason)
-        for reason, those in _UNSUPPORTED.items()
-        for each in those
+        for reason, operations in _UNSUPPORTED.items()
+        for each in operations
     },
     ("GET", "GETSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicy": _HOT}),
     ("GET", "GETALLSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicies": {"BlockStoragePolicy": [_HOT]}}),

@@ -48,10 +48,8 @@ def explain_pending(
         remedy = _remedy(failures)
     elif fitting:
         held = f"reserved for {reservation.job}" if reservation is not None else "held back in this round"
-        summary, remedy = (
-            f"{fitting} of {len(nodes)} nodes fit {what}, but the capacity is {held}",
-            "A shorter run time would allow backfilling it.",
-        )
+        summary = f"{fitting} of {len(nodes)} nodes fit {what}, but the capacity is {held}"
+        remedy = "A shorter run time would allow backfilling it."
     else:
         summary = f"none of {len(nodes)} nodes fits {what}"
         remedy = _remedy(failures)

@@ -126,7 +126,7 @@ class Fleet:
         self._shapes: dict[object, TaskShape] = {}
         self._kinds: dict[object, int] = {}
         self._changes: list[int] = []
-        self._forgotten = 0
+        self._discarded_changes = 0
         self._free_numbers: list[int] = []
         self._version = 0
         self._arrivals = 0
@@ -154,13 +154,13 @@ class Fleet:
 
     def changes_since(self, cursor: int) -> Sequence[int] | None:
         """Return the numbers of the nodes that changed since `cursor`, or None if that history was discarded."""
-        start = cursor - self._forgotten
+        start = cursor - self._discarded_changes
         return None if start < 0 else self._changes[start:]
 
     @property
     def cursor(self) -> int:
         """The current position in the change history, for `changes_since`."""
-        return self._forgotten + len(self._changes)
+        return self._discarded_changes + len(self._changes)
 
     # --- events ----------------------------------------------------------------------------------------------------------
     def apply(self, event: events.Event) -> None:
@@ -281,7 +281,7 @@ class Fleet:
         node_state.add_task(task, state.shape, devices, self._version)
         self._changes.append(node_state.number)
         state.running[task.number] = RunningTask(node_state, devices, now_s)
-        self._note_running(state, node_state, 1)
+        self._count_running(state, node_state, 1)
         self.queues.charge(state.job.queue, state.shape, 1)
 
     def evict(self, task: TaskId, undo: bool = False) -> None:
@@ -297,12 +297,12 @@ class Fleet:
         state = self.jobs[task.job]
         running = state.running.pop(task.number)
         running.node_state.remove_task(task, state.shape, 0)
-        self._note_running(state, running.node_state, -1)
+        self._count_running(state, running.node_state, -1)
         self._changed(running.node_state)
         self.freed += 1
         self.queues.charge(state.job.queue, state.shape, -1)
 
-    def _note_running(self, state: JobState, node_state: NodeState, sign: int) -> None:
+    def _count_running(self, state: JobState, node_state: NodeState, sign: int) -> None:
         state.count(node_state, sign)
         if state.job.preemptible:
             self.running_at[state.job.priority] = self.running_at.get(state.job.priority, 0) + sign
@@ -312,7 +312,7 @@ class Fleet:
         node_state.version = self._version
         self._changes.append(node_state.number)
         if len(self._changes) > FLEET_CHANGES_KEPT:
-            self._forgotten += len(self._changes)
+            self._discarded_changes += len(self._changes)
             self._changes.clear()
 
     def _kind(self, node: Node) -> int:

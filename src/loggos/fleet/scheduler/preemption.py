@@ -22,13 +22,13 @@ from loggos.fleet.scheduler.specs import TaskId
 
 
 class EvictionUnit(NamedTuple):
-    """Tasks that can only be evicted together: one task or a whole gang. `here` are those on the node under consideration."""
+    """Tasks that can only be evicted together: one task or a whole gang. `on_node` are those on the node under consideration."""
 
     size: int
     priority: int
     newest: float  # the negated start time, so that the newest sorts first
     tasks: tuple[TaskId, ...]
-    here: tuple[TaskId, ...]
+    on_node: tuple[TaskId, ...]
 
 
 class Victims(NamedTuple):
@@ -81,15 +81,15 @@ class EvictableNodes:
 
 
 def select_victims(
-    fleet: Fleet, state: JobState, accept: NodeFilter | None, budget: int, where: Sequence[NodeState]
+    fleet: Fleet, state: JobState, accept: NodeFilter | None, budget: int, nodes: Sequence[NodeState]
 ) -> Victims | None:
     """Return the best set of at most `budget` victims for the job's next task, or None if no permitted set is enough.
 
     `where` are the nodes to search, from the `EvictableNodes` of the job's shape and priority.
     """
     options = []
-    for node_state in where:
-        units = sorted(_units(fleet, state, node_state, budget), key=lambda unit: unit[:3])
+    for node_state in nodes:
+        units = sorted(_eviction_units(fleet, state, node_state, budget), key=lambda unit: unit[:3])
         if units and _fits(fleet, state, node_state, units, accept) is not None:
             options.append((_victims_lower_bound(fleet, state, node_state, units), node_state.number, node_state, units))
     options.sort(key=lambda option: option[:2])
@@ -103,7 +103,7 @@ def select_victims(
     return best
 
 
-def _units(fleet: Fleet, state: JobState, node_state: NodeState, budget: int) -> Iterator[EvictionUnit]:
+def _eviction_units(fleet: Fleet, state: JobState, node_state: NodeState, budget: int) -> Iterator[EvictionUnit]:
     """Yield the units on this node that the job could evict individually."""
     gangs: dict[str, None] = {}
     for task in node_state.tasks:
@@ -115,8 +115,8 @@ def _units(fleet: Fleet, state: JobState, node_state: NodeState, budget: int) ->
             tasks = tuple(TaskId(task.job, number) for number in sorted(other.running))
         else:
             tasks = (task,)
-        here = tuple(one for one in tasks if one in node_state.tasks)
-        unit = EvictionUnit(len(tasks), other.job.priority, -other.running[task.number].started_s, tasks, here)
+        on_node = tuple(one for one in tasks if one in node_state.tasks)
+        unit = EvictionUnit(len(tasks), other.job.priority, -other.running[task.number].started_s, tasks, on_node)
         if len(tasks) <= budget and _permitted(fleet, state, [unit]):
             yield unit
 
@@ -142,7 +142,7 @@ def _above_guarantee(fleet: Fleet, state: JobState, victim: str, count: int) -> 
 def _free_after_eviction(fleet: Fleet, node_state: NodeState, units: Sequence[EvictionUnit]) -> FreeResources:
     free = node_state.free
     for unit in units:
-        for task in unit.here:
+        for task in unit.on_node:
             free = free.plus(fleet.jobs[task.job].shape, node_state.tasks[task])
     return free
 
@@ -158,7 +158,7 @@ def _fits(
 def _victims_lower_bound(fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit]) -> int:
     """Return a lower bound on the number of victims: for each resource, how many of its largest users cover the shortage."""
     fewest = min(unit.size for unit in units)
-    tasks = [task for unit in units for task in unit.here]
+    tasks = [task for unit in units for task in unit.on_node]
     for index, amount in state.shape.needs:
         short = amount - node_state.free.amounts[index]
         if short <= 0:

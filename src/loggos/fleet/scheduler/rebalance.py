@@ -24,7 +24,7 @@ from loggos.fleet.scheduler.topology import Topology
 class MoveCandidate(NamedTuple):
     """A task that could move, ordered most urgent first. `relief` is the negated drop in its node's potential."""
 
-    stays: bool
+    is_node_open: bool
     relief: float
     number: int
     task: TaskId
@@ -36,7 +36,7 @@ def rebalance(
     """Apply and yield up to `moves_max` moves. `gain_min` must be positive."""
     assert gain_min > 0, "rebalancing terminates only with a positive gain"
     score.prepare(fleet)
-    lists: dict[TaskShape, CandidateHeap] = {}
+    heaps: dict[TaskShape, CandidateHeap] = {}
     moved: dict[str, int] = {}
     for candidate in sorted(_move_candidates(fleet, score)):
         state = fleet.jobs[candidate.task.job]
@@ -44,7 +44,7 @@ def rebalance(
             return
         if moved.get(state.job.name, 0) >= state.disruptions_allowed():
             continue
-        candidates = lists.setdefault(state.shape, CandidateHeap(fleet, state.shape, score))
+        candidates = heaps.setdefault(state.shape, CandidateHeap(fleet, state.shape, score))
         move = _try_move(fleet, topology, score, candidates, state, candidate.task, now_s, gain_min)
         if move is not None:
             moved[state.job.name] = moved.get(state.job.name, 0) + 1
@@ -77,10 +77,10 @@ def _try_move(
     relief = _relief(score, origin, state.shape, running.devices)
     trial = GangTrial(fleet)
     trial.evict(task)
-    demanded = topology.accept(state)
+    topology_filter = topology.accept(state)
 
     def elsewhere(node_state: NodeState, devices: Devices) -> bool:
-        return node_state.number != origin.number and (demanded is None or demanded(node_state, devices))
+        return node_state.number != origin.number and (topology_filter is None or topology_filter(node_state, devices))
 
     found: tuple[NodeState, NodeChoice] | None = candidates.best(elsewhere)
     if found is None or (origin.node.open and relief - found[1].cost < gain_min):

@@ -96,11 +96,11 @@ class JobOrder:
         band = self._bands.setdefault(state.job.priority, {})
         if not band and -state.job.priority not in self._priorities:
             insort(self._priorities, -state.job.priority)
-        line = band.setdefault(state.job.queue, deque())
-        index = len(line)
-        while index and line[index - 1].arrival > state.arrival:
+        queued = band.setdefault(state.job.queue, deque())
+        index = len(queued)
+        while index and queued[index - 1].arrival > state.arrival:
             index -= 1
-        line.insert(index, state)
+        queued.insert(index, state)
 
     def next(self) -> JobState | None:
         """Return the job to serve next, or None if there is none."""
@@ -113,7 +113,7 @@ class JobOrder:
                 return self.first
             if len(band) == 1:
                 return next(iter(band.values()))[0]
-            return band[self.fleet.queues.next({queue: line[0].shape for queue, line in band.items()})][0]
+            return band[self.fleet.queues.next({queue: queued[0].shape for queue, queued in band.items()})][0]
         return None
 
     def served(self, state: JobState) -> None:
@@ -127,12 +127,12 @@ class JobOrder:
         if state is self.first:
             self.first = None
         band = self._bands[state.job.priority]
-        line = band[state.job.queue]
-        if line[0] is state:
-            line.popleft()
+        queued = band[state.job.queue]
+        if queued[0] is state:
+            queued.popleft()
         else:
-            line.remove(state)
-        if not line:
+            queued.remove(state)
+        if not queued:
             del band[state.job.queue]
 
 
@@ -233,26 +233,28 @@ class SchedulingRound:
     # --- preemption -------------------------------------------------------------------------------------------------------------
     def _preempt(self, state: JobState, trial: GangTrial) -> bool:
         """Tentatively evict the fewest victims for the job's next task, and place it on their node. Return True on success."""
-        below = min((priority for priority, count in self.fleet.running_at.items() if count), default=state.job.priority)
-        if below >= state.job.priority or not self.budget:
+        lowest_priority = min(
+            (priority for priority, count in self.fleet.running_at.items() if count), default=state.job.priority
+        )
+        if lowest_priority >= state.job.priority or not self.budget:
             return False
         accept = self._accept(state)
-        where = self.cache.evictable(state.shape, state.job.priority).nodes()
-        chosen = select_victims(self.fleet, state, accept, self.budget, where)
+        nodes = self.cache.evictable(state.shape, state.job.priority).nodes()
+        chosen = select_victims(self.fleet, state, accept, self.budget, nodes)
         if chosen is None:
             return False
         for task in chosen.tasks:
             other = self.fleet.jobs[task.job]
             placement = placement_of(other.running[task.number])
             trial.evict(task)
-            gone = Evicted(task, placement, state.job.name, other.job.priority, state.job.priority, chosen.size)
-            trial.decisions.append(gone)
+            eviction = Evicted(task, placement, state.job.name, other.job.priority, state.job.priority, chosen.size)
+            trial.decisions.append(eviction)
         self.budget -= chosen.size
 
-        def there(node_state: NodeState, devices: Devices) -> bool:
+        def is_victims_node(node_state: NodeState, devices: Devices) -> bool:
             return node_state.number == chosen.number and (accept is None or accept(node_state, devices))
 
-        found = self.cache.candidates(state.shape, self.score).ranked(1, there)
+        found = self.cache.candidates(state.shape, self.score).ranked(1, is_victims_node)
         assert found, "the task must fit after the evictions"
         self._start(state, trial, found)
         return True

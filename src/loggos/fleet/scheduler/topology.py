@@ -33,30 +33,33 @@ class Topology:
         rules = self.rules(state)
         if not rules:
             return None
-        floors = {rule: self._floor(state, rule) for rule in state.job.spread}
+        lowest_counts = {rule: self._lowest_count(state, rule) for rule in state.job.spread}
 
         def accepted(node_state: NodeState, devices: Devices) -> bool:
-            return all(self._holds(state, rule, node_state, floors) for rule in rules)
+            return all(self._holds(state, rule, node_state, lowest_counts) for rule in rules)
 
         return accepted
 
     def violations(self, state: JobState, node_state: NodeState) -> list[str]:
         """Return descriptions of the rules that forbid the job's next task on this node."""
-        floors = {rule: self._floor(state, rule) for rule in state.job.spread}
-        return [describe_rule(rule) for rule in self.rules(state) if not self._holds(state, rule, node_state, floors)]
+        lowest_counts = {rule: self._lowest_count(state, rule) for rule in state.job.spread}
+        return [describe_rule(rule) for rule in self.rules(state) if not self._holds(state, rule, node_state, lowest_counts)]
 
-    def _holds(self, state: JobState, rule: Rule, node_state: NodeState, floors: dict[Spread, int]) -> bool:
-        where = domain(node_state, rule.key)
+    def _holds(self, state: JobState, rule: Rule, node_state: NodeState, lowest_counts: dict[Spread, int]) -> bool:
+        own_domain = domain(node_state, rule.key)
         if isinstance(rule, Spread):
-            return where is not None and state.domain_counts(rule.key).get(where, 0) + 1 - floors[rule] <= rule.skew
+            if own_domain is None:
+                return False
+            count_after = state.domain_counts(rule.key).get(own_domain, 0) + 1
+            return count_after - lowest_counts[rule] <= rule.skew
         other = self.fleet.jobs.get(rule.job)
-        there = other is not None and where is not None and other.domain_counts(rule.key).get(where, 0) > 0
+        has_other_job = other is not None and own_domain is not None and other.domain_counts(rule.key).get(own_domain, 0) > 0
         if not rule.near:
-            return not there
+            return not has_other_job
         first_of_its_own = rule.job == state.job.name and not state.running
-        return there or (first_of_its_own and where is not None)
+        return has_other_job or (first_of_its_own and own_domain is not None)
 
-    def _floor(self, state: JobState, rule: Spread) -> int:
+    def _lowest_count(self, state: JobState, rule: Spread) -> int:
         """Return the number of the job's tasks in the emptiest domain that it may use."""
         counts = state.domain_counts(rule.key)
         return min((counts.get(name, 0) for name in self._usable(state, rule.key)), default=0)

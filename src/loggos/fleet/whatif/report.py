@@ -21,7 +21,7 @@ class Column(NamedTuple):
     cell: Callable[[ReplayOutcome], str]
 
 
-PACKED: Final = (
+PACKING_COLUMNS: Final = (
     Column("policy", lambda o: o.policy),
     Column("GPUs allocated", lambda o: f"{o.gpus_allocated:,.1f}"),
     Column("unallocated", lambda o: f"{o.gpus_unallocated:,.1f}"),
@@ -30,7 +30,7 @@ PACKED: Final = (
     Column("CPU", lambda o: f"{o.cpu:.1%}"),
     Column("memory", lambda o: f"{o.memory:.1%}"),
 )
-DEPARTED: Final = (
+DEPARTURE_COLUMNS: Final = (
     Column("policy", lambda o: o.policy),
     Column("GPUs in use, mean", lambda o: f"{o.gpus_allocated:,.1f}"),
     Column("at most", lambda o: f"{o.gpus_peak:,.1f}"),
@@ -58,7 +58,7 @@ def title(trace: Trace, departures: bool) -> str:
 
 def table(outcomes: Sequence[ReplayOutcome]) -> tuple[list[str], list[list[str]]]:
     """Return the headings and rows of the comparison, best policy first."""
-    columns = DEPARTED if outcomes and outcomes[0].departures else PACKED
+    columns = DEPARTURE_COLUMNS if outcomes and outcomes[0].departures else PACKING_COLUMNS
     return [column.head for column in columns], [[column.cell(outcome) for column in columns] for outcome in ranked(outcomes)]
 
 
@@ -78,13 +78,13 @@ def html(trace: Trace, outcomes: Sequence[ReplayOutcome]) -> str:
     if not departures:
         shown = [Bar(o.policy, o.gpus_unallocated, f"{o.gpus_unallocated:,.1f}", "holder") for o in best]
         parts.append(_section("GPUs left unallocated", bar_chart("GPUs left unallocated, by policy", shown)))
-    for words, y, value in (
+    for heading, y, value in (
         ("GPUs allocated", "% of all", lambda sample: sample.gpu * 100),
         ("Fragmented GPUs: free, but unusable for an average task", "% of all", lambda sample: sample.fragmented * 100),
         ("CPU allocated", "% of all", lambda sample: sample.cpu * 100),
         *((("Pending pods", "pods", lambda sample: float(sample.waiting)),) if departures else ()),
     ):
-        parts.append(_section(words, _plot(words, best, departures, y, value)))
+        parts.append(_section(heading, _plot(heading, best, departures, y, value)))
     return page(f"What if: {trace.name}", "".join(parts))
 
 
@@ -105,13 +105,13 @@ def _html_table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return f"<table><tr>{head}</tr>{body}</table>"
 
 
-def _section(words: str, svg: str) -> str:
-    return f'<h2>{escape(words)}</h2><div class="card">{svg}</div>'
+def _section(heading: str, svg: str) -> str:
+    return f'<h2>{escape(heading)}</h2><div class="card">{svg}</div>'
 
 
-def _plot(words: str, best: Sequence[ReplayOutcome], departures: bool, y: str, value: Callable[[UsageSample], float]) -> str:
+def _plot(heading: str, best: Sequence[ReplayOutcome], departures: bool, y: str, value: Callable[[UsageSample], float]) -> str:
     scale, x = (86_400.0, "days") if departures else (1.0, "pods submitted")
     drawn = [
         Line(outcome.policy, [(sample.at / scale, value(sample)) for sample in outcome.samples]) for outcome in best[:PLOTTED_MAX]
     ]
-    return line_chart(words, drawn, x, y)
+    return line_chart(heading, drawn, x, y)

@@ -48,11 +48,11 @@ class Trace:
 class TraceRow:
     """One CSV row, with its file and line for error messages."""
 
-    def __init__(self, path: Path, line: int, cells: Mapping[str, str], marks: NumberFormat) -> None:
+    def __init__(self, path: Path, line: int, cells: Mapping[str, str], number_format: NumberFormat) -> None:
         self.path = path
         self.line = line
         self.cells = cells
-        self._marks = marks
+        self._number_format = number_format
 
     def error(self, what: str) -> InputError:
         """Return an InputError that names this row's file and line."""
@@ -69,10 +69,10 @@ class TraceRow:
             raise self.error(f"{column} is empty; each row needs a unique name")
         return value
 
-    def whole(self, column: str) -> int:
+    def integer(self, column: str) -> int:
         """Return a non-negative integer, or raise InputError. "1.0" is accepted, as tools write sparse columns as floats."""
         value = self.text(column)
-        found = self._marks.number(value)
+        found = self._number_format.number(value)
         if found is None or found < 0 or found != int(found):
             raise self.error(f"{column} is {value!r}; it must be a whole number, 0 or more")
         return int(found)
@@ -80,7 +80,7 @@ class TraceRow:
     def time_s(self, column: str) -> float | None:
         """Return a non-negative time in seconds, or None if the value is empty or missing."""
         value = self.text(column)
-        return float(self.whole(column)) if value else None
+        return float(self.integer(column)) if value else None
 
 
 def read_trace(directory: Path) -> Trace:
@@ -92,9 +92,9 @@ def read_trace(directory: Path) -> Trace:
     for path in sorted(directory.glob("*.csv")):
         header = header_of(path)
         if all(column in header for column in NODE_COLUMNS):
-            nodes = only(path, nodes, "nodes")
+            nodes = only_file(path, nodes, "nodes")
         elif all(column in header for column in POD_COLUMNS):
-            pods = only(path, pods, "pods")
+            pods = only_file(path, pods, "pods")
     if nodes is None:
         raise InputError(f"{directory}: no CSV file of nodes, with a header of {','.join(NODE_COLUMNS)}")
     if pods is None:
@@ -102,7 +102,7 @@ def read_trace(directory: Path) -> Trace:
     return Trace(directory.name, tuple(read_nodes(nodes)), tuple(read_pods(pods)))
 
 
-def only(path: Path, before: Path | None, what: str) -> Path:
+def only_file(path: Path, before: Path | None, what: str) -> Path:
     """Return `path`, or raise InputError if another file of the same kind was found `before`."""
     if before is not None:
         raise InputError(f"{path} and {before.name} both hold {what}: keep only one of them in the directory")
@@ -144,9 +144,9 @@ def read_nodes(path: Path) -> list[Node]:
         model = row.text(MODEL)
         if name in nodes:
             raise row.error(f"node {name} is listed twice")
-        amounts = {"cpu_milli": row.whole("cpu_milli"), "memory_mib": row.whole("memory_mib")}
+        amounts = {"cpu_milli": row.integer("cpu_milli"), "memory_mib": row.integer("memory_mib")}
         try:
-            nodes[name] = Node(name, amounts, row.whole("gpu"), {MODEL: model} if model else {})
+            nodes[name] = Node(name, amounts, row.integer("gpu"), {MODEL: model} if model else {})
         except InputError as error:
             raise row.error(str(error)) from error
     if not nodes:
@@ -169,8 +169,8 @@ def read_pods(path: Path) -> list[Pod]:
 
 def read_pod(row: TraceRow, name: str) -> Pod:
     """Convert one row to a pod. Raises InputError if it is invalid."""
-    gpus = row.whole("num_gpu")
-    milli = row.whole("gpu_milli")
+    gpus = row.integer("num_gpu")
+    milli = row.integer("gpu_milli")
     if gpus and not milli:
         raise row.error(f"{gpus} GPUs of 0 milli; gpu_milli must be 1 to 1,000 unless num_gpu is 0")
     created_s = row.time_s("creation_time") or 0.0
@@ -181,7 +181,7 @@ def read_pod(row: TraceRow, name: str) -> Pod:
     runtime_s = None if ended_s is None else max(1.0, ended_s - (begun_s if begun_s is not None else created_s))
     models = tuple(model for model in row.text("gpu_spec").split("|") if model)
     constraints = (Constraint(MODEL, Match.ONE_OF, models),) if models else ()
-    amounts = {"cpu_milli": row.whole("cpu_milli"), "memory_mib": row.whole("memory_mib")}
+    amounts = {"cpu_milli": row.integer("cpu_milli"), "memory_mib": row.integer("memory_mib")}
     try:
         request = ResourceRequest(amounts, gpus, milli or 1_000)
         return Pod(Job(name, request, constraints=constraints, runtime_s=runtime_s), created_s, runtime_s)

@@ -47,8 +47,10 @@ class Fragmentation(Potential):
     def __init__(self, workload: Sequence[Class]) -> None:
         super().__init__()
         total = sum(task_class.weight for task_class in workload) or 1.0
-        most = sorted(workload, key=lambda task_class: (-task_class.weight, task_class.shape.number))[:FLEET_MIX_CLASSES_MAX]
-        self._classes = [Class(shape, weight / total) for shape, weight in most if shape.gpus]
+        most_frequent = sorted(workload, key=lambda task_class: (-task_class.weight, task_class.shape.number))[
+            :FLEET_MIX_CLASSES_MAX
+        ]
+        self._classes = [Class(shape, weight / total) for shape, weight in most_frequent if shape.gpus]
         self._by_kind: dict[int, list[tuple[Demand, list[Class]]]] = {}
         self._memo: dict[tuple[int, Amounts, Devices], float] = {}
         self._slots: dict[tuple[Demand, Devices], Slots] = {}
@@ -63,23 +65,24 @@ class Fragmentation(Potential):
                 self._memo.clear()
                 self._slots.clear()
             value = self._memo[key] = -sum(
-                self._useful(free.amounts, classes, self._offer(demand, key[2])) for demand, classes in self._of(bin_)
+                self._useful_milli(free.amounts, classes, self._slots_for(demand, key[2]))
+                for demand, classes in self._classes_by_demand(bin_)
             )
         return value
 
-    def _of(self, bin_: NodeState) -> list[tuple[Demand, list[Class]]]:
+    def _classes_by_demand(self, bin_: NodeState) -> list[tuple[Demand, list[Class]]]:
         """Return the classes that may run on this kind of node, grouped by GPU demand."""
         groups = self._by_kind.get(bin_.kind)
         if groups is None:
             by_demand: dict[Demand, list[Class]] = {}
-            opened = Node(bin_.node.name, {}, 0, bin_.node.labels, bin_.node.taints)
+            uncordoned = Node(bin_.node.name, {}, 0, bin_.node.labels, bin_.node.taints)
             for task_class in self._classes:
-                if task_class.shape.may_use(opened):
+                if task_class.shape.may_use(uncordoned):
                     by_demand.setdefault((task_class.shape.gpus, task_class.shape.gpu_milli), []).append(task_class)
             groups = self._by_kind[bin_.kind] = list(by_demand.items())
         return groups
 
-    def _offer(self, demand: Demand, devices: Devices) -> Slots:
+    def _slots_for(self, demand: Demand, devices: Devices) -> Slots:
         slots = self._slots.get((demand, devices))
         if slots is None:
             gpus, milli = demand
@@ -91,7 +94,7 @@ class Fragmentation(Potential):
             self._slots[demand, devices] = slots
         return slots
 
-    def _useful(self, amounts: Amounts, classes: Sequence[Class], slots: Slots) -> float:
+    def _useful_milli(self, amounts: Amounts, classes: Sequence[Class], slots: Slots) -> float:
         if not slots.tasks:
             return 0.0
         useful = 0.0
