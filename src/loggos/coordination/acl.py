@@ -31,12 +31,15 @@ _OPEN_BYTES: Final = encode_acl(OPEN_ACL)
 
 
 def read_acl(reader: Reader) -> AclList:
-    """Read the next ACL of a request. The open ACL is recognised by its bytes, without decoding."""
+    """Read the next ACL of a request. The common ACL world:anyone:cdrwa is recognised by its bytes, without decoding."""
     return OPEN_ACL if reader.skip(_OPEN_BYTES) else reader.acl()
 
 
 def permits(acl: AclList, perm: int, identities: Identities) -> bool:
-    """Return whether `acl` grants `perm` (one PERM_* bit) to these identities. As in ZooKeeper, an empty ACL grants all."""
+    """Return whether `acl` grants `perm` (one PERM_* bit) to a client with these (scheme, id) pairs.
+
+    As in ZooKeeper, an empty ACL grants everything.
+    """
     if acl is OPEN_ACL or not acl:
         return True
     for scheme, _ in identities:
@@ -125,7 +128,7 @@ class AclTable:
         self._lists_max = lists_max
 
     def intern(self, acl: AclList) -> AclList:
-        """Return the shared object that is equal to `acl`."""
+        """Return the cached ACL object that is equal to `acl`, so that znodes with equal ACLs share one object."""
         if acl is OPEN_ACL or acl == OPEN_ACL:
             return OPEN_ACL
         if len(self._lists) >= self._lists_max:

@@ -1,8 +1,9 @@
 """The log commands of the coordination service, their encoding, and the outcome of applying them.
 
-The first byte of a command is its kind. REQUESTS is the hot one. It carries a run of consecutive write requests of one session as
-the client's own frames, verbatim (int32 length, xid, opcode, body; see zookeeper/codec.py). So the server only copies bytes, and
-every node parses them once, when it applies them. Integers are big-endian. The layouts are:
+A command is one entry of the replicated log, and its first byte is its kind. REQUESTS is the most frequent kind. It carries
+consecutive write requests of one session as the client's own frames, verbatim (int32 length, xid, opcode, body; see
+zookeeper/codec.py). So the server only copies bytes, and every node parses them once, when it applies them. Integers are
+big-endian. The layouts are:
 
     REQUESTS  kind u8, session i64, generation i64, first sequence i64, count u32, then `count` frames
     ATTACH    kind u8, session i64 (0: a new one), node u8, nonce i64, timeout_ms i32, password 16 bytes, address length u8,
@@ -11,9 +12,9 @@ every node parses them once, when it applies them. Integers are big-endian. The 
     REAP      kind u8, count u32, then (pzxid i64, path length u16, path) each: containers that were left empty
     BIND      kind u8, czxid i64, path length u16, path, then the holder; from feature level 4 on (lock_binding.py)
 
-`generation` counts the connections of a session. `sequence` counts its operations within one generation, from 1 (safety rule 11).
-The server rewrites an auth request (opcode 100) before proposing it, so the log holds an id (scheme, "user:hash") and never the
-user's password.
+ATTACH opens a session, or moves it to another connection. `generation` counts the connections of a session. `sequence` counts its
+operations within one generation, from 1 (docs/internals/safety-rules.md, rule 11). The server rewrites an auth request (opcode
+100) before proposing it, so the log holds an id (scheme, "user:hash") and never the user's password.
 
 This module is pure: it uses no clock and no I/O.
 """
@@ -36,7 +37,7 @@ EXPIRE: Final = 3
 REAP: Final = 4
 BIND: Final = 5
 BIND_LEVEL: Final = 4
-ZOOKEEPER_39_LEVEL: Final = 4  # from this level on, a multi behaves as in ZooKeeper 3.9; below it, as in 3.8
+ZOOKEEPER_39_LEVEL: Final = 4  # from this feature level on, a multi behaves as in ZooKeeper 3.9; below it, as in 3.8
 
 REQUESTS_HEADER: Final = struct.Struct(">BqqqI")
 ATTACH_HEADER: Final = struct.Struct(">BqBqi16sB")
@@ -57,7 +58,7 @@ CHANGED: Final = 3
 
 
 class TreeEvent(NamedTuple):
-    """A change of one znode. CREATED and DELETED also imply a change of the parent's children."""
+    """A change of one znode, which may trigger watches. CREATED and DELETED also change the parent's list of children."""
 
     position: int  # the operation of the command that caused it, whose reply must follow the event
     kind: int
@@ -69,7 +70,10 @@ class TreeEvent(NamedTuple):
 
 
 class Attached(NamedTuple):
-    """The result of an ATTACH. `session` is 0 if the session is unknown or expired, or if the password is wrong."""
+    """The result of an ATTACH command, which opens a session or resumes one on another connection.
+
+    `session` is 0 if the session is unknown or expired, or if the password is wrong.
+    """
 
     node: NodeId
     nonce: int
@@ -81,11 +85,11 @@ class Attached(NamedTuple):
 
 
 class Outcome:
-    """The result of applying one command.
+    """The result of applying one log command, which may contain several client operations.
 
-    `codes` has one error code per operation (0 for success), and each operation took one index. `marks` has one number per
-    operation, derived from its result; nodes compare these to detect divergence. Every node creates an outcome for every client
-    command, so the class is kept minimal.
+    `codes` has one ZooKeeper error code per operation (0 for success), and each operation consumed one zxid. `marks` has one
+    number per operation that summarises its result, such as a checksum of the reply; nodes compare these numbers to detect that
+    their states have diverged. Every node creates an outcome for every client command, so the class is kept minimal.
     """
 
     __slots__ = (
@@ -133,28 +137,34 @@ class ReapItem(NamedTuple):
 
 
 def encode_requests(session: SessionId, generation: int, first_sequence: int, frames: list[bytes]) -> bytes:
-    """Encode a REQUESTS command from a list of request frames."""
+    """Encode a REQUESTS log command, which carries consecutive write requests of one session, from a list of their frames."""
     return REQUESTS_HEADER.pack(REQUESTS, session, generation, first_sequence, len(frames)) + b"".join(frames)
 
 
 def encode_request_chunks(session: SessionId, generation: int, first_sequence: int, count: int, chunks: list[bytes]) -> bytes:
-    """Encode a REQUESTS command from `chunks` of client input that together hold `count` frames."""
+    """Encode a REQUESTS log command (a session's writes) from `chunks` of client input that hold `count` request frames."""
     return b"".join((REQUESTS_HEADER.pack(REQUESTS, session, generation, first_sequence, count), *chunks))
 
 
 def encode_single_request(session: SessionId, generation: int, sequence: int, frame: bytes) -> bytes:
-    """Encode a REQUESTS command with a single frame."""
+    """Encode a REQUESTS log command that carries a single write request of a session."""
     return REQUESTS_HEADER.pack(REQUESTS, session, generation, sequence, 1) + frame
 
 
 def encode_attach(session: SessionId, node: NodeId, nonce: int, timeout_ms: int, password: bytes, address: str) -> bytes:
-    """Encode an ATTACH command. `password` is the one that the client presented, or 16 random bytes for a new session."""
+    """Encode an ATTACH log command, which opens a session (`session` is 0) or resumes one on another connection.
+
+    `password` is the one that the client presented, or 16 random bytes for a new session.
+    """
     ip = address.encode("ascii", "replace")[:255]
     return ATTACH_HEADER.pack(ATTACH, session, node, nonce, timeout_ms, password, len(ip)) + ip
 
 
 def skip_frames(command: bytes, at: int, count: int) -> int:
-    """Return the offset after the next `count` frames, or the end of the command if one of them is malformed."""
+    """Return the offset in `command` after `count` request frames that start at offset `at`.
+
+    If one of the frames is malformed, return the length of the command.
+    """
     for _ in range(count):
         length = _INT32.unpack_from(command, at)[0] if at + 4 <= len(command) else -1
         if length < 0:
@@ -164,18 +174,18 @@ def skip_frames(command: bytes, at: int, count: int) -> int:
 
 
 def encode_expire(items: list[ExpireItem]) -> bytes:
-    """Encode an EXPIRE command."""
+    """Encode an EXPIRE log command, which ends the listed sessions because they have timed out."""
     return EXPIRE_HEADER.pack(EXPIRE, len(items)) + b"".join([EXPIRE_ITEM.pack(*item) for item in items])
 
 
 def encode_reap(items: list[ReapItem]) -> bytes:
-    """Encode a REAP command."""
+    """Encode a REAP log command, which deletes the listed empty container znodes."""
     parts = [REAP_ITEM.pack(item.pzxid, len(item.path)) + item.path for item in items]
     return REAP_HEADER.pack(REAP, len(items)) + b"".join(parts)
 
 
 def decode_reap(command: bytes) -> list[ReapItem]:
-    """Decode a REAP command. Raises FrameError if it is truncated."""
+    """Return the empty container znodes that a REAP log command deletes. Raises FrameError if the command is truncated."""
     try:
         _, count = REAP_HEADER.unpack_from(command)
         at = REAP_HEADER.size
@@ -192,15 +202,19 @@ def decode_reap(command: bytes) -> list[ReapItem]:
 
 
 def encode_bind(path: bytes, czxid: int, holder: bytes) -> bytes:
-    """Encode a BIND of `holder` to the lock whose znode was created at `czxid`.
+    """Encode a BIND log command, which ties another service's work, such as file writes, to a held lock.
 
-    Only the proposing service interprets `holder`.
+    The lock is identified by its znode's `path` and `czxid`. `holder` names the work, and only the proposing service interprets
+    it.
     """
     return BIND_HEADER.pack(BIND, czxid, len(path)) + path + holder
 
 
 def decode_bind(command: bytes) -> LockBound:
-    """Return the event that a BIND command produces if it succeeds. Raises FrameError if the command is truncated."""
+    """Decode a BIND log command, which ties another service's work to a held lock, into the event that announces this.
+
+    Raises FrameError if the command is truncated.
+    """
     at = BIND_HEADER.size
     if len(command) < at or len(command) < at + BIND_HEADER.unpack_from(command)[2]:
         raise FrameError(f"truncated BIND command of {len(command)} bytes")

@@ -1,4 +1,4 @@
-"""Deletion of empty container znodes. The leader scans for them and proposes a REAP command.
+"""Deletion of empty container znodes. The leader scans for them and proposes a REAP log command, which deletes them.
 
 - A container is deleted some time after its last child. A container that never had a child stays, because it may be about to get
   its first.
@@ -23,7 +23,7 @@ from loggos.coordination.state_machine import CoordinationStateMachine
 
 
 class ContainerReaper:
-    """Finds empty containers and proposes their deletion while this node is the leader."""
+    """Finds empty container znodes and proposes their deletion while this node is the leader."""
 
     def __init__(self, log: Log, machine: CoordinationStateMachine, check_ms: int = CONTAINER_CHECK_MS) -> None:
         self._log = log
@@ -35,7 +35,10 @@ class ContainerReaper:
         self.reaps_proposed = 0
 
     def tick(self, monotonic_ms: int, leading: bool) -> None:
-        """Scan and propose if that is due. Call it every HEARTBEAT_MS with the monotonic clock."""
+        """If this node is the leader, scan for empty container znodes when a scan is due, and propose to delete them.
+
+        Call this every HEARTBEAT_MS with the time of the monotonic clock.
+        """
         if not leading:
             if self._next_scan_ms is not None:
                 self._seen = {}
@@ -54,7 +57,7 @@ class ContainerReaper:
         return bool(self._due)
 
     def scan(self) -> None:
-        """Mark as due the empty containers that have not changed since the last scan."""
+        """Queue for deletion the container znodes that were empty in the previous scan and have had no child since."""
         tree = self._machine.tree
         empty = [
             ReapItem(path, tree.nodes[path].pzxid) for path in islice(tree.empty_containers, CONTAINERS_REAPED_PER_CHECK_MAX)
@@ -63,7 +66,7 @@ class ContainerReaper:
         self._seen = dict(empty)
 
     def reap(self) -> None:
-        """Propose one REAP command. If the log is overloaded, the next tick retries."""
+        """Propose one log command that deletes queued empty containers. If the log is overloaded, they stay queued."""
         items = list(islice(self._due, CONTAINERS_REAPED_PER_TICK_MAX))
         try:
             self._log.propose(MACHINE_ID, encode_reap(items))

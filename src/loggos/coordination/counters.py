@@ -65,6 +65,6 @@ class Counters:
         return histogram
 
     def requests_by_kind(self) -> Mapping[str, float]:
-        """Return the number of requests by the value of the label `kind`."""
+        """Return the number of client requests by kind (write, read, ping and so on), for the Prometheus label `kind`."""
         kinds = {name.removesuffix("s").removesuffix("_request"): float(count) for name, count in self.requests.items()}
         return {"write": float(self.writes), **kinds}

@@ -1,8 +1,8 @@
-"""The BIND command, which ties another service's work to a lock, and the events that coordination sends to other state machines.
+"""Lets another service, such as files or streams, tie its work to a lock, so that the work is fenced when the lock is lost.
 
-Only coordination knows whether a lock is still held, so a service proposes BIND here. The other state machines receive
-`LockBound` at the same index, and `LockReleased` when the lock's znode is deleted (base/events.py). Each of them keeps its own
-record of what is bound, by the lock's fencing token.
+Only the coordination state machine knows whether a lock is still held, so the other service proposes a BIND log command to it.
+The other state machines receive the event `LockBound` at the same log index, and `LockReleased` when the lock's znode is deleted
+(base/events.py). Each of them keeps its own record of what is bound, by the lock's fencing token.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ EMITS: Final = (LockBound, LockReleased, SessionEnded)
 
 
 class BindOutcome(Outcome):
-    """The outcome of a successful BIND."""
+    """The outcome of a BIND log command that succeeded in tying another service's work to a held lock."""
 
     __slots__ = ("event",)
 
@@ -33,11 +33,11 @@ class BindOutcome(Outcome):
 
 
 def bind(tree: Tree, stamps: Stamps, command: bytes) -> Outcome:
-    """Apply a BIND command, which takes one index.
+    """Apply a BIND log command, which ties another service's work to a lock if that lock is still held. It consumes one zxid.
 
-    It fails with NoNode unless the token is the czxid of the znode at the path, or of that znode's oldest child. The second case
-    is the lock recipe: the lock's path is permanent, and each contender creates a child under it. The oldest child is found by
-    czxid, because snapshots do not preserve the order of children.
+    It fails with NoNode unless the command's fencing token is the czxid of the znode at the lock's path, or of that znode's
+    oldest child. The second case is the lock recipe: the lock's path is permanent, and each contender creates a child under it.
+    The oldest child is found by czxid, because snapshots do not preserve the order of children.
     """
     if stamps.level < BIND_LEVEL:
         return Outcome([], refused=UNIMPLEMENTED)  # the same result as in a release that does not know the command
@@ -55,8 +55,9 @@ def bind(tree: Tree, stamps: Stamps, command: bytes) -> Outcome:
 
 
 def events(outcome: Outcome, kinds: Collection[EventType]) -> Iterator[Event]:
-    """Yield the events of the requested kinds that an outcome produces: a binding, deleted znodes in order,
-    then ended sessions.
+    """Yield the events by which other state machines learn of a coordination command's `outcome`, limited to `kinds`.
+
+    The order is: `LockBound` if work was tied to a lock, `LockReleased` for each deleted znode, `SessionEnded` for each session.
     """
     if isinstance(outcome, BindOutcome) and LockBound in kinds:
         yield outcome.event
@@ -70,14 +71,16 @@ def events(outcome: Outcome, kinds: Collection[EventType]) -> Iterator[Event]:
 
 
 class ResultCodesCodec:
-    """Encodes outcomes as bare result codes, for processes that bind to locks but have no copy of the tree
-    (node/remote/codec.py).
+    """Serializes a command's outcome as only its ZooKeeper error codes, for the node's data process.
+
+    That process (the Kafka broker and block store) ties its work to locks, but has no copy of the znode tree. See
+    node/remote/codec.py.
     """
 
     def encode(self, outcome: Outcome, replies: bool) -> bytes:
-        """Encode the outcome's result codes. Replies are never included."""
+        """Encode the ZooKeeper error code of each operation in `outcome`. Client replies are never included."""
         return struct.pack(f">{len(outcome.codes)}i", *outcome.codes)
 
     def decode(self, data: bytes) -> Outcome:
-        """Return an outcome that has only result codes."""
+        """Decode the bytes that `encode` produced into an outcome that has only the error code of each operation."""
         return Outcome(list(struct.unpack(f">{len(data) // 4}i", data)))

@@ -23,7 +23,7 @@ _AGE_S_MIN: Final = 1.0  # added to every age, so that bytes that have just arri
 
 
 class BudgetedConnection(Protocol):
-    """What the budget needs from a client connection."""
+    """The methods that the node's memory limit for client buffers needs in order to measure, throttle and close a connection."""
 
     def held_bytes(self) -> int:
         """Return the bytes that the connection has buffered."""
@@ -69,7 +69,7 @@ class ClientMemoryBudget:
         return len(self._throttled)
 
     def update(self, connection: BudgetedConnection) -> None:
-        """Recount a connection whose buffers have changed, and evict the heaviest connections if the budget is exceeded."""
+        """Recount the buffered bytes of a connection, and close the largest memory users if the node's budget is exceeded."""
         account = self._accounts.get(connection)
         held_bytes = connection.held_bytes()
         if account is None:
@@ -84,14 +84,17 @@ class ClientMemoryBudget:
             self._evict_heaviest()
 
     def remove(self, connection: BudgetedConnection) -> None:
-        """Remove a closed connection from the accounts."""
+        """Stop counting a closed connection's buffers against the memory budget."""
         account = self._accounts.pop(connection, None)
         if account is not None:
             self.total_bytes -= account.held_bytes
         self._throttled.pop(connection, None)
 
     def sweep(self, now_s: float) -> None:
-        """Throttle the heaviest connections, or release all of them if the total is low again. Called on every tick."""
+        """Stop reading from the connections that use the most memory if the total is high, or resume all if it is low again.
+
+        The service calls this periodically.
+        """
         if now_s < self._next_check_s or (self.total_bytes <= self._pause_bytes and not self._throttled):
             return
         self._next_check_s = now_s + CLIENTS_HELD_CHECK_MS / 1000
@@ -111,7 +114,7 @@ class ClientMemoryBudget:
                 connection.set_throttled(True)
 
     def _recount(self) -> None:
-        """Recount all connections, because a transport does not report every write that drains its buffer."""
+        """Recount the buffered bytes of all connections, because asyncio does not always report a shrinking buffer."""
         for connection in list(self._accounts):
             if connection in self._accounts:  # it may have been evicted meanwhile
                 self.update(connection)

@@ -1,8 +1,8 @@
 """The write operations on the tree: what each one checks, in which order, and what it changes.
 
-Every method does all its checks first, and raises `OperationRejection` if one fails. The changes that follow cannot fail (safety
-rule 15). Clients can observe the order of the checks (for example NoNode before NoAuth), so it is the order of
-PrepRequestProcessor in Apache ZooKeeper 3.9.
+Every method does all its checks first, and raises `OperationRejection` if one fails. The changes that follow cannot fail
+(docs/internals/safety-rules.md, rule 15). Clients can observe the order of the checks (for example NoNode before NoAuth), so it
+is the order of PrepRequestProcessor in Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class OperationRejection(ClientError):
 
 
 class ApplyContext:
-    """The state that the operations of one command share: the session, the timestamps, and the results so far."""
+    """What the write operations in one log command share while it is applied: the session, timestamps and results so far."""
 
     __slots__ = (
         "answer", "closed", "ended", "events", "index", "limit", "marks", "position", "replies", "session", "stamps", "wall_ms",
@@ -79,7 +79,8 @@ class TreeOperations:
     ) -> tuple[bytes, Znode]:
         """Create a znode. Return its path, including any sequence suffix, and the znode.
 
-        As in ZooKeeper, the opcode (`container`) decides whether it is a container, even if the flags say ephemeral.
+        As in ZooKeeper, the request's opcode decides whether the znode is a container (passed as `container`), even if the flags
+        say ephemeral.
         """
         tree, session = self.tree, context.session
         if flags not in _FLAGS_KNOWN:
@@ -158,7 +159,7 @@ class TreeOperations:
         )
 
     def reap(self, context: ApplyContext, path: bytes) -> None:
-        """Delete an empty container without any checks. The caller has checked `may_reap`."""
+        """Delete an empty container znode without any checks. The caller must have verified that it may be deleted."""
         self._remove(context, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
 
     def set_data(self, context: ApplyContext, path: bytes, data: bytes | None, version: int) -> Znode:
@@ -190,7 +191,7 @@ class TreeOperations:
         return node
 
     def authenticate(self, context: ApplyContext, scheme: bytes, identity: bytes) -> None:
-        """Add an identity that the server has verified to the session. It lasts until the session's next attach."""
+        """Add an identity that the server has verified to the session. It lasts until the session reconnects."""
         session, proved = context.session, (scheme, identity)
         if proved in session.identities:
             return
@@ -200,7 +201,10 @@ class TreeOperations:
         session.identities = (*session.identities, proved)
 
     def end_session(self, context: ApplyContext, session: Session) -> None:
-        """Remove a session and delete its ephemerals in path order. The caller must have called `sessions.before_change`."""
+        """Remove a session and delete its ephemeral znodes in path order.
+
+        The caller must have called `sessions.before_change`, so that a snapshot in progress still sees the session.
+        """
         for path in sorted(session.ephemerals):
             self._remove(context, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
         assert not session.ephemerals, session.id
@@ -236,7 +240,7 @@ class TreeOperations:
         return expected in (-1, actual)
 
     def resolve_acl(self, acl: AclList, session: Session) -> AclList:
-        """Return the interned ACL to store, or reject with InvalidACL."""
+        """Validate a client's ACL and return the form to store, with the scheme 'auth' expanded. Rejects with InvalidACL."""
         if acl is OPEN_ACL:
             return acl
         resolved = access.resolve(acl, session.identities)

@@ -1,11 +1,12 @@
-"""The coordination service of one node. It listens to the log, and connects client connections, watches and the session tracker.
+"""The coordination service of one node. It applies the replicated log's results to client connections, watches and sessions.
 
-- The writes of all clients are collected during a loop turn and proposed as one command per run of a session's writes. Nothing is
-  ever proposed twice (safety rule 12): when the log is interrupted, every client with an indeterminate outcome is disconnected.
+- The writes of all clients are collected during one event loop iteration, and a session's consecutive writes are proposed as one
+  log command. Nothing is ever proposed twice (docs/internals/safety-rules.md, rule 12): when the outcome of proposals becomes
+  unknown, as in a leader change, their clients are disconnected.
 - The log calls `applied` after each command, before it applies the next. Reads that wait for their session's write are answered
   there, so they see exactly the session's earlier writes and none of its later ones.
 - The watch events of an operation reach a client before that operation's reply and all later replies.
-- A session is served by the connection with its highest generation. An older connection on this node is closed.
+- A session is served by its newest connection. An older connection on this node is closed.
 - Nothing is proposed while no leader is known: connect requests are held here, and writes wait in their connection. So they
   cannot be applied after their client has disconnected, and they do not share the unknown outcome of proposals sent to the old
   leader.
@@ -75,11 +76,11 @@ class ServiceOptions:
     """The settings of the coordination service, and callbacks into the node.
 
     - `super_digest`: "user:base64(sha1(user:password))" of the superuser, who bypasses ACLs.
-    - `environment`, `configuration`: the lines of envi and conf, in order.
+    - `environment`, `configuration`: the lines that the four-letter words envi and conf print, in order.
     - `standalone`: this is the cluster's only node. `observer`: this node does not vote.
     - `members`: returns the content of /zookeeper/config. `extra_stats`: returns further values for mntr.
     - `refuses_writes`: returns why writes that need space are being rejected, or "" if they are accepted.
-    - `crash_loop`: returns why the node's data process keeps exiting, or "" if it does not.
+    - `crash_loop`: returns why the node's data process (Kafka broker and block store) keeps exiting, or "" if it does not.
     """
 
     super_digest: bytes | None = None
@@ -135,23 +136,23 @@ class ClientConnection(Flushable, Protocol):
     heartbeat_pending: bool
 
     def flush_writes(self) -> bool:
-        """Propose the collected writes. Return False if the log does not accept them now; the service then retries."""
+        """Propose the client's collected writes. Return False if the log is full or has no leader; the service retries."""
         ...
 
     def queue_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
-        """Queue the replies in [from_position, to_position) of the command that is being applied."""
+        """Queue `replies[from_position:to_position]` for sending. They answer the client's writes that were just applied."""
         ...
 
     def queue_single_reply(self, reply: bytes) -> None:
-        """Do `queue_replies` and `batch_applied` for a command with a single operation."""
+        """Queue the reply to a write that was alone in its log command, and answer the reads that waited for that write."""
         ...
 
     def batch_applied(self, outcome: Outcome) -> None:
-        """Answer the reads that waited for this command. Called once all its replies are queued."""
+        """Answer the reads that waited for a batch of this client's writes. Called once the writes' replies are queued."""
         ...
 
     def attached(self, result: Attached) -> None:
-        """Receive the result of the connection's ATTACH command."""
+        """Receive the result of the client's connect request, once the log has opened or resumed its session, or refused to."""
 
     def notify(self, event: int, path: bytes, index: int) -> None:
         """Queue a watch event."""
@@ -169,7 +170,7 @@ class ClientConnection(Flushable, Protocol):
 
 
 class CoordinationService:
-    """Serves the coordination clients of one node. Call `start` once the log exists, before any server accepts connections."""
+    """Serves the ZooKeeper clients of one node. Call `start` once the replicated log exists, before accepting connections."""
 
     def __init__(
         self,
@@ -213,17 +214,17 @@ class CoordinationService:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def make_session_tracker(self) -> SessionTracker:
-        """Create the session tracker. Tests override this to plant bugs."""
+        """Create the object that tracks session heartbeats and expiry. Tests override this to inject a faulty one."""
         return SessionTracker(self.log, self.machine)
 
     def make_budget(self) -> ClientMemoryBudget:
-        """Create the memory budget. Tests override this to plant bugs."""
+        """Create the memory budget for client buffers. Tests override this to inject a faulty one."""
         return ClientMemoryBudget(self.clock, self.options.held_bytes_max, self.options.held_pause_bytes)
 
     # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Subscribe to the log and start ticking. The event loop must be running."""
+        """Subscribe to the replicated log and start the periodic work, such as session expiry. The event loop must be running."""
         self._loop = asyncio.get_running_loop()
         self.log.subscribe(MACHINE_ID, self)
         self.index = self.log.index
@@ -232,7 +233,7 @@ class CoordinationService:
         self._ticker = self._spawner.spawn(self._tick_forever(), "coordination ticks")
 
     def stop(self) -> None:
-        """Stop ticking and disconnect every client. Nothing is proposed, so their sessions stay alive."""
+        """Stop the periodic work and disconnect every client. Their sessions stay alive, so they can reconnect elsewhere."""
         if self._ticker is not None:
             self._ticker.cancel()
             self._ticker = None
@@ -244,15 +245,17 @@ class CoordinationService:
             self.tick()
 
     def _is_idle(self) -> bool:
-        """Return whether the cluster has a leader and no session, so that no tick has urgent work."""
+        """Return whether the cluster has a leader and no session, so that the periodic work may run less often."""
         if self.options.timeout_ms_min < 4 * IDLE_TICK_MS:  # the first session could expire before its first heartbeat is relayed
             return False
         has_sessions = self.machine.sessions or self.clients or self._attaching
         return not has_sessions and self._leaderless_since_s is None and not self.container_reaper.has_due
 
     def tick(self) -> None:
-        """Do the periodic work: heartbeats, expiry, empty containers, stalled writes, the memory budget and
-        connection deadlines.
+        """Do the periodic work.
+
+        It relays heartbeats, expires sessions, deletes empty containers, retries writes that the log did not accept, and enforces
+        the memory budget and the connection deadlines.
         """
         now_s = self.clock.monotonic()
         self.write_refusal = self.options.refuses_writes()
@@ -270,9 +273,9 @@ class CoordinationService:
                 client.close("this node has no leader; the client should try another node")
 
     def is_serving(self) -> bool:
-        """Return whether this node may serve its sessions.
+        """Return whether this node may serve its connected clients.
 
-        It may for a while without a leader, so that they survive an election.
+        This stays true for a while after the leader is lost, so that connections survive an election.
         """
         return self._leaderless_ms() < self.options.leaderless_close_ms
 
@@ -294,9 +297,10 @@ class CoordinationService:
     # --- called by connections --------------------------------------------------------------------------------------------------
 
     def attach(self, client: ClientConnection, session: SessionId, timeout_ms: int, password: bytes, address: str) -> int:
-        """Propose a connect or reconnect, whose result goes to `client.attached`. Return the nonce to pass to `forget`.
+        """Propose to open a session (`session` is 0) or to resume one. The result is passed to `client.attached` later.
 
-        Raises OverloadedError if the log does not accept the proposal.
+        Returns a nonce that identifies this request, to pass to `forget` if the connection closes. Raises OverloadedError if the
+        log does not accept the proposal.
         """
         nonce = self._next_nonce
         self._next_nonce += 1
@@ -327,7 +331,10 @@ class CoordinationService:
         self.watches.remove_watcher(client)
 
     def schedule_flush_writes(self, client: ClientConnection) -> None:
-        """Call the client's `flush_writes` at the end of this loop turn. A client calls this at most once per turn."""
+        """Arrange for the client's collected writes to be proposed at the end of this event loop iteration.
+
+        A client calls this at most once per iteration.
+        """
         self._clients_with_writes.append(client)
         if not self._flush_scheduled:
             self._flush_scheduled = True
@@ -360,11 +367,14 @@ class CoordinationService:
         return True
 
     def sync(self, done: Callable[[Index | None], None]) -> None:
-        """Call `done(index)` once this node has applied every write acknowledged so far, or `done(None)` if the barrier fails."""
+        """Call `done(zxid)` once this node has applied every write that the cluster has acknowledged so far.
+
+        If no quorum confirms that this node is up to date, call `done(None)`.
+        """
         self.log.read_barrier(done)
 
     def schedule_flush(self, client: Flushable) -> None:
-        """Call the client's `flush` at the end of the batch that is being applied."""
+        """Arrange for the client's queued output to be sent once the current batch of log commands has been applied."""
         self._dirty[client] = None
 
     # --- log listener -----------------------------------------------------------------------------------------------------------
@@ -383,11 +393,11 @@ class CoordinationService:
         return bool(self.clients or self._attaching)
 
     def needs_every_command(self) -> bool:
-        """Return whether every command's events are needed, which is the case while any watch is set."""
+        """Return whether the log must report every applied command to this service, which is the case while any watch is set."""
         return len(self.watches) > 0
 
     def applied_fast(self, index: Index, result: FastPathResult) -> None:
-        """Reply to a setData that was applied on the fast path, if its client is connected here."""
+        """Reply to a setData that the state machine applied on its optimised path, if the client is connected to this node."""
         _, session, xid, _, node = result
         self.index = index
         client = self.clients.get(session.id)
@@ -395,7 +405,7 @@ class CoordinationService:
             client.queue_single_reply(encode_stat_reply(xid, index, node))
 
     def applied(self, index: Index, command: bytes, outcome: Outcome) -> None:
-        """Deliver the results of a command: replies, watch events, and attached or ended sessions."""
+        """Deliver the results of an applied log command to local clients: replies, watch events, and opened or ended sessions."""
         self.index = index
         if outcome.attached is not None:
             self._attached(outcome.attached)
@@ -409,7 +419,7 @@ class CoordinationService:
             self._session_ended(session, command[0] == EXPIRE)
 
     def _send_replies(self, client: ClientConnection, outcome: Outcome) -> None:
-        """Reply to a command of a local client, or disconnect the client if the command was rejected."""
+        """Send a local client the replies to its applied writes, or disconnect it if its session has moved or ended."""
         if outcome.refused or outcome.replies is None:
             client.close("the session has moved to another connection or has ended")
             return
@@ -420,7 +430,11 @@ class CoordinationService:
         client.batch_applied(outcome)
 
     def _fire(self, outcome: Outcome, client: ClientConnection | None) -> int:
-        """Notify watchers. The command's own client first gets the replies that precede each event; return how many it got."""
+        """Send the watch events that an applied log command triggers.
+
+        If the writing `client` is itself a watcher, the replies to its earlier operations are queued before each event. Returns
+        the number of replies that were queued in this way.
+        """
         position = 0
         replies = outcome.replies
         for event in outcome.events:
@@ -443,11 +457,11 @@ class CoordinationService:
         return session is not None and permits(acl, PERM_READ, session.identities)
 
     def replies_before(self, event: TreeEvent) -> int:
-        """Return how many replies of a command precede an event: those of the operations before the one that caused it."""
+        """Return how many replies the writing client must get before this watch event: one per earlier write in its batch."""
         return event.position
 
     def _attached(self, result: Attached) -> None:
-        """Handle a session that was attached to a connection, on this node or on another."""
+        """Handle a session that any node opened or resumed: close its older connection here, and answer a local client."""
         if result.session:
             self.session_tracker.renew(result.session)
             old = self.clients.get(result.session)
@@ -469,8 +483,9 @@ class CoordinationService:
         client.attached(result)
 
     def _session_ended(self, session: SessionId, is_expired: bool) -> None:
-        """Close the connection of an ended session. The end is logged by the node that served it, and an expiry also by the
-        leader.
+        """Close the connection of an ended session.
+
+        The node that served the session logs its end, and the leader also logs an expiry.
         """
         self.counters.sessions_ended += 1
         self.session_tracker.session_ended(session)
@@ -481,7 +496,7 @@ class CoordinationService:
             client.finish()
 
     def batch_done(self, index: Index) -> None:
-        """Flush the output that the batch produced, and retry stalled writes."""
+        """After a batch of log commands was applied, send queued output, and retry writes that the log had not accepted."""
         self.index = index
         dirty, self._dirty = self._dirty, {}
         for client in dirty:
@@ -500,11 +515,14 @@ class CoordinationService:
             client.close("the outcome of its pending writes is unknown")
 
     def has_unknown_outcome(self, client: ClientConnection) -> bool:
-        """Return whether a proposal of this client may be applied or lost without this node learning which (safety rule 12)."""
+        """Return whether the client has a write in flight, which after a leader change may or may not be applied.
+
+        Such a write is never resent (docs/internals/safety-rules.md, rule 12).
+        """
         return client.has_writes_in_flight()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        """Track the leader, and propose what was waiting for one."""
+        """Record the current leader, and propose the connect requests and writes that were waiting for a leader."""
         if leader != NO_NODE:
             self._leaderless_since_s = None
         elif self._leaderless_since_s is None:
@@ -515,7 +533,7 @@ class CoordinationService:
             self._retry_stalled()
 
     def on_discarded(self) -> None:
-        """Disconnect all clients, because the state was dropped to make space for a snapshot."""
+        """Disconnect all clients, because this node has dropped its znode tree to free memory for a peer's snapshot."""
         self.close_all("this node is restoring a snapshot")
 
     def restored(self) -> None:

@@ -1,13 +1,14 @@
-"""Session heartbeats and expiry. Every node relays heartbeats to the leader, and only the leader expires sessions (safety rule
-13).
+"""Session heartbeats and expiry. Every node relays heartbeats to the leader, and only the leader expires sessions.
 
-- Any byte from a client is a heartbeat of its session. A node collects heartbeats and sends them to the leader on every tick, as
-  peer messages outside the log.
-- The leader expires sessions by the rules of all leases (base/leases.py).
-- A lease runs from the later of the last heartbeat and the last applied command, because that command's heartbeat may be delayed
-  or lost.
-- An EXPIRE names the session's last applied index as the leader saw it. The state machine rejects it if the session has been
-  active since.
+- Any byte from a client is a heartbeat of its session. A node collects heartbeats and periodically sends them to the leader, in
+  messages that bypass the replicated log.
+- The leader gives each session a lease of the length of its timeout (base/leases.py).
+- A lease runs from the later of the session's last heartbeat and its last applied write, because the heartbeat for that write may
+  be delayed or lost.
+- The EXPIRE log command names the zxid of the session's last write as the leader saw it. The state machine rejects the command if
+  the session has written or reconnected since.
+
+See docs/internals/safety-rules.md, rule 13.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from loggos.coordination.commands import MACHINE_ID, ExpireItem, encode_expire
 
 
 class SessionView(Protocol):
-    """The fields of a session that the tracker reads."""
+    """The fields of a session that are needed to decide whether it has expired."""
 
     timeout_ms: int
     last_seen: Index
@@ -48,14 +49,20 @@ class SessionsView(Protocol):
 
 
 class HeartbeatSource(Protocol):
-    """A client connection. `heartbeat_pending` is set if the client has sent something since the last relay."""
+    """A client connection, as a source of session heartbeats.
+
+    `heartbeat_pending` is set if the client has sent something since this node last relayed heartbeats to the leader.
+    """
 
     session: SessionId
     heartbeat_pending: bool
 
 
 class ApplyTimeline:
-    """Maps a log index to the time by which it was applied. The time is never too early, and at most about one step late."""
+    """Maps a log index (zxid) to the time by which it was applied, from periodic samples of (index, time).
+
+    The result is never too early, and is late by at most about one sampling interval.
+    """
 
     def __init__(self, marks_max: int = SESSION_MARKS_MAX) -> None:
         self._marks_max = marks_max
@@ -63,21 +70,24 @@ class ApplyTimeline:
         self._marks = [(Index(0), 0)]  # (index, time in ms), ascending in both
 
     def begin(self, index: Index, now_ms: int) -> None:
-        """Start over, treating everything up to `index` as applied now."""
+        """Discard the history, and treat every log entry up to `index` as applied at `now_ms`."""
         self._marks = [(index, now_ms)]
 
     def record(self, index: Index, now_ms: int) -> None:
-        """Record that `index` has been applied by now. At most one mark per step is kept."""
+        """Record that the log was applied up to `index` by `now_ms`. At most one such sample per sampling interval is kept."""
         last_index, last_ms = self._marks[-1]
         if index > last_index and now_ms - last_ms >= self._step_ms:
             self._marks.append((index, now_ms))
 
     def is_full(self) -> bool:
-        """Return whether the timeline needs `trim`."""
+        """Return whether the number of (log index, time) samples has reached its limit, so that `trim` must be called."""
         return len(self._marks) >= self._marks_max
 
     def trim(self, before_ms: int) -> None:
-        """Drop the marks before `before_ms`. If many remain, keep every other one and double the step."""
+        """Shrink the history of when each log index was applied, by dropping its samples before `before_ms`.
+
+        If many remain, keep every other one and sample half as often.
+        """
         first = max(bisect_left(self._marks, before_ms, key=lambda mark: mark[1]) - 1, 0)
         del self._marks[:first]
         if len(self._marks) > self._marks_max // 2:
@@ -85,7 +95,7 @@ class ApplyTimeline:
             self._marks = self._marks[::2]
 
     def applied_at_ms(self, index: Index, now_ms: int) -> int:
-        """Return the time by which `index` was applied, or `now_ms` if it is newer than the last mark."""
+        """Return the time by which the log entry `index` was applied, or `now_ms` if it is newer than the last recorded entry."""
         at = bisect_left(self._marks, (index,))
         return self._marks[at][1] if at < len(self._marks) else now_ms
 
@@ -105,39 +115,42 @@ class SessionTracker:
 
     @property
     def stalls(self) -> int:
-        """The number of long pauses of this process that the lease clock has detected."""
+        """The number of long pauses of this process, as caused by swapping. They do not count towards session timeouts."""
         return self._clock.stalls
 
     def now_ms(self) -> int:
-        """Return cluster time, as far as it may count against a session's lease."""
+        """Return the time for session timeouts: the cluster's replicated monotonic clock, minus long pauses of this process."""
         return self._clock.now_ms()
 
     # --- session events ---------------------------------------------------------------------------------------------------------
 
     def record_heartbeat(self, client: HeartbeatSource) -> None:
-        """Record a client's first byte since the last relay. Callers skip this while `client.heartbeat_pending` is set."""
+        """Queue a heartbeat of the client's session, to be relayed to the leader.
+
+        Callers skip this while `client.heartbeat_pending` is set, which means that one is queued already.
+        """
         client.heartbeat_pending = True
         self._pending_heartbeats.append(client)
 
     def renew(self, session: SessionId) -> None:
-        """Give the session a full lease from now, if it still exists."""
+        """Restart the session's timeout, if the session still exists."""
         state = self._machine.sessions.get(session)
         if state is not None:
             self.leases.grant(session, state.timeout_ms, self.now_ms())
 
     def session_ended(self, session: SessionId) -> None:
-        """Drop the lease of a session that was closed or has expired."""
+        """Stop tracking the timeout of a session that was closed or has expired."""
         self.leases.drop(session)
 
     def leader_changed(self, is_self: bool) -> None:
-        """Record whether this node is the leader. A new leader resets all leases."""
+        """Record whether this node is the leader. On becoming the leader, it restarts the timeout of every session."""
         became_leader = is_self and not self.leading
         self.leading = is_self
         if became_leader:
             self.reset_leases()
 
     def reset_leases(self) -> None:
-        """Give every session a full lease, because a new leader does not know the earlier heartbeats (safety rule 13)."""
+        """Restart the timeout of every session, because a newly elected leader does not know the earlier heartbeats."""
         now_ms = self.now_ms()
         self._timeline.begin(self._log.index, now_ms)
         self.leases.grant_all(self._machine.sessions, now_ms)
@@ -188,7 +201,7 @@ class SessionTracker:
         return self.leading
 
     def expire(self) -> None:
-        """Propose the expiry of sessions whose lease has run out. Each is checked again later, in case the proposal is lost."""
+        """Propose the expiry of the sessions that have timed out. Each is checked again later, in case the proposal is lost."""
         now_ms = self.now_ms()
         items = []
         for session in self.leases.pop_expired(now_ms, SESSIONS_EXPIRED_PER_TICK_MAX):

@@ -1,8 +1,8 @@
-"""The replicated state of sessions: their connection, their last applied command, and their ephemerals (safety rules 11 to 13).
+"""The replicated state of sessions: their connection, their last applied write, and their ephemeral znodes.
 
-A session's id is `index << 8 | node` of the command that created it, so an id is never reused. `generation` counts its
-connections, and `sequence` counts the operations applied in this generation. `last_seen` is the index of the last one, which
-expiry compares.
+A session's id is `zxid << 8 | node id` of the log command that created it, so an id is never reused. `generation` counts the
+session's connections, and `sequence` counts the writes applied from the current one. `last_seen` is the zxid of its last write or
+connect; a proposed expiry fails if that has changed. See docs/internals/safety-rules.md, rules 11 to 13.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from loggos.base.ids import Index, SessionId
 
 
 class Session:
-    """One session.
+    """The replicated state of one ZooKeeper session.
 
-    `identities` are the (scheme, id) pairs that its connection has authenticated, starting with the client's IP address; the next
-    attach resets them. `ephemerals` are the paths of the znodes that it owns. `address` is the IP address in ASCII. `epoch` has
-    the same meaning as in `Znode`.
+    `identities` are the (scheme, id) pairs that its connection has authenticated, starting with the client's IP address; a
+    reconnect resets them. `ephemerals` are the paths of the znodes that it owns. `address` is the IP address in ASCII. `epoch`
+    lets a snapshot in progress recognise that it has already saved the session, or must skip it (see snapshot.py).
     """
 
     __slots__ = (
@@ -48,7 +48,7 @@ class Session:
         self.epoch = epoch
 
     def attach(self, node: int, timeout_ms: int, address: bytes, index: Index) -> None:
-        """Start the next generation for a new connection, whose only identity so far is its IP address."""
+        """Move the session to a new connection: increment its connection count, and reset its identities to the IP address."""
         self.node = node
         self.timeout_ms = timeout_ms
         self.address = address
@@ -69,6 +69,6 @@ class SessionTable(dict[SessionId, Session]):
         self.copy_on_write: Callable[[Session], None] | None = None
 
     def before_change(self, session: Session) -> None:
-        """Let a running snapshot copy the session before it is changed (safety rule 19)."""
+        """Call this before changing a session, so that a snapshot in progress can save its old state (copy-on-write)."""
         if self.copy_on_write is not None:
             self.copy_on_write(session)

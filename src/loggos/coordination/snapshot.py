@@ -1,6 +1,6 @@
-"""Snapshots and digests of the coordination state, taken incrementally while commands are being applied (safety rule 19).
+"""Snapshots and digests (checksums) of all znodes and sessions, taken incrementally while writes continue.
 
-A walk captures the state as of its start by copy-on-write:
+Both are made by a walk: a traversal of all items (znodes and sessions) that captures their state at its start by copy-on-write.
 
 - Starting a walk increments `epoch`. Items that are created later carry the new epoch and are skipped.
 - The walk descends from the root. It encodes each znode of an older epoch, and marks it with the new one.
@@ -53,7 +53,7 @@ _DONE: Final = object()
 
 
 def encode_node(path: bytes, node: Znode) -> bytes:
-    """Return a znode's record, without the length prefix."""
+    """Encode a znode as a snapshot record, without the length prefix."""
     data = node.data
     head = _NODE.pack(
         _NODE_KIND,
@@ -73,7 +73,7 @@ def encode_node(path: bytes, node: Znode) -> bytes:
 
 
 def encode_session(session: Session) -> bytes:
-    """Return a session's record, without the length prefix."""
+    """Encode a session as a snapshot record, without the length prefix."""
     parts = [
         _SESSION.pack(
             _SESSION_KIND,
@@ -95,12 +95,15 @@ def encode_session(session: Session) -> bytes:
 
 
 def has_active_walk(tree: Tree) -> bool:
-    """Return whether a snapshot or digest walk over this tree is in progress."""
+    """Return whether a snapshot or an incremental checksum of this znode tree is in progress."""
     return tree.copy_on_write is not None
 
 
 class StateWalk(ABC):
-    """One copy-on-write walk over the state as it is when the walk is created."""
+    """An incremental traversal of all znodes and sessions, for a snapshot or a checksum.
+
+    Writes may continue meanwhile. By copy-on-write, the traversal sees the state as it was when this object was created.
+    """
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int) -> None:
         self._tree = tree
@@ -118,28 +121,28 @@ class StateWalk(ABC):
 
     @abstractmethod
     def add(self, record: bytes) -> None:
-        """Consume one encoded record, and add its size to `_bytes`."""
+        """Add one encoded znode or session to the snapshot or checksum, and count its size towards the current step."""
 
     def save_node(self, path: bytes, node: Znode) -> None:
-        """Encode a znode, unless it is already encoded or is newer than this walk."""
+        """Add a znode to the snapshot or checksum, unless it was already added or was created after this traversal began."""
         if node.epoch != self._epoch:
             node.epoch = self._epoch
             self._nodes_done += 1
             self.add(encode_node(path, node))
 
     def save_session(self, session: Session) -> None:
-        """Encode a session, unless it is already encoded or is newer than this walk."""
+        """Add a session to the snapshot or checksum, unless it was already added or was created after this traversal began."""
         if session.epoch != self._epoch:
             session.epoch = self._epoch
             self._sessions_done += 1
             self.add(encode_session(session))
 
     def is_newest(self) -> bool:
-        """Return whether no other walk over this state has started since."""
+        """Return whether this traversal is still valid, which it is until another snapshot or checksum starts."""
         return self._tree.epoch == self._epoch
 
     def steps(self) -> Iterator[None]:
-        """Save every remaining item, yielding after each bounded piece of work."""
+        """Add all remaining znodes and sessions to the snapshot or checksum, yielding after each bounded amount of work."""
         try:
             visited = 0
             for _ in self._items():
@@ -153,12 +156,12 @@ class StateWalk(ABC):
             self.detach()
 
     def detach(self) -> None:
-        """Stop copying items for this walk when they change."""
+        """Remove this traversal's copy-on-write hooks, so that znodes and sessions are not saved for it before they change."""
         if self.is_newest():
             self._tree.copy_on_write = self._sessions.copy_on_write = None
 
     def _items(self) -> Iterator[None]:
-        """Save every remaining item, yielding after each one."""
+        """Add all remaining sessions and znodes to the snapshot or checksum, yielding after each one."""
         for session_id in self._session_ids:
             session = self._sessions.get(session_id)
             if session is not None:
@@ -181,13 +184,14 @@ class StateWalk(ABC):
 
 
 class SnapshotWalk(StateWalk):
-    """A walk that produces a snapshot."""
+    """An incremental traversal that serializes all znodes and sessions into a snapshot, while writes continue."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int = SNAPSHOT_SLICE_ITEMS) -> None:
         super().__init__(tree, sessions, slice_items)
         self._records: list[bytes] = [_LENGTH.pack(len(_MAGIC)), _MAGIC]
 
     def add(self, record: bytes) -> None:
+        """Append an encoded znode or session to the snapshot, with a length prefix."""
         self._records.append(_LENGTH.pack(len(record)))
         self._records.append(record)
         self._bytes += 4 + len(record)
@@ -197,7 +201,7 @@ class SnapshotWalk(StateWalk):
         return b"".join(records)
 
     def slices(self) -> Iterator[bytes]:
-        """Yield the snapshot slice by slice. Raises InternalError if another walk has started meanwhile."""
+        """Yield the snapshot in chunks of bounded size. Raises InternalError if another snapshot has started meanwhile."""
         for _ in self.steps():
             yield self._take()
             if not self.is_newest():
@@ -207,18 +211,22 @@ class SnapshotWalk(StateWalk):
 
 
 class DigestWalk(StateWalk):
-    """A walk that computes the same value as `digest`, incrementally."""
+    """An incremental traversal that computes the 64-bit checksum of all znodes and sessions, while writes continue."""
 
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int = SCRUB_SLICE_ITEMS) -> None:
         super().__init__(tree, sessions, slice_items)
         self._total = 0
 
     def add(self, record: bytes) -> None:
+        """Add the hash of an encoded znode or session to the checksum."""
         self._total += _hash(record)
         self._bytes += len(record)
 
     def digest_steps(self) -> DigestSteps:
-        """Compute the digest in bounded steps, the first of which does no work. Returns None if a snapshot starts meanwhile."""
+        """Compute the checksum of all znodes and sessions, as a generator that yields between bounded steps.
+
+        The first step does no work. The generator returns the checksum, or None if a snapshot starts meanwhile.
+        """
         steps = self.steps()
         is_done = False
         try:
@@ -233,7 +241,7 @@ class DigestWalk(StateWalk):
 
 
 def digest(tree: Tree, sessions: SessionTable) -> int:
-    """Return the sum of the 64-bit hashes of all items, which does not depend on their order."""
+    """Return a checksum of the whole state: the sum of the 64-bit hashes of all znodes and sessions, in any order."""
     total = 0
     for path, node in tree.nodes.items():
         total += _hash(encode_node(path, node))
@@ -287,12 +295,15 @@ def _restore_steps(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, N
 
 
 def _end_of_record(data: bytes, at: int) -> int:
-    """Return the end offset of the record at `at`, or an offset beyond the data if its length prefix is incomplete."""
+    """Return the offset at which the length-prefixed snapshot record that starts at `at` ends.
+
+    If the length prefix is incomplete, return an offset beyond the end of `data`.
+    """
     return at + 4 + _LENGTH.unpack_from(data, at)[0] if len(data) - at >= 4 else len(data) + 1
 
 
 class _RestoreState:
-    """The state that has been rebuilt from the records so far."""
+    """The znodes and sessions that have been rebuilt so far while a snapshot is being restored."""
 
     def __init__(self, acls: AclTable) -> None:
         self.tree = Tree()
@@ -320,7 +331,7 @@ class _RestoreState:
 
 
 def clear_incrementally(*tables: dict[Any, Any]) -> Iterator[None]:
-    """Empty the tables in steps of about a millisecond, so that freeing their memory does not block the loop."""
+    """Empty the given dicts in steps of about a millisecond, so that freeing their memory does not block the event loop."""
     for table in tables:
         while table:
             for _ in range(min(RESTORE_STEP_ITEMS, len(table))):

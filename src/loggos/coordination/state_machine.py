@@ -1,14 +1,15 @@
 """The coordination state machine. It applies the log's commands to the tree and the sessions, identically on every node.
 
-- It is deterministic: it uses no clock, no randomness and no set order. `answer` only decides whether replies are encoded.
-- It never raises on a malformed command. It returns an error code, which is the same on every node (safety rule 15).
-- Every operation takes one index, even if it fails. A rejected or duplicate command takes none. A reply carries its operation's
-  index as the zxid.
+- It is deterministic: it uses no clock, no randomness and no set order. The argument `answer` only decides whether replies are
+  encoded.
+- It never raises on a malformed command. It returns an error code, which is the same on every node.
+- Every client operation consumes one log index, even if it fails. A rejected or duplicate command consumes none. A reply carries
+  its operation's index as the zxid.
 - Reads are served from a node's local state and do not belong in the log. A read in a command gets Unimplemented.
 
 Each decision that safety depends on is a small method (`is_other_generation`, `is_gap`, `count_duplicates`, `may_expire`, …), so
-that the simulator can probe it and tests can plant a bug in it. See safety rules 11 to 19. The semantics of the operations follow
-Apache ZooKeeper 3.9.
+that the simulator can probe it and tests can replace it with a faulty one. See docs/internals/safety-rules.md, rules 11 to 19.
+The semantics of the operations follow Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -62,16 +63,19 @@ _FAST_PATH_PATH_AT: Final = _REQUESTS_BYTES + 16
 _FAST_PATH_OPCODE_AT: Final = _REQUESTS_BYTES + 8
 _SET_DATA: Final = codec.INT32.pack(codec.OP_SET_DATA)
 _FAST_PATH_BYTES_MIN: Final = _FAST_PATH_PATH_AT + 8
-FastPathResult = tuple[int, Session, int, bytes, Znode]  # mark, session, xid, path, node
+FastPathResult = tuple[int, Session, int, bytes, Znode]  # the znode's version, session, xid, path, znode
 
 
 class CoordinationStateMachine:
-    """The tree and the sessions. Only applying and restoring change them; `tree.nodes` and `sessions` may be read in between."""
+    """The replicated znode tree and sessions.
+
+    They change only when a log command is applied or a snapshot is restored. Other code may read `tree.nodes` and `sessions`.
+    """
 
     ID: Final = commands.MACHINE_ID
     EMITS: Final = lock_binding.EMITS
     events = staticmethod(lock_binding.events)
-    slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many slices
+    slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many snapshot steps
 
     def __init__(self) -> None:
         self.acls = AclTable()
@@ -100,14 +104,17 @@ class CoordinationStateMachine:
         }
 
     def apply(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Apply one command whose first operation takes `first_index`. Replies are encoded only if `answer` is set."""
+        """Apply one log command, whose first operation gets the zxid `first_index`, and return its outcome.
+
+        `stamps` has the timestamps that the leader gave the command. Client replies are encoded only if `answer` is true.
+        """
         handler = self._commands.get(command[0]) if command else None
         if handler is None:
             return Outcome([], refused=UNIMPLEMENTED)
         return handler(first_index, stamps, command, answer)
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return a snapshot of the current state in bounded slices, between which `apply` may be called.
+        """Return a snapshot of the current state as chunks of bounded size, between which `apply` may be called.
 
         Only one snapshot runs at a time: starting another one invalidates it.
         """
@@ -126,7 +133,7 @@ class CoordinationStateMachine:
         self.operations = TreeOperations(tree, sessions, self.acls)
 
     def discard_steps(self) -> Iterator[None]:
-        """Reset to the initial state, and return steps that free the old state's memory in bounded pieces."""
+        """Reset to the initial state, and return an iterator that frees the old state's memory a little in each step."""
         nodes, sessions = self.tree.nodes, self.sessions
         self._replace_state(Tree(), SessionTable())
         self.tree.add_reserved_nodes()
@@ -141,20 +148,21 @@ class CoordinationStateMachine:
         return snapshot.digest(self.tree, self.sessions)
 
     def digest_steps(self) -> DigestSteps:
-        """Compute `digest` in bounded steps, between which `apply` may be called. The first step only fixes the state to digest.
+        """Compute the checksum of the whole state, as a generator that yields between bounded steps.
 
-        The result is None if a snapshot is running or starts meanwhile. The snapshot is not disturbed.
+        The checksum covers the state at the first step, and `apply` may be called between steps. The generator returns None if a
+        snapshot is running or starts meanwhile. The snapshot is not disturbed.
         """
         if snapshot.has_active_walk(self.tree):
             return None
         return (yield from self.make_digest_walk().digest_steps())
 
     def make_digest_walk(self) -> DigestWalk:
-        """Start the walk that `digesting` uses."""
+        """Start an incremental traversal that computes the checksum of all znodes and sessions as they are at this moment."""
         return DigestWalk(self.tree, self.sessions, min(self.slice_items, SCRUB_SLICE_ITEMS))
 
     def item_count(self) -> int:
-        """Return the number of znodes and sessions, which is what `digesting` walks over."""
+        """Return the number of znodes and sessions, as a measure of how much work a checksum of the whole state takes."""
         return len(self.tree.nodes) + len(self.sessions)
 
     # --- requests ---------------------------------------------------------------------------------------------------------
@@ -202,10 +210,11 @@ class CoordinationStateMachine:
         return outcome
 
     def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> FastPathResult | None:
-        """Apply the command batch[at:end] on the fast path. Return None, without changing anything, if it does not qualify.
+        """Apply the log command batch[at:end] on an optimised path, or change nothing and return None if it does not qualify.
 
-        It qualifies if it is a single successful setData, with version -1, of a znode that has the open ACL. That is the most
-        common write of clients that do not pipeline. No outcome or event is built. The mark is the znode's resulting version.
+        It qualifies if it is a single successful setData, with version -1, of a znode whose ACL is world:anyone. That is the most
+        common write of clients that do not pipeline. No outcome or watch event is built. Returns the znode's resulting version
+        (which nodes compare to detect divergence), the session, the xid, the path and the znode.
         """
         if end - at < _FAST_PATH_BYTES_MIN:
             return None
@@ -241,7 +250,7 @@ class CoordinationStateMachine:
         return node.version, session, xid, path, node
 
     def _apply_fast_path_command(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome | None:
-        """Try the fast path, and build the full outcome that `apply` returns."""
+        """Apply a single unconditional setData on the optimised path and return its outcome, or None if it does not qualify."""
         result = self.apply_fast(command, 0, len(command), Index(first_index), stamps)
         if result is None:
             return None
@@ -254,15 +263,20 @@ class CoordinationStateMachine:
         return outcome
 
     def _check_sequence(self, session: Session, outcome: Outcome) -> bool:
-        """Check a command that does not directly follow the session's last one. It is rejected unless it overlaps with
-        duplicates.
+        """Return whether to apply a batch of writes whose sequence number does not directly follow the session's last write.
+
+        It is applied if it only repeats earlier writes at its start. If it comes from an older connection or leaves a gap,
+        `outcome` is marked as refused with SessionMoved.
         """
         if self.is_other_generation(session, outcome.generation) or self.is_gap(session, outcome.first_sequence):
             outcome.refused = SESSION_MOVED
         return not outcome.refused
 
     def _apply_frames(self, context: ApplyContext, command: bytes, at: int, index: int, count: int) -> list[int]:
-        """Apply `count` frames from offset `at` and return their codes. A truncated or undersized frame gets MarshallingError."""
+        """Apply the `count` write requests that start at offset `at` of `command`, and return their ZooKeeper error codes.
+
+        The first one gets the zxid `index`. A truncated or undersized request frame gets MarshallingError.
+        """
         codes: list[int] = []
         size = len(command)
         handler_for, default_handler = self._handlers.get, self._apply_operation
@@ -285,7 +299,7 @@ class CoordinationStateMachine:
         return codes
 
     def _set_data(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """Apply a successful setData inline, because it is the hot operation. Other cases go to `_apply_operation`."""
+        """Apply a setData and return its error code. For speed, a successful one bypasses the general request decoder."""
         try:
             path_end = at + 4 + _INT32(command, at)[0]
             path = command[at + 4 : path_end]
@@ -373,7 +387,7 @@ class CoordinationStateMachine:
     # --- multi --------------------------------------------------------------------------------------------------------------
 
     def _multi(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """Apply a multi atomically, under one index.
+        """Apply a ZooKeeper multi request atomically, under one zxid, and return the error code of its failed operation or 0.
 
         A failed multi has OK in its reply header and an error code in each result.
         """
@@ -392,7 +406,10 @@ class CoordinationStateMachine:
         return code
 
     def _run_multi(self, context: ApplyContext, operations: list[tuple[int, Arguments]]) -> tuple[int, list[bytes]]:
-        """Return the code of the operation that failed (0 if none did) and all results. On FrameError nothing has changed."""
+        """Run the operations of a multi. Return the error code of the one that failed (0 if none did), and each encoded result.
+
+        If one fails or FrameError is raised, all changes are rolled back.
+        """
         events_before = len(context.events)
         bodies: list[bytes] = []
         self.tree.undo = []
@@ -430,15 +447,15 @@ class CoordinationStateMachine:
     # --- sessions -----------------------------------------------------------------------------------------------------------
 
     def is_other_generation(self, session: Session, generation: int) -> bool:
-        """Return whether a command comes from a connection other than the session's newest (safety rule 11)."""
+        """Return whether writes come from a connection other than the session's newest. `generation` numbers its connections."""
         return generation != session.generation
 
     def is_gap(self, session: Session, first_sequence: int) -> bool:
-        """Return whether an earlier command of this generation is missing (safety rule 11)."""
+        """Return whether a write is missing between the session's last applied write and the one numbered `first_sequence`."""
         return first_sequence > session.sequence + 1 or first_sequence < 1
 
     def count_duplicates(self, session: Session, first_sequence: int) -> int:
-        """Return how many operations from `first_sequence` on have already been applied (safety rule 11)."""
+        """Return how many of the session's writes, from the sequence number `first_sequence` on, have already been applied."""
         return session.sequence + 1 - first_sequence
 
     def password_matches(self, session: Session, password: bytes) -> bool:
@@ -446,7 +463,10 @@ class CoordinationStateMachine:
         return hmac.compare_digest(session.password, password)
 
     def may_expire(self, session: Session, last_seen: int) -> bool:
-        """Return whether the session has been inactive since the leader proposed its expiry (safety rule 13)."""
+        """Return whether the session has neither written nor reconnected since the leader proposed its expiry.
+
+        `last_seen` is the zxid of the session's last activity, as the leader saw it then.
+        """
         return session.last_seen == last_seen
 
     def _apply_attach(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
@@ -473,7 +493,10 @@ class CoordinationStateMachine:
         return outcome
 
     def _apply_expire(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Expire sessions. Each expired session takes one index; a session that has been active since takes none."""
+        """Apply a log command that expires sessions.
+
+        Each consumes one zxid; a session that was active after the proposal is skipped.
+        """
         item, at = commands.EXPIRE_ITEM, commands.EXPIRE_HEADER.size
         if len(command) < at:
             return Outcome([], refused=MARSHALLING_ERROR)
@@ -509,7 +532,10 @@ class CoordinationStateMachine:
         return node is not None and path in self.tree.empty_containers and node.pzxid == pzxid
 
     def _apply_reap(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Delete empty containers. Each deletion takes one index; a container that is in use again or missing takes none."""
+        """Apply a log command that deletes empty container znodes.
+
+        Each consumes one zxid; a container that is in use again or gone is skipped.
+        """
         try:
             items = commands.decode_reap(command)
         except FrameError:
@@ -527,7 +553,7 @@ class CoordinationStateMachine:
 
 
 def encode_stat_reply(xid: int, index: int, node: Znode) -> bytes:
-    """Encode the whole reply frame of a setData, whose body is a Stat, with a single pack call."""
+    """Encode the whole reply frame of a setData, whose body is a Stat. For speed, it is a single `struct.pack` call."""
     children, data, owner = node.children, node.data, node.owner
     return REPLY_STAT.pack(
         _REPLY_STAT_LENGTH,

@@ -1,10 +1,10 @@
-"""Counts the znodes and bytes of a subtree in slices, so that a tree with millions of znodes does not block the event loop.
+"""Counts the znodes and bytes of a subtree in short steps, so that millions of znodes do not block the event loop.
 
-- A small subtree is counted at once. Large subtrees are counted one at a time, slice by slice. Queued walks hold no partial
-  state.
-- The tree may change during a walk. As in ZooKeeper, changes to the part that was already visited are not seen.
-- A walk is dropped when its caller no longer wants the result.
-- Monitoring systems poll repeatedly and accept a recent result, so their counts are cached and use a bounded share of the loop.
+- A small subtree is counted at once. Large subtrees are queued, and counted one at a time. A queued count holds no partial state.
+- The tree may change during a count. As in ZooKeeper, changes to znodes that were already visited are not seen.
+- A count is dropped when its caller does not want the result any more.
+- Monitoring systems poll repeatedly and accept a recent result, so their counts are cached and use a bounded share of the event
+  loop's time.
 
 The behaviour follows DataTree.getAllChildrenNumber and approximateDataSize of Apache ZooKeeper 3.8.
 """
@@ -56,7 +56,7 @@ class _SubtreeWalk:
         self._nodes = self._path_bytes = self._data_bytes = 0
 
     def step(self, tree: Tree, count: int) -> SubtreeSize | None:
-        """Visit up to `count` znodes. Return the size if the walk is complete, and otherwise None."""
+        """Visit up to `count` more znodes. Return the subtree's size once all of them were visited, and otherwise None."""
         nodes, to_visit = tree.nodes, self._to_visit
         while to_visit and count:
             count -= 1
@@ -72,7 +72,7 @@ class _SubtreeWalk:
 
 
 class SubtreeCounter:
-    """Runs the subtree counts of one node."""
+    """Counts the znodes and bytes of subtrees without blocking the event loop, for getAllChildrenNumber, quotas and mntr."""
 
     def __init__(self, machine: TreeView, slice_nodes: int = CENSUS_SLICE_NODES) -> None:
         self._machine = machine
@@ -84,10 +84,10 @@ class SubtreeCounter:
         self._is_scheduled = False  # whether a timer is set for the next slice
 
     def count(self, path: bytes, on_done: Callable[[SubtreeSize], None], is_wanted: Callable[[], bool]) -> SubtreeSize | None:
-        """Return the size of the subtree at `path` if one slice is enough to count it.
+        """Return the number of znodes and bytes in the subtree at `path`, if it is small enough to be counted at once.
 
-        Otherwise return None and call `on_done` later, provided that `is_wanted()` still holds. Raises OverloadedError if too
-        many counts are queued.
+        Otherwise return None and call `on_done` with the result later, provided that `is_wanted()` still holds. Raises
+        OverloadedError if too many counts are queued.
         """
         total = _SubtreeWalk(path, on_done, is_wanted).step(self._machine.tree, self._slice_nodes)
         if total is not None:
@@ -99,7 +99,7 @@ class SubtreeCounter:
         return None
 
     def estimate_tree(self) -> SubtreeSize:
-        """Return `estimate` for the whole tree."""
+        """Return the number of znodes and bytes in the whole tree. For a large tree, the result is cached and may be stale."""
         return self.estimate(ROOT)
 
     def estimate(self, path: bytes) -> SubtreeSize:
@@ -125,7 +125,10 @@ class SubtreeCounter:
         self._cache[path] = (total, asyncio.get_running_loop().time() + self.cache_ttl_s(total))
 
     def cache_ttl_s(self, total: SubtreeSize) -> float:
-        """Return for how many seconds a result of this size stays cached."""
+        """Return for how many seconds the measured size `total` of a subtree stays cached.
+
+        Larger subtrees are recounted less often.
+        """
         return total.nodes * CENSUS_REST_US / 1e6
 
     def _schedule_slice(self) -> None:
@@ -134,7 +137,7 @@ class SubtreeCounter:
             asyncio.get_running_loop().call_later(CENSUS_PAUSE_MS / 1000, self._run_slice)
 
     def _run_slice(self) -> None:
-        """Run one slice of the first walk whose result is still wanted."""
+        """Visit a bounded number of znodes for the oldest queued subtree count whose result is still wanted."""
         self._is_scheduled = False
         walks = self._walks
         while walks and not walks[0].is_wanted():

@@ -26,11 +26,11 @@ _NAME_LENGTH_BYTES: Final = 4  # the length prefix of each name in a listing
 
 
 class ChildSet(dict[bytes, int | None]):
-    """The paths of a znode's children in order of creation, and the wire size of their listing.
+    """The paths of a znode's children in order of creation, and the size of their names in a getChildren reply.
 
     Encoding half a million names takes 200 ms, and a client that watches such a parent lists it after every change. So only the
-    first few names are encoded on demand. Later names are encoded into pages as they are added, and the dict maps each path to
-    its page number.
+    first few names are encoded on demand. Later names are encoded as they are added, into buffers called pages, and the dict maps
+    each path to its page number.
     """
 
     __slots__ = ("_pages", "listing_bytes")
@@ -52,7 +52,7 @@ class ChildSet(dict[bytes, int | None]):
             self.listing_bytes += len(name)
 
     def _write(self, name: bytes) -> int:
-        """Append an encoded name to the last page or to a new one, and return the page's number."""
+        """Append a child's encoded name to the pre-encoded getChildren reply, and return the number of its buffer."""
         pages, number = self._pages, 0
         if pages is None:
             pages = self._pages = {}
@@ -80,7 +80,7 @@ class ChildSet(dict[bytes, int | None]):
             del self._pages[number]
 
     def listing(self) -> list[bytes | bytearray]:
-        """Return buffers that together hold the length-prefixed names, in order of creation."""
+        """Return buffers that together hold the children's length-prefixed names for a getChildren reply, oldest first."""
         loose = takewhile(lambda path: self[path] is None, self) if self._pages is not None else self
         return [b"".join([encoded_name(path) for path in loose]), *(self._pages or {}).values()]
 
@@ -88,9 +88,9 @@ class ChildSet(dict[bytes, int | None]):
 class Znode:
     """One znode.
 
-    `owner` is the session id of an ephemeral (above 0), CONTAINER, or 0. `creates` counts the children ever created, as a
-    wrapping int32, and is the next sequence number. `epoch` is the number of the latest walk at the time the znode was created or
-    saved (see snapshot.py).
+    `owner` is the session id of an ephemeral (above 0), CONTAINER for a container, or 0 for a persistent znode. `creates` counts
+    the children ever created, as a wrapping int32, and is the suffix of the next sequential child. `epoch` lets a snapshot in
+    progress recognise that it has already saved the znode, or must skip it (see snapshot.py).
     """
 
     __slots__ = (
@@ -149,17 +149,17 @@ def encode_stat(node: Znode) -> bytes:
 
 
 def listing_bytes_with(parent: Znode, path: bytes) -> int:
-    """Return the size that the listing of `parent` would have with the child at `path` added."""
+    """Return the bytes that the names in a getChildren reply for `parent` would take if the child at `path` were added."""
     return (parent.children.listing_bytes if parent.children else 0) + name_bytes(path)
 
 
 def name_bytes(path: bytes) -> int:
-    """Return the size of the last name of `path` in a listing."""
+    """Return the bytes that the last component of `path` takes in a getChildren reply, including its length prefix."""
     return _NAME_LENGTH_BYTES + len(path) - path.rindex(b"/") - 1
 
 
 def encoded_name(path: bytes) -> bytes:
-    """Return the last name of `path` with its length prefix."""
+    """Return the last component of `path` with its length prefix, as it appears in a getChildren reply."""
     name = path[path.rindex(b"/") + 1 :]
     return INT32.pack(len(name)) + name
 
@@ -181,7 +181,7 @@ class Tree:
         self.undo: list[tuple[Callable[..., None], tuple[Any, ...]]] | None = None
 
     def add_reserved_nodes(self) -> None:
-        """Add the znodes that exist from the start. As in ZooKeeper, they do not count as creates."""
+        """Add the root and the /zookeeper znodes. As in ZooKeeper, they do not increase their parent's cversion."""
         for path in RESERVED_PATHS:
             self.nodes[path] = Znode(b"", READ_ACL if path == CONFIG else OPEN_ACL, 0, 0, 0, self.epoch)
         for path in RESERVED_PATHS[1:]:
@@ -284,7 +284,7 @@ class Tree:
         node.aversion = next_version(node.aversion)
 
     def roll_back(self) -> None:
-        """Revert every change since `undo` was set to a list, newest first."""
+        """Revert every change of the failed multi, newest first, by running the calls that were recorded in the list `undo`."""
         undo, self.undo = self.undo, None
         assert undo is not None
         for function, arguments in reversed(undo):

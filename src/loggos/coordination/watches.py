@@ -47,7 +47,7 @@ def parent_of(path: bytes) -> bytes:
 
 
 class WatchSummary(NamedTuple):
-    """The totals that wchs reports."""
+    """The numbers of watching connections, watched paths and watches, which the four-letter word wchs reports."""
 
     connections: int
     paths: int
@@ -87,7 +87,10 @@ class WatchTable(Generic[W]):
         return path in data or path in child or path in persistent or path in recursive
 
     def _pop_watchers(self, path: bytes, mode: int) -> dict[W, None] | None:
-        """Remove all watches of one mode from a path's entry, and return their watchers, or None if there were none."""
+        """Remove the watches of one `mode` (data, child, persistent or recursive) on `path`.
+
+        Return their connections, or None if there were none.
+        """
         watchers = self._by_path[mode].pop(path, None)
         if watchers is not None and not self._is_watched(path):
             self._paths -= 1
@@ -99,12 +102,15 @@ class WatchTable(Generic[W]):
         return sum(map(len, registered)) if registered is not None else 0
 
     def contains(self, watcher: W, path: bytes, modes: tuple[int, ...]) -> bool:
-        """Return whether the watcher has a watch of one of these modes on `path`."""
+        """Return whether a connection has a watch on `path` of one of `modes` (data, child, persistent, recursive)."""
         registered = self._by_watcher.get(watcher)
         return registered is not None and any(path in registered[mode] for mode in modes)
 
     def remove(self, watcher: W, path: bytes, modes: tuple[int, ...]) -> bool:
-        """Remove the watcher's watches of these modes on `path`. Return False if there were none."""
+        """Remove a connection's watches on `path` of these `modes` (data, child, persistent, recursive).
+
+        Return False if there were none.
+        """
         registered = self._by_watcher.get(watcher)
         if registered is None:
             return False

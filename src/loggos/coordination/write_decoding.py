@@ -75,15 +75,19 @@ _MULTI_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
 
 
 def multi_operations_max(level: int) -> int:
-    """Return the most operations that a multi may have at a feature level. From level 4 on, only the frame size limits it."""
+    """Return the most operations that a multi may have at the cluster's feature `level` (like Kafka's metadata version).
+
+    From level 4 on, only the size of the request limits it.
+    """
     return MULTI_OPERATIONS_MAX_BEFORE_LEVEL_4 if level < ZOOKEEPER_39_LEVEL else JUTE_FRAME_BYTES_MAX
 
 
 def read_multi_operations(reader: Reader, level: int) -> list[tuple[int, Arguments]]:
-    """Return the opcode and the arguments of each operation of a multi, decoded by the rules of a feature level.
+    """Decode a multi request, and return the opcode and the arguments of each operation.
 
-    Decoding stops one operation past the limit, so that the caller can detect an oversized multi. Raises FrameError if the
-    request is malformed.
+    `level` is the cluster's feature level (like Kafka's metadata version), which selects the rules of ZooKeeper 3.8 or 3.9.
+    Decoding stops after one operation more than a multi may have, so that the caller can detect an oversized multi. Raises
+    FrameError if the request is malformed.
     """
     operations: list[tuple[int, Arguments]] = []
     limit = multi_operations_max(level)

@@ -1,7 +1,7 @@
-"""Batching of read barriers and writes.
+"""Lets concurrent requests share round trips: the quorum check before a linearizable read, and the sync of small writes.
 
-A round trip through the log or to the disks costs the same however many requests share it. Under load, rounds are therefore
-spaced slightly apart. A single client never waits.
+A round trip to a quorum or to the disks costs the same however many requests share it. Under load, batches are therefore spaced
+slightly apart, so that they grow. A single client never waits.
 """
 
 from __future__ import annotations
@@ -15,15 +15,18 @@ from loggos.files.limits import BATCH_GAP_MS, BATCH_GAP_MS_MAX
 
 
 def batch_gap_s(waiters: int) -> float:
-    """Return the seconds from the start of a round that served this many requests to the start of the next round."""
+    """Return the seconds to leave between the starts of two batches of reads or writes, given the number of active requests.
+
+    The gap grows with `waiters`, so that batches get larger under load. It is 0 for a single request.
+    """
     return min((waiters - 1) * BATCH_GAP_MS, BATCH_GAP_MS_MAX) / 1000
 
 
 class ReadBarriers:
-    """Shares read barriers among requests, with one barrier in flight at a time.
+    """Lets concurrent reads share a read barrier: a quorum round trip after which local state is current, like Raft's ReadIndex.
 
-    A request that arrives during a barrier waits for the next one, because only a barrier that starts later makes its read
-    linearizable.
+    One barrier is in flight at a time. A request that arrives during a barrier waits for the next one, because only a barrier
+    that starts later makes its read linearizable.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, log: Log) -> None:
@@ -33,7 +36,10 @@ class ReadBarriers:
         self._is_busy = False
 
     def next(self) -> asyncio.Future[bool]:
-        """Return a future for the next barrier. Its result is True if the barrier succeeded."""
+        """Return a future that becomes True once this node has applied every write acknowledged before this call.
+
+        It becomes False if no quorum confirms that.
+        """
         self._waiting.append(passed := self._loop.create_future())
         if not self._is_busy:
             self._is_busy = True

@@ -1,9 +1,10 @@
-"""Sends a data process's changes to the log, so that each is applied once and in order.
+"""Sends a node's file system changes, such as a rename, to the replicated log, so that each is applied once and in order.
 
-One batch is in flight at a time, while the next accumulates. The batch is proposed repeatedly until the local state shows its
-receipt, or shows that its epoch has expired. In the second case it can never be applied, so its changes are sent again in the
-next epoch. A leader election therefore delays clients but causes no error. The outcome is unknown only if the request times out,
-or another process replaces this one.
+One batch of changes is in flight at a time, while the next accumulates. A batch carries the epoch of the sending process, which
+works like a Kafka broker epoch. It is proposed repeatedly until the local copy of the state shows its results, or shows that the
+epoch has expired. In the second case the batch can never be applied, so its changes are sent again in the next epoch. A leader
+election therefore delays clients but causes no error. The outcome is unknown only if the request times out, or another process
+replaces this one.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ class _PendingChange(NamedTuple):
 
 
 def unwrap_result(result: ChangeResult) -> int:
-    """Return a handler's result, or raise it as FilesError if it is an error."""
+    """Return the integer result of an applied file system change, or raise FilesError if the change was rejected."""
     if isinstance(result, int):
         return result
     raise FilesError(*result)
 
 
 class ChangeSender(BaseLogListener):
-    """Queues changes, proposes them in batches, and resolves each one's future from the receipt."""
+    """Queues file system changes, proposes them to the replicated log in batches, and reports each result through a future."""
 
     def __init__(self, context: FilesContext) -> None:
         self._context = context
@@ -58,12 +59,12 @@ class ChangeSender(BaseLogListener):
 
     @property
     def epoch(self) -> int:
-        """The epoch in which this process may send, or 0 if it may not."""
+        """The epoch of this process's registration (like a Kafka broker epoch), or 0 while it is fenced and cannot write."""
         receipt = self._context.machine.receipts.get(self._context.config.id)
         return receipt.epoch if receipt is not None and receipt.epoch == self._context.registration.epoch else 0
 
     def send(self, change: Command, *, waits_forever: bool = True) -> asyncio.Future[ChangeResult]:
-        """Queue a change and return a future for its result, which need not be awaited.
+        """Queue a file system change for the replicated log, and return a future for its result, which need not be awaited.
 
         Unless `waits_forever` is true, the result is an error after CHANGE_TIMEOUT_MS.
         """
@@ -75,21 +76,27 @@ class ChangeSender(BaseLogListener):
         return waiting.done
 
     async def submit(self, change: Command) -> int:
-        """Apply a client's change and return its handler's result. Raises FilesError if it is rejected or times out."""
+        """Send a client's file system change through the replicated log, and return its result, such as a lease id.
+
+        Raises FilesError if the change is rejected or times out.
+        """
         return unwrap_result(await self.send(change, waits_forever=False))
 
     async def prepare(self, change: Command) -> int:
-        """Like `submit`, for a step that precedes the client's own change.
+        """Send a preparatory change, such as a block allocation, through the replicated log, and return its result.
 
-        An unknown outcome is therefore reported as retriable.
+        Raises FilesError if the change is rejected or times out. It has no effect that the client can see, so the error for an
+        unknown outcome allows a retry.
         """
         result = await self.send(change, waits_forever=False)
         return unwrap_result(_NOT_SENT if result is _UNKNOWN else result)
 
     def batch_done(self, index: Index) -> None:
+        """After log entries were applied, report the known results of the changes in flight, and send the next changes."""
         self._advance()
 
     def restored(self) -> None:
+        """After the state was restored from a snapshot, check whether it includes the results of the changes in flight."""
         self._loop.call_soon(self._advance)
 
     def _advance(self) -> None:
@@ -139,7 +146,10 @@ class ChangeSender(BaseLogListener):
             self._is_proposed = False
 
     def _tick(self) -> None:
-        """Expire requests and propose the batch again. Runs periodically while changes are pending."""
+        """Fail the changes that have timed out, and propose those in flight again if needed.
+
+        Runs periodically while any change is pending.
+        """
         self._advance()
         now_s = self._loop.time()
         for changes, result in ((self._in_flight, _UNKNOWN), (self._queue, _NOT_SENT)):

@@ -1,9 +1,10 @@
-"""The commands of the files state machine, and the changes that they carry.
+"""The log commands of the files state machine, and the file system changes that they carry, like HDFS's edit log operations.
 
-A data process sends its changes in numbered batches, one batch at a time. A duplicate batch, or one from an expired epoch, has no
-effect. Each change is therefore applied once and in order, also across leader changes (see change_sender.py).
+Each node's WebHDFS process sends its changes in numbered batches, one batch at a time. A duplicate batch, or one from a process
+that has been fenced since, has no effect. Each change is therefore applied once and in order, also across leader changes (see
+change_sender.py).
 
-Tags are stored in the log and must never change. Every path has passed `namespace.paths.validate`.
+The `tag` of each class is stored in the log and must never change. Every path has passed `namespace.paths.validate`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from loggos.files.blocks.records import AdminState
 
 
 class ChangeOrigin(NamedTuple):
-    """The node and epoch that sent a change, and the log's wall-clock time when it is applied."""
+    """Where and when a file system change was made: the sending node, its process's epoch, and the leader's wall-clock time."""
 
     node: int
     epoch: int
@@ -30,7 +31,7 @@ ChangeHandlers = dict[type[Command], Callable[[Any, ChangeOrigin], int]]
 
 
 class ChangeBatch(Command, frozen=True, tag=1):
-    """A numbered batch from one data process. `changes` holds encoded changes of the types below."""
+    """A log command that carries a numbered batch of encoded file system changes from one node."""
 
     node: int
     epoch: int
@@ -39,14 +40,14 @@ class ChangeBatch(Command, frozen=True, tag=1):
 
 
 class SweepDeleted(Command, frozen=True, tag=2):
-    """Releases a bounded part of the contents of deleted directories."""
+    """A log command that frees a bounded number of the files under deleted directories. A large delete takes many of these."""
 
 
 # --- changes that users request -------------------------------------------------------------------------------------------------
 
 
 class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The user on whose behalf a change is made.
+    """The user on whose behalf a file system operation is made.
 
     `token` is the fencing token of a lock that must be held for the change to apply, or 0. `address` appears only in error
     messages.
@@ -106,7 +107,10 @@ class Delete(UserChange, frozen=True, tag=12):
 
 
 class WriteFile(UserChange, frozen=True, tag=13):
-    """Applies a complete upload in one step. If `creation` is None, the extents are appended."""
+    """Creates a file from data that is already stored in blocks, or appends that data if `creation` is None.
+
+    `extents` lists the block ranges that hold the data.
+    """
 
     creation: CreateOptions | None
     extents: bytes
@@ -120,7 +124,7 @@ class BeginUpload(UserChange, frozen=True, tag=14):
 
 
 class CompleteUpload(UserChange, frozen=True, tag=15):
-    """Adds an upload's extents to its file, even if the file was renamed meanwhile, and ends the lease."""
+    """Makes an upload's data (the block ranges in `extents`) part of its file, even if that was renamed, and ends the lease."""
 
     lease: int
     creation: CreateOptions | None
@@ -233,8 +237,9 @@ class DropSnapshot(UserChange, frozen=True, tag=33):
 
 
 class JoinStore(Command, frozen=True, tag=40):
-    """Marks the sender as a live data node, after it has reported its missing replicas. The first join creates the root
-    directory.
+    """Marks the sending node as a live data node, after it has reported its missing replicas.
+
+    The cluster's first join creates the root directory.
     """
 
     rack: str
@@ -242,7 +247,7 @@ class JoinStore(Command, frozen=True, tag=40):
 
 
 class SetFull(Command, frozen=True, tag=41):
-    """Records whether the sender's disk is full."""
+    """Records whether the sending node's disk is full."""
 
     is_full: bool
 
@@ -255,7 +260,7 @@ class SetMode(Command, frozen=True, tag=42):
 
 
 class AcquireLease(Command, frozen=True, tag=43):
-    """Returns a lease that protects blocks and belongs to no file."""
+    """Grants a lease that belongs to no file. It keeps newly written blocks from being deleted until files refer to them."""
 
 
 class ReleaseLease(Command, frozen=True, tag=44):
@@ -265,7 +270,7 @@ class ReleaseLease(Command, frozen=True, tag=44):
 
 
 class AllocateBlock(Command, frozen=True, tag=45):
-    """Returns the id of an empty block, which exists at least as long as the lease."""
+    """Creates an empty block on the nodes `holders` and returns its id. The block exists at least as long as the write lease."""
 
     lease: int
     piece: int
@@ -274,7 +279,7 @@ class AllocateBlock(Command, frozen=True, tag=45):
 
 
 class CommitBlock(Command, frozen=True, tag=46):
-    """Records that `length` bytes of a block are durable on exactly these holders. `is_last` also seals the block."""
+    """Records that `length` bytes of a block are durable on exactly the nodes `holders`. `is_last` also closes it to writes."""
 
     block: int
     length: int
@@ -296,7 +301,7 @@ class ReportCorrupt(Command, frozen=True, tag=48):
 
 
 class ReplicaCopied(Command, frozen=True, tag=49):
-    """Reports that the sender has a complete, verified copy of a sealed block on its disk."""
+    """Reports that the sending node has copied a finalized block to its disk and verified it, so it counts as a replica."""
 
     block: int
 
@@ -316,9 +321,11 @@ class MoveReplica(Command, frozen=True, tag=51):
 
 
 class RelocateExtents(Command, frozen=True, tag=52):
-    """Points a file at another copy of the same bytes: `new` replaces the extents `old`, which start at index `first`.
+    """Points a file at another copy of the same bytes, after compaction has rewritten them.
 
-    The file is identified by its leaf and name, so that the change also applies to every snapshot that shares the leaf.
+    In the file's list of extents (block ranges), `new` replaces `old`, which starts at index `first`. The file is identified by
+    its name and by the leaf (page of directory entries) that holds it, so the change also applies to every snapshot that shares
+    that leaf.
     """
 
     leaf: int

@@ -1,6 +1,6 @@
-"""What the data process provides to the files service: its configuration section and its context.
+"""What the files service needs from the process that hosts it: its configuration, the replicated log and its state.
 
-`app/` implements the context.
+`app/` provides these by implementing `FilesContext`.
 """
 
 from __future__ import annotations
@@ -72,38 +72,53 @@ class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LockBinder(Protocol):
-    """The part of the lock service that fenced writes need."""
+    """The interface to the coordination service that lets a write be conditional on a ZooKeeper lock still being held."""
 
     def bind(self, path: bytes, token: int, holder: bytes, on_done: Callable[[bool | None], None]) -> None:
-        """Bind a held lock to `holder`.
+        """Tie the work of the service `holder` to the ZooKeeper lock at `path`, so that it is fenced when the lock is lost.
 
-        `answer` receives whether the lock is held with this token, or None if that is unknown.
+        `on_done` receives whether the lock is held with the fencing token `token`, or None if that is unknown.
         """
 
 
 class FilesContext(Protocol):
-    """The configuration, environment and replicated state of the data process."""
+    """What the files service gets from the process that hosts it: configuration, clock, disk, network and replicated state."""
 
     @property
-    def config(self) -> NodeConfig: ...
+    def config(self) -> NodeConfig:
+        """The configuration of the whole node."""
+
     @property
-    def section(self) -> FilesConfig: ...
+    def section(self) -> FilesConfig:
+        """The [files] section of the node's configuration."""
+
     @property
-    def env(self) -> Environment: ...
+    def env(self) -> Environment:
+        """The event loop, clock, disk and network, which are either real or simulated."""
+
     @property
-    def log(self) -> RemoteLog: ...
+    def log(self) -> RemoteLog:
+        """The replicated log, which this process reaches through the node's main process."""
+
     @property
-    def machine(self) -> FilesStateMachine: ...
+    def machine(self) -> FilesStateMachine:
+        """This process's copy of the replicated namespace and block metadata."""
+
     @property
-    def members(self) -> MembersStateMachine: ...
+    def members(self) -> MembersStateMachine:
+        """This process's copy of the replicated table of the nodes' registered processes and their addresses."""
+
     @property
-    def registration(self) -> RegistrationManager: ...
+    def registration(self) -> RegistrationManager:
+        """This process's own registration with the cluster, which works like a Kafka broker's."""
+
     @property
-    def locks(self) -> LockBinder: ...
+    def locks(self) -> LockBinder:
+        """The interface that makes writes conditional on a ZooKeeper lock still being held."""
 
 
 def address_of(context: FilesContext, node: int, protocol: str) -> str:
-    """Return the last address that a node's data process registered for a protocol, or "" if there is none."""
+    """Return the address at which a node last announced that it serves `protocol` (WebHDFS or block transfer), or ""."""
     registration = context.members.registrations.get((node, REGISTRATION))
     return next((address.at for address in registration.addresses if address.protocol == protocol), "") if registration else ""
 

@@ -1,4 +1,4 @@
-"""Prepares the files state for a recovered cluster (`loggos recover`). Runs offline, after all data processes were fenced."""
+"""Adjusts the file system's metadata when `loggos recover` rebuilds a cluster that has lost its quorum. It runs offline."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ REMOVED: Final = 0  # marks a data node that a recovery decommissioned; no proce
 
 
 def recover_files(machine: FilesStateMachine, node: int, voters: Collection[int], floor: RecoveryFloor) -> int:
-    """Advance the file and block ids, and decommission removed nodes so that uploads do not wait for them.
+    """Prepare the file system's metadata for a cluster that is rebuilt from `node` with the members `voters`.
 
-    Those nodes remain holders of their blocks, and return to service when a later recovery names them as voters. Returns the
-    number of blocks of which `node` has no replica.
+    File and block ids are advanced by `floor`, past any that the old cluster may have issued. Data nodes that are not among
+    `voters` are decommissioned, so that uploads do not wait for them. Their replicas stay recorded, and they return to service
+    when a later recovery includes them. Returns the number of blocks of which `node` has no replica.
     """
     machine.ids.table.put(LastId(floor.next_id(machine.ids.last)))
     stores = machine.blocks.stores

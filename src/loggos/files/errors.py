@@ -1,6 +1,4 @@
-"""The errors of the files service. They carry the names of Hadoop's exceptions, because clients distinguish errors by those
-names.
-"""
+"""The errors of the files service. They have the names of Hadoop's exceptions, by which clients tell them apart."""
 
 from __future__ import annotations
 
@@ -12,9 +10,7 @@ _FS, _HDFS = "org.apache.hadoop.fs", "org.apache.hadoop.hdfs.protocol"
 
 
 class ErrorKind(Enum):
-    """The type of an error. The value is a Java class name; Hadoop's client raises RemoteException for a class that it does not
-    know.
-    """
+    """The type of an error, as a Java class name. Hadoop's client raises RemoteException for a class that it does not know."""
 
     IO = "java.io.IOException"
     NOT_FOUND = "java.io.FileNotFoundException"
@@ -50,7 +46,10 @@ class ErrorKind(Enum):
 
 
 class FilesError(ClientError):
-    """A rejected request. Nothing was changed, unless the kind is UNKNOWN."""
+    """A rejected file system request.
+
+    Nothing was changed, unless `kind` is UNKNOWN, in which case the change may still be applied.
+    """
 
     def __init__(self, kind: ErrorKind, reason: str) -> None:
         super().__init__(reason)

@@ -1,4 +1,4 @@
-"""Allocates the ids of files, directories, leaves, blocks and leases. Ids increase and are never reused."""
+"""Allocates the ids of inodes, pages of directory entries, blocks and leases from one counter. Ids are never reused."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ ROOT: Final = 16_385  # HDFS's inode id of the root directory, which some tools 
 
 
 class LastId(Record, frozen=True):
-    """The last id that was allocated."""
+    """The replicated record of the last id that was allocated to an inode, block or lease."""
 
     last: int
 
 
 class IdAllocator:
-    """A counter that is part of the replicated state."""
+    """The counter from which inodes, blocks and leases get their ids. It is part of the replicated state."""
 
     def __init__(self) -> None:
         self.table: Table[int, LastId] = Table(LastId, lambda given: 0)

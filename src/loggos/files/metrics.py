@@ -11,7 +11,7 @@ from loggos.node.metric_specs import MetricSpec
 
 
 class FilesMetrics(NamedTuple):
-    """The source that METRICS are read from."""
+    """The components of the files service from which its Prometheus metrics are read."""
 
     files: FileService
     reconciler: BlockReconciler

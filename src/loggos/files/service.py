@@ -1,4 +1,4 @@
-"""The files service in one data process: its components, and the steps that all requests share."""
+"""The files service on one node: its components, and the steps that all WebHDFS requests share."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class FileService:
     """Connects the components of the files service.
 
     `has_joined` is set once this process has joined as a data node, so the root directory exists. `superuser` is the caller for
-    internal operations. Tests replace the component classes to plant bugs.
+    internal operations. Tests replace the component classes with faulty ones, to check that the faults are detected.
     """
 
     SIZES: ClassVar[IoSizes] = IoSizes()
@@ -59,7 +59,7 @@ class FileService:
         self.packers: dict[int, SmallFilePacker] = {}
 
     def packer(self, replication: int) -> SmallFilePacker:
-        """Return the packer for small files with this replication factor."""
+        """Return the writer that stores many small files of this replication factor together in shared blocks."""
         replication = min(replication, PACKS_OPEN_MAX)
         if replication not in self.packers:
             # On a small volume, packs must be small enough to be compacted within the reserve.
@@ -76,7 +76,7 @@ class FileService:
         return self.node == min([store.node for store in self.machine.blocks.stores if store.is_live], default=0)
 
     async def wait_until_joined(self) -> None:
-        """Wait until this process has joined. Raises FilesError after CHANGE_TIMEOUT_MS."""
+        """Wait until this node has joined the cluster as a data node. Raises FilesError after CHANGE_TIMEOUT_MS."""
         try:
             await asyncio.wait_for(self.has_joined.wait(), CHANGE_TIMEOUT_MS / 1000)
         except TimeoutError:
@@ -88,8 +88,9 @@ class FileService:
             raise _no_quorum()
 
     async def bind_lock(self, lock: bytes, token: int) -> None:
-        """Allow changes to carry this fencing token while the lock is held. Raises FilesError if it is not held, or without a
-        quorum.
+        """Allow writes that are conditional on the ZooKeeper lock at the path `lock` being held with this fencing token.
+
+        Raises FilesError if the lock is not held, or if no quorum can be reached.
         """
         bound = self.machine.bound_locks.get(token)
         if bound is not None and bound.path == lock:
@@ -105,7 +106,7 @@ class FileService:
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def locate(self, content: bytes) -> list[tuple[Block, int, int]]:
-        """Return the block, start and end of each extent. The extents must be those of a file in the current state."""
+        """Return the block, start and end of each block range in `content`, an existing file's encoded list of ranges."""
         return [(self.machine.blocks.all[block], offset, offset + size) for block, offset, size in extents.unpack(content)]
 
     async def read(self, path: str, file: File, start: int, end: int) -> AsyncIterator[list[memoryview]]:
@@ -124,7 +125,10 @@ class FileService:
                     break
 
     async def _reopen(self, path: str, was: File, block: Block, missing: FilesError) -> File:
-        """Look up the file again after a failed read, in case its bytes were moved. Raises FilesError if they were not."""
+        """Look up a file again after reading `block` failed with the error `missing`, in case its bytes were moved.
+
+        Returns the file's current inode. Raises FilesError if the bytes were not moved, or if the file is not the same as `was`.
+        """
         await self.read_barrier()
         now = self.machine.blocks.all.get(block.id)
         if now is not None and all(node in block.holders for node in now.holders):

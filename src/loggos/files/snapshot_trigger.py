@@ -1,4 +1,4 @@
-"""Triggers snapshots of the log's state, to keep restarts short.
+"""Triggers snapshots of the replicated state (like HDFS's fsimage checkpoints), to keep restarts short.
 
 Replaying a file change takes far longer than loading that file from a snapshot. This module therefore requests snapshots sooner
 than the journal's size alone would, and prefers a moment when no changes arrive.
@@ -17,7 +17,10 @@ from loggos.node.log_listeners import BaseLogListener
 
 
 class SnapshotTrigger(BaseLogListener):
-    """Counts applied changes in the control process. Beyond a million names its threshold grows, because snapshots cost more."""
+    """Requests a snapshot of the replicated state once so many file system changes were applied that a restart would be slow.
+
+    Beyond about a million files the threshold grows, because snapshots cost more.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, machine: FilesStateMachine, snapshot: Callable[[], None]) -> None:
         self._loop = loop
@@ -31,6 +34,7 @@ class SnapshotTrigger(BaseLogListener):
         return max(REPLAY_BYTES, len(self._leaves) * LEAF_ENTRIES_MAX // 2)
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
+        """Add an applied log command's size to the bytes that a restart would replay, and schedule a snapshot if needed."""
         self._bytes += len(command)
         if not self._is_watching and self._bytes > self._threshold_bytes:
             self._is_watching = True

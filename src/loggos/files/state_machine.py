@@ -1,8 +1,9 @@
 """The state machine of the files service, which plays the role of HDFS's NameNode.
 
-It is composed of managers that each contribute their tables and change handlers. It applies each batch from a data process once
-(see commands.py), and keeps the results of that process's last batch for the sender to read. A change that carries a fencing
-token applies only while that lock is held. docs/decisions/0017-blocks-that-only-grow.md explains the design.
+Its components each contribute their tables and the methods that apply changes to them. It applies each batch of changes from a
+node exactly once (see commands.py), and stores the results of each node's last batch, called its receipt, for that node to read.
+A change that carries a fencing token applies only while that lock is held. docs/decisions/0017-blocks-that-only-grow.md explains
+the design.
 
 The messages of rejected changes are stored in receipts, so they are part of the replicated state. Rewording one would make the
 state digests of two releases differ.
@@ -40,10 +41,10 @@ ChangeResult = int | tuple[ErrorKind, str]  # a handler's return value, or the k
 
 
 class BatchReceipt(Record, frozen=True):
-    """The results of the last batch from a node's data process.
+    """The results of the last batch of file system changes from one node, which that node reads to answer its clients.
 
-    `epoch` is the epoch in which the process may send, or 0 if it is fenced. `done` holds the epoch and serial number of the
-    batch.
+    `epoch` is that of the node's current process (like a Kafka broker epoch), or 0 if it is fenced. `done` holds the epoch and
+    serial number of the batch, so that a duplicate is recognised.
     """
 
     node: int
@@ -53,19 +54,19 @@ class BatchReceipt(Record, frozen=True):
 
 
 class BoundLock(Record, frozen=True):
-    """A held lock whose fencing token changes may carry."""
+    """A ZooKeeper lock that is currently held, so that file system changes that carry its fencing token are accepted."""
 
     token: int
     path: bytes
 
 
 def lock_lost(token: int) -> FilesError:
-    """Return the error for a change whose lock is not held."""
+    """Return the error for a file system change that was conditional on a ZooKeeper lock that is not held."""
     return FilesError(ErrorKind.LOCK_LOST, f"The lock with the token {token} is not held, so nothing was changed: take it again")
 
 
 class FilesStateMachine(TableStateMachine):
-    """The replicated namespace, block metadata and leases. Tests replace the component classes to plant bugs."""
+    """The replicated namespace, block metadata and leases. Tests replace the component classes with faulty ones."""
 
     ID = FILES
     LEVEL = 4
@@ -103,7 +104,10 @@ class FilesStateMachine(TableStateMachine):
         super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep})
 
     def _apply_batch(self, batch: ChangeBatch, index: Index, stamps: Stamps) -> int:
-        """Apply a batch and store its receipt. Returns the number of rejected changes."""
+        """Apply a node's batch of file system changes, and store each result for that node to read.
+
+        Returns the number of rejected changes.
+        """
         if not self.is_applicable(batch):
             raise CommandRejectedError("this batch was applied before, or its sender is fenced")
         changes = [self._decode_change(change) for change in batch.changes]
@@ -120,7 +124,7 @@ class FilesStateMachine(TableStateMachine):
         return sum([not isinstance(result, int) for result in results])
 
     def is_applicable(self, batch: ChangeBatch) -> bool:
-        """Return whether the batch comes from its node's current epoch and has not been applied yet."""
+        """Return whether a batch of changes comes from a process that is not fenced, and has not been applied yet."""
         receipt = self.receipts.get(batch.node)
         return receipt is not None and receipt.epoch == batch.epoch != 0 and (batch.epoch, batch.serial) > receipt.done
 
@@ -133,7 +137,7 @@ class FilesStateMachine(TableStateMachine):
             return error.kind, error.reason
 
     def check_lock(self, token: int) -> None:
-        """Raise FilesError unless `token` is 0 or belongs to a held lock."""
+        """Raise FilesError unless the fencing token belongs to a lock that is still held. The token 0 needs no lock."""
         if token and token not in self.bound_locks:
             raise lock_lost(token)
 
@@ -148,7 +152,11 @@ class FilesStateMachine(TableStateMachine):
         return len(self.tree.deleted)
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
-        """Apply an event about a lock or a data process. Returns whether the event concerned this state machine."""
+        """React to an event from another state machine, and return whether it concerned the files service.
+
+        The events report that a lock for fenced writes is held or was released, or that a node has registered, is shutting down
+        or was fenced.
+        """
         match event:
             case LockReleased(czxid=token) if token in self.bound_locks:
                 self.bound_locks.drop(token)

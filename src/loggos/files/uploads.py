@@ -1,7 +1,8 @@
 """Carries out an upload, from its first byte to the log entry that makes all of it visible.
 
-A small upload that has arrived completely goes into a pack and takes a single change. Any other upload first takes a lease, so
-that a second writer is rejected. If such an upload fails, its data is discarded when the lease ends.
+A small upload that has arrived completely goes into a block that it shares with other small files, and takes a single log entry.
+Any other upload first takes a lease, so that a second writer is rejected. If such an upload fails, its data is discarded when the
+lease ends.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ from loggos.files.store.small_files import ChangeFactory
 
 
 class UploadSource(Protocol):
-    """The body of an upload. `content_length` is its size in bytes, if that is known in advance."""
+    """The body of an upload. `content_length` is its size in bytes, or None if that is not known in advance."""
 
     content_length: int | None
 
     def has_arrived(self, size: int) -> bool:
-        """Return whether `ends_within` can answer without waiting."""
+        """Return whether the body has either arrived completely or is known to have at least `size` bytes. Does not wait."""
         ...
 
     async def ends_within(self, size: int, timeout_s: float) -> bool:
@@ -53,15 +54,16 @@ class Upload:
         self._is_current = False  # true if a read barrier has just completed
 
     async def run(self, source: UploadSource) -> None:
-        """Store the body.
+        """Store the request body `source` as the file's content, or append it.
 
-        Raises FilesError or the source's error, and then leaves the file unchanged unless the kind is UNKNOWN.
+        Raises FilesError, or the error from reading the body. The file is then unchanged, unless the error's kind is UNKNOWN.
         """
         small_bytes = self._files.SIZES.packet_payload
         if self._creation is not None or source.has_arrived(small_bytes):
             await self._run(source, small_bytes)
             return
-        # The append has no lease while it waits for its body, so it follows renames itself. The barrier excludes earlier ones.
+        # The append has no lease while it waits for its body, so it must follow renames of its file itself. The read barrier
+        # ensures that renames from before this request are not followed.
         await self._files.read_barrier()
         self._is_current = source.has_arrived(small_bytes)
         listeners = self._files.machine.names.rename_listeners
@@ -98,7 +100,7 @@ class Upload:
     async def _check_and_get_replication(self, size: int) -> int:
         """Check the upload before any data is written, and return its replication factor.
 
-        The local state may be stale, so an upload is rejected only after a read barrier.
+        The local state may be stale, so an upload is rejected only after this node has caught up with the leader.
         """
         try:
             resolved = self._contents.check_upload(self._by, self._path, self._creation, size) if self._creation else None

@@ -3,5 +3,5 @@
     scheduler/   the scheduler, which turns events into a plan with reasons, without I/O
     whatif/      replays a recorded trace under different policies and compares them
 
-Must not know: the log, other services.
+This package depends neither on the replicated log nor on any service, so it needs no cluster.
 """

@@ -214,7 +214,7 @@ class Reader:
         return self._data[self._take(1)] != 0
 
     def nullable(self) -> bytes | None:
-        """Read a buffer, returning None for null. This is for a znode's data, where null differs from empty."""
+        """Read a jute buffer, returning None for null. This is for a znode's data, where null differs from empty."""
         if self._end - self.at >= 4 and INT32.unpack_from(self._data, self.at)[0] == -1:
             self.at += 4
             return None
@@ -243,8 +243,9 @@ class Reader:
         return True
 
     def vector(self, item_bytes_min: int) -> int:
-        """Read a vector's item count. It is checked against the remaining bytes, so a false count cannot cause a large
-        allocation.
+        """Read the item count of a jute vector whose items take at least `item_bytes_min` bytes each.
+
+        The count is checked against the remaining bytes, so a false count cannot cause a large allocation.
         """
         count = self.int32()
         if count == -1:
@@ -322,5 +323,5 @@ def encode_request(xid: int, opcode: int, body: bytes = b"") -> bytes:
 
 
 def encode_auth(xid: int, scheme: bytes, identity: bytes) -> bytes:
-    """Encode an auth request for the log, with the authenticated id in place of the client's secret."""
+    """Encode an auth request as it is stored in the replicated log: with the authenticated id in place of the client's secret."""
     return encode_request(xid, OP_AUTH, INT32.pack(0) + encode_buffer(scheme) + encode_buffer(identity))

@@ -1,11 +1,11 @@
 """One client connection. It parses requests, batches writes for the log and answers reads, all in the order of the requests.
 
-- Write requests are copied verbatim from the input, and a run of them within a loop turn becomes one command. No object is
-  created per frame.
+- Write requests are copied verbatim from the input, and consecutive ones that arrive in one event loop iteration become one log
+  command. No object is created per frame.
 - A read is answered at once, unless earlier writes or queued reads of this session are outstanding. Then it waits for exactly
   those. A write after a queued read starts a new command, so that the read is answered between the two.
-- A write after an unfinished sync or subtree count stays in the input buffer until that has finished.
-- Output is queued in the order in which the client must see it, and is sent with one write per loop turn.
+- A write after an unfinished sync or getAllChildrenNumber stays in the input buffer until that has finished.
+- Output is queued in the order in which the client must see it, and is sent with one write per iteration.
 - Frame sizes, unanswered requests, queued reads and unread output are all bounded, and so is their sum over all clients of the
   node. Malformed input closes only the connection that sent it.
 
@@ -53,10 +53,7 @@ from loggos.coordination.zookeeper.write_batching import BATCH_BYTES_MAX, WriteB
 
 
 class ZooKeeperConnection(asyncio.Protocol):
-    """The asyncio protocol of one client.
-
-    It implements the service's `ClientConnection` and the budget's `BudgetedConnection`.
-    """
+    """One ZooKeeper client's connection. It implements `asyncio.Protocol`, `ClientConnection` and `BudgetedConnection`."""
 
     __slots__ = (
         "_dirty", "_has_writes", "_pending_bytes", "_reply_overrides", "_waiting", "address", "last_answered", "batcher",
@@ -126,7 +123,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- the session -------------------------------------------------------------------------------------------------------
 
     def attached(self, result: Attached) -> None:
-        """Pass the result of the connect request to the handshake."""
+        """Answer the client's connect request, once the log has opened or resumed its session, or refused to."""
         handshake, self.handshake = self.handshake, None
         assert handshake is not None, "a connection is attached once"
         handshake.attached(result)
@@ -139,7 +136,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.unblock()
 
     def end_session(self, reply: bytes) -> None:
-        """Close the session through the log, then send `reply` and close the connection."""
+        """Propose a closeSession to the replicated log. Once it is applied, send `reply` and close the connection."""
         self.state = ENDING
         self._add_writes(encode_request(0, OP_CLOSE_SESSION), 1)
         self._reply_overrides[self.sequence] = reply
@@ -181,7 +178,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.input.is_blocked = self.state == ATTACHING or self.output.is_congested
 
     def _buffer_partial(self, data: bytes, at: int) -> None:
-        """Buffer the unprocessed input from `at` on. It counts against the memory budget and the frame deadline."""
+        """Buffer `data` from offset `at` on, count it against the memory budget, and start the timeout for the request's rest."""
         if at < len(data):
             self.input.store(data, at)
             self.server.frame_started(self)
@@ -199,7 +196,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.input.pause(BLOCKED)
 
     def unblock(self) -> None:
-        """Process the buffered input again, and resume reading unless it blocks again."""
+        """Resume after backpressure: process the buffered requests, and read from the socket again unless one must still wait."""
         if not self.input.is_blocked or self.state == ATTACHING or self.state > LIVE:
             return
         self.input.is_blocked = False
@@ -220,7 +217,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- requests --------------------------------------------------------------------------------------------------------
 
     def _parse_requests(self, data: bytes) -> None:
-        """Process every complete request in `data`. This is the hot loop: writes are only counted, and copied as one slice."""
+        """Process every complete request in `data`. For speed, consecutive writes are not decoded, but copied as one slice."""
         head, accepted_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
         size = len(data)
         at = batch_at = count = 0
@@ -282,7 +279,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         return True
 
     def _finish_parsing(self, data: bytes, at: int) -> None:
-        """Buffer the unparsed rest, apply backpressure if too much is outstanding, and send the queued replies."""
+        """Buffer the unparsed `data[at:]`, pause reading if too many requests are unanswered, and send the queued replies."""
         if self.state == LIVE:
             left = len(data) - at
             if left:
@@ -298,7 +295,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.flush()
 
     def _handle_request(self, opcode: int, xid: int, frame: bytes) -> bool:
-        """Handle a request that is not a batched write. Return False if the input is blocked or no more requests are accepted."""
+        """Handle a read, sync, auth, closeSession or write that cannot be proposed yet. Return whether parsing may continue."""
         if opcode in WRITE_OPS and (opcode not in BATCHED_WRITES or opcode in self.service.accepted_writes):
             if self.syncs:
                 self._block()
@@ -329,7 +326,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.flush()
 
     def _queue_read(self, opcode: int, xid: int, frame: bytes, *, done: bool = True) -> QueuedRead:
-        """Queue a read behind the earlier writes. The next write starts a new command."""
+        """Queue a read until the client's earlier writes are applied. Later writes go into a separate log command, after it."""
         if self.batcher.count:
             self._seal()
         waiting = QueuedRead(self.sequence, opcode, xid, frame, self.service.clock.monotonic(), done)
@@ -365,7 +362,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.unblock()
 
     def _start_count(self, waiting: QueuedRead) -> None:
-        """Start a getAllChildrenNumber. Later writes wait for it, as they do for a sync."""
+        """Start counting the descendants for a queued getAllChildrenNumber. Later writes wait for it, as they do for a sync."""
 
         def on_counted(reply: bytes) -> None:
             waiting.reply, waiting.done = reply, True
@@ -413,7 +410,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         return True
 
     def _add_writes(self, chunk: bytes, count: int) -> None:
-        """Add `count` write frames to the batch that is proposed at the end of this loop turn."""
+        """Add the `count` write requests in `chunk` to the batch that is proposed at the end of this event loop iteration."""
         if not self.batcher.fits(chunk, count):
             self._seal()
         self.batcher.add(chunk, count)
@@ -422,13 +419,13 @@ class ZooKeeperConnection(asyncio.Protocol):
         self._schedule_flush_writes()
 
     def _schedule_flush_writes(self) -> None:
-        """Ask the service to call `flush_writes` at the end of this loop turn."""
+        """Arrange for this client's collected writes to be proposed at the end of this event loop iteration."""
         if not self._has_writes:
             self._has_writes = True
             self.service.schedule_flush_writes(self)
 
     def _seal(self) -> None:
-        """Turn the writes collected so far into one command."""
+        """Encode the writes collected so far as one log command, and queue that for proposing."""
         self._pending_bytes += self.batcher.seal(self.session, self.generation, self.sequence, self.service.clock.monotonic())
 
     def flush_writes(self) -> bool:
@@ -519,22 +516,22 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- output ------------------------------------------------------------------------------------------------------------
 
     def notify(self, event: int, path: bytes, index: int) -> None:
-        """Queue a watch event. `index` is the zxid of the change, or -1 if there is no single change."""
+        """Queue a watch event. `index` is the zxid of the change, or -1 if the client missed it while disconnected."""
         if self.state in (LIVE, ENDING):
             self.counters.events_sent += 1
             self.queue_event(encode_event(event, path, index))
 
     def queue_event(self, frame: bytes) -> None:
-        """Queue an event after all replies so far, which include the reply that registered its watch."""
+        """Queue a watch event behind all replies so far, so that it follows the reply to the read that set the watch."""
         self.queue(frame)
 
     def queue(self, frame: bytes) -> None:
-        """Queue a frame, to be sent at the end of the batch."""
+        """Queue a frame for the client. At the latest, it is sent once the current batch of log commands has been applied."""
         self.output.add(frame)
         self.mark_dirty()
 
     def mark_dirty(self) -> None:
-        """Ask the service to flush this connection at the end of the batch."""
+        """Arrange for this connection's queued output to be sent once the current batch of log commands has been applied."""
         if not self._dirty:
             self._dirty = True
             self.service.schedule_flush(self)
@@ -555,7 +552,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.close("the session ended", event=NO_EVENT)
 
     def close_after_flush(self, reason: str, event: str = DISCONNECTED) -> None:
-        """Accept no more requests, and close the connection after this loop turn's output has been sent."""
+        """Accept no more requests. In the next event loop iteration, send the queued output, close, and log `event`."""
         if self.state < CLOSED:
             self.state = ENDING
             self.server.loop_soon(lambda: self.close(reason, event=event))

@@ -85,9 +85,12 @@ class ConnectionStats:
 
     @property
     def min_s(self) -> float:
-        """The lowest latency, or 0 if no request has been answered."""
+        """The lowest request latency on this connection in seconds, or 0 if no request has been answered."""
         return 0.0 if self._min_s == _NEVER_S else self._min_s
 
     def average_s(self, outstanding: int) -> float:
-        """Return the mean latency of all requests except the `outstanding` ones. Immediate answers count as 0 s."""
+        """Return the mean latency in seconds of all but the `outstanding` unanswered requests.
+
+        An immediate answer counts as 0 s.
+        """
         return self.total_s / max(self.received - self._connects - outstanding, 1)

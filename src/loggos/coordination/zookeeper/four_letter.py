@@ -56,12 +56,12 @@ Word = Callable[[ServerView], str]
 
 
 def is_known(word: bytes) -> bool:
-    """Return whether these four bytes are a word that ZooKeeper knows."""
+    """Return whether these four bytes are one of ZooKeeper's four-letter commands, such as ruok."""
     return word in KNOWN
 
 
 def answer(server: ServerView, word: bytes) -> bytes:
-    """Return the whole response to a known word."""
+    """Return the whole response to one of ZooKeeper's four-letter commands."""
     name = word.decode("ascii")
     handler = WORDS.get(name)
     if handler is None or name not in server.service.options.words:
@@ -137,8 +137,8 @@ def stat(server: ServerView) -> str:
 def monitor_values(server: ServerView) -> dict[str, object]:
     """Return the values of mntr, under ZooKeeper's names.
 
-    All are numbers except the version and the two states, because some exporters forward every line as a metric. Features that
-    Loggos lacks (TLS, local sessions, proposal sizes) have the values of a ZooKeeper server that does not use them.
+    All are numbers except `version`, `server_state` and `peer_state`, because some exporters forward every line as a metric.
+    Features that Loggos lacks (TLS, local sessions, proposal sizes) have the values of a ZooKeeper server that does not use them.
     """
     service = server.service
     low, average, high = _latencies_ms(server)

@@ -1,12 +1,11 @@
-"""The start of a client connection: either a four-letter word, which is answered, or a connect request, which is proposed to the
-log.
+"""The start of a client connection: a four-letter word is answered, and a connect request is proposed to the replicated log.
 
 - A node without a leader accepts no session. A node that is behind the client's last zxid, and cannot catch up, closes the
   connection so that the client tries another node.
 - A client whose last zxid is beyond everything that the cluster has acknowledged comes from another history: the cluster at this
   address was wiped, restored or replaced. Its session is closed, in the log too if it exists there, and the client is notified of
   the expiry.
-- No request of a client is processed before the log has attached its session.
+- No request of a client is processed before the log has opened or resumed its session.
 - A client that accepts read-only mode gets it if the node has had no leader for a while.
 
 The behaviour follows ZooKeeperServer.processConnectRequest of Apache ZooKeeper 3.9.
@@ -40,9 +39,9 @@ NO_NONCE: Final = -1
 
 
 class Handshake:
-    """The state of a connection until it has a session.
+    """Handles a client connection until it has a session.
 
-    `nonce` identifies its connect request once the service has accepted it.
+    `nonce` is the number by which the service matches the client's connect request with its result from the replicated log.
     """
 
     __slots__ = ("_connection", "_has_foreign_history", "_read_only", "_reader", "_service", "nonce")
@@ -93,7 +92,7 @@ class Handshake:
             self._attach(request)
 
     def _catch_up(self, request: ConnectRequest) -> None:
-        """Wait for a read barrier, because this node may merely lag behind what the client has seen."""
+        """Sync with the leader before answering a client that has seen a later zxid, because this node may merely be lagging."""
         server, clock = self._connection.server, self._service.clock
         began_s = clock.monotonic()
 
@@ -106,9 +105,10 @@ class Handshake:
         server.loop_later(server.catch_up_wait_s, lambda: self.caught_up(request, False))
 
     def caught_up(self, request: ConnectRequest, is_current: bool) -> None:
-        """Continue after the barrier. `is_current` is False if it failed or timed out.
+        """Continue the handshake of a client that was ahead of this node, after this node has tried to sync with the leader.
 
-        If it is True, this node has applied everything that was acknowledged before the client connected.
+        `is_current` is False if the sync failed or timed out. If it is True, this node has applied everything that was
+        acknowledged before the client connected.
         """
         connection = self._connection
         if connection.state != ATTACHING or self.nonce != NO_NONCE:
@@ -142,7 +142,7 @@ class Handshake:
         return last_zxid_seen > self._service.index
 
     def attached(self, result: Attached) -> None:
-        """Answer the connect request with the result of its ATTACH command."""
+        """Answer the client's connect request, once the log has opened or resumed its session, or refused to."""
         connection = self._connection
         refusal = encode_connect_reply(0, 0, bytes(PASSWORD_BYTES), self._read_only_flag())
         if not result.session:

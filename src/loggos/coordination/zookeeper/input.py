@@ -31,13 +31,13 @@ class InputBuffer:
         self.paused = 0  # the bits of all current reasons
 
     def store(self, data: bytes, at: int) -> None:
-        """Buffer `data` from offset `at` on. The buffer must be empty."""
+        """Put `data` from offset `at` on into the buffer, which must be empty."""
         assert not self.held
         self.held += data[at:]
         self.needed_bytes = 4 + INT32.unpack_from(data, at)[0] if len(data) - at >= 4 else 4
 
     def append(self, data: bytes) -> bool:
-        """Append to the buffer. Return True if its first request is still incomplete or blocked."""
+        """Append received bytes to the buffer. Return True if its first request is incomplete or cannot be processed yet."""
         self.held += data
         return self.is_blocked or len(self.held) < self.needed_bytes
 
@@ -48,13 +48,16 @@ class InputBuffer:
         return data
 
     def pause(self, reason: int) -> None:
-        """Pause reading for a reason, until all reasons are removed."""
+        """Stop reading from the socket, and record `reason` (a bit flag). Reading resumes once every reason is cleared."""
         if not self.paused and not self.transport.is_closing():
             self.transport.pause_reading()
         self.paused |= reason
 
     def resume(self, reason: int) -> bool:
-        """Remove a reason to pause. Return True if that resumed reading."""
+        """Clear one `reason` (a bit flag) for not reading from the socket.
+
+        Return True if it was the last one, so that reading has resumed.
+        """
         if not self.paused & reason:
             return False
         self.paused &= ~reason
@@ -64,8 +67,8 @@ class InputBuffer:
         return True
 
     def is_delayed_by_server(self) -> bool:
-        """Return whether the server is what delays the buffered request.
+        """Return whether the buffered request is waiting because of the server's backpressure, rather than for a slow client.
 
-        Throttling by the budget counts as the client's fault.
+        A client that is throttled because it uses too much memory counts as slow.
         """
         return self.is_blocked or bool(self.paused & ~BUDGET)

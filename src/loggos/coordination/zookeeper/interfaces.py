@@ -1,7 +1,7 @@
 """The interfaces between the ZooKeeper server, its connections, and the code that works on them.
 
-Monitoring (the four-letter words, the admin commands and the metrics) uses the two views. The handshake and read-only mode use
-`ManagedConnection`, and a connection uses `ConnectionManager`. So none of them imports the class that owns it.
+Monitoring (the four-letter words, the admin commands and the metrics) uses `ConnectionView` and `ServerView`. The handshake and
+read-only mode use `ManagedConnection`, and a connection uses `ConnectionManager`. So none of them imports the class that owns it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from loggos.coordination.zookeeper.requests import RequestingClient
 
 
 class ConnectionView(Protocol):
-    """What monitoring reports about a connection. `syncs` counts its unfinished syncs and subtree counts."""
+    """What monitoring reports about a connection. `syncs` counts its unfinished sync and getAllChildrenNumber requests."""
 
     service: CoordinationService
     counters: Counters
@@ -64,7 +64,7 @@ class ManagedConnection(ConnectionView, RequestingClient, BudgetedConnection, Pr
         """Send the connect reply, and start processing requests."""
 
     def end_session(self, reply: bytes) -> None:
-        """Close the session through the log, then send `reply` and close the connection."""
+        """Propose a closeSession to the replicated log. Once it is applied, send `reply` and close the connection."""
 
     def queue(self, frame: bytes) -> None:
         """Queue a frame for sending."""
@@ -88,28 +88,28 @@ class ConnectionManager(ServerView, Protocol):
         """Stop tracking a connection whose socket has closed."""
 
     def handshake_done(self, connection: ManagedConnection) -> None:
-        """Cancel the handshake deadline."""
+        """Cancel the timeout within which a new connection must complete its handshake."""
 
     def track_read_only(self, connection: ManagedConnection) -> None:
-        """Close the connection once a leader is known."""
+        """Track a connection in read-only mode, so that it is closed once this node has a leader again."""
 
     def linger(self, connection: ManagedConnection) -> None:
-        """Start the deadline for reading the remaining output of a closed connection."""
+        """Give the client of a closed connection a limited time to read its remaining output, before the socket is aborted."""
 
     def frame_started(self, connection: ManagedConnection) -> None:
-        """Start the deadline for completing a partial request."""
+        """Start the timeout within which the client must send the rest of a partly received request."""
 
     def frame_finished(self, connection: ManagedConnection) -> None:
-        """Cancel the deadline of a partial request."""
+        """Cancel the timeout within which the client had to send the rest of a partly received request."""
 
     def reading_resumed(self, connection: ManagedConnection) -> None:
-        """Restart the deadline of a partial request."""
+        """Restart the timeout for a partly received request, because the client could not send while reading was paused."""
 
     def record_catch_up(self, seconds: float) -> None:
-        """Adapt `catch_up_wait_s` to the time that a read barrier took."""
+        """Adjust how long a client that is ahead of this node waits for it to catch up, given that a sync took `seconds`."""
 
     def loop_soon(self, callback: Callable[[], None]) -> None:
-        """Run a callback in the next loop turn."""
+        """Run a callback in the next event loop iteration."""
 
     def loop_later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Run a callback after a delay."""

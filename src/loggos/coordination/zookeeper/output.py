@@ -1,7 +1,7 @@
-"""The output side of a client connection: a queue that is sent with one write per loop turn, and the backlog of unread bytes.
+"""The output side of a client connection: a queue of frames, and the backlog of bytes that the client has not read yet.
 
-Replies and events are sent in the order in which they were queued. The transport's buffer size is queried only for a client that
-has a backlog, so that other clients do not pay for it.
+Replies and events are sent in the order in which they were queued, with one write per event loop iteration. The transport's
+buffer size is queried only for a client that has a backlog, so that other clients do not pay for it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from loggos.coordination.counters import Counters
 
 
 class OutputQueue:
-    """The output queue of one connection. Small frames may be appended to `frames` directly, bypassing `size_bytes`."""
+    """The replies and watch events that wait to be sent to one client.
+
+    Small frames may be appended to `frames` directly, and are then not counted in `size_bytes`.
+    """
 
     __slots__ = ("_counters", "frames", "is_congested", "has_backlog", "sent", "size_bytes", "transport")
 
@@ -52,11 +55,14 @@ class OutputQueue:
         self.transport.write(frame)
 
     def unread_bytes(self) -> int:
-        """Return the size of the transport's write buffer, or 0 if there is no backlog."""
+        """Return the bytes in the transport's write buffer, which the client has not read yet. A small amount counts as 0."""
         return self.transport.get_write_buffer_size() if self.has_backlog else 0
 
     def update_backlog(self) -> bool:
-        """Record that the backlog has grown. Return True if it exceeds the limit and the client must be disconnected."""
+        """Record that the client's unread output has grown.
+
+        Return True if it is so large that the client must be disconnected.
+        """
         self.has_backlog = True
         size = self.unread_bytes()
         if self.is_congested and size > CLIENT_OUTPUT_BYTES_MAX:
@@ -66,5 +72,5 @@ class OutputQueue:
         return False
 
     def clear_backlog(self) -> None:
-        """Record that the backlog is gone."""
+        """Record that the client has caught up with reading its output."""
         self.has_backlog = self.is_congested = False

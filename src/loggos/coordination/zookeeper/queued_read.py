@@ -1,4 +1,4 @@
-"""A read, sync or rejection that must be answered after earlier writes of the same session."""
+"""A request that does not go through the replicated log, but must be answered after earlier writes of the same session."""
 
 from __future__ import annotations
 

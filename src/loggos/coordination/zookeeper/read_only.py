@@ -43,8 +43,9 @@ class ReadOnlySession:
     __slots__ = ("_connection",)
 
     def __init__(self, connection: ManagedConnection, request: ConnectRequest) -> None:
-        """Send the connect reply. A client keeps a session that the node knows; any other gets a negative id, which no session
-        has.
+        """Answer the connect request in read-only mode.
+
+        A client keeps its session if this node knows it. Any other client gets a negative session id, which no real session has.
         """
         self._connection = connection
         service = connection.service
@@ -62,7 +63,7 @@ class ReadOnlySession:
         connection.queue(encode_connect_reply(connection.timeout_ms, connection.session, password, True))
 
     def receive(self, data: bytes) -> int:
-        """Answer the complete requests in `data` until the output is congested. Return the number of bytes consumed."""
+        """Answer the complete requests in `data`, until the client has too much unread output. Return the bytes consumed."""
         connection = self._connection
         at = 0
         while len(data) - at >= 12 and connection.state == READ_ONLY and not connection.output.is_congested:

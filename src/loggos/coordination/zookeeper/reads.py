@@ -103,7 +103,7 @@ Handler = Callable[[ReadingClient, int, bytes], bytes]
 
 
 def identities_of(client: ReadingClient) -> Identities:
-    """Return the identities of the client's session, or none if the session does not exist."""
+    """Return the (scheme, id) pairs that the client's session has authenticated, or () if the session does not exist."""
     session = client.service.machine.sessions.get(SessionId(client.session))
     return session.identities if session is not None else ()
 
@@ -224,7 +224,10 @@ def get_children2(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def _reply_of_parts(xid: int, index: int, parts: list[bytes | bytearray]) -> bytes:
-    """Join a reply that may be many times the usual 1 MiB. As with ZooKeeper, the client's jute.maxbuffer sets the limit."""
+    """Join `parts` into a reply frame with the zxid `index`.
+
+    The reply may be far larger than the usual 1 MiB. As with ZooKeeper, only the client's jute.maxbuffer limits it.
+    """
     return b"".join((REPLY_HEAD.pack(REPLY_HEAD_BYTES + sum(map(len, parts)), xid, index, 0), *parts))
 
 
@@ -351,7 +354,10 @@ def remove_watches(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def add_watch(client: ReadingClient, xid: int, frame: bytes) -> bytes:
-    """Answer addWatch, which sets a persistent or recursive watch on a path that need not exist. The body is an ErrorResponse."""
+    """Answer addWatch, which sets a persistent or recursive watch on a path that need not exist.
+
+    As in ZooKeeper, the body of a successful reply is an ErrorResponse record with the code 0.
+    """
     reader = Reader(frame, BODY_AT)
     path, kind = reader.buffer(), reader.int32()
     mode = _MODE_OF_ADD.get(kind)
@@ -406,7 +412,10 @@ def _set_watches(client: ReadingClient, xid: int, frame: bytes, *, with_persiste
 
 
 def _notify_missed(client: ReadingClient, path: bytes, node: Znode | None, event: int) -> None:
-    """Send the event that a client missed, or Deleted if the znode is gone. Nothing is sent for a znode that it may not read."""
+    """Send a reconnected client the watch event that it missed, or NodeDeleted if the znode is gone.
+
+    Nothing is sent for a znode that the client may not read.
+    """
     if node is None:
         client.notify(EVENT_DELETED, path, NO_ZXID)
     elif _may_read(client, node):

@@ -1,4 +1,4 @@
-"""Dispatch of all requests that do not go through the log, handlers that need no tree, and the rewriting of auth requests.
+"""Dispatches the requests that a node answers without the replicated log, and removes secrets from auth requests.
 
 `HANDLERS` maps opcodes to handlers. Any other opcode gets Unimplemented. The behaviour follows ZooKeeperServer.java,
 ProviderRegistry.java and DigestAuthenticationProvider.java of Apache ZooKeeper 3.9.
@@ -82,7 +82,7 @@ def synced(client: RequestingClient, xid: int, frame: bytes) -> bytes:
 
 
 def sync_failed(client: RequestingClient, xid: int, frame: bytes) -> bytes:
-    """Answer a sync whose read barrier failed with OperationTimeout, which clients retry."""
+    """Answer a sync with OperationTimeout, which clients retry, because no quorum confirmed that this node is up to date."""
     return encode_reply(xid, client.service.index, OPERATION_TIMEOUT)
 
 
@@ -92,7 +92,7 @@ def reconfig(client: RequestingClient, xid: int, frame: bytes) -> bytes:
 
 
 def refuse_write(client: RequestingClient, xid: int, frame: bytes) -> bytes:
-    """Reject a write with NotReadOnly, as ZooKeeper's read-only mode does. The node's status gives the reason."""
+    """Reject a write with NotReadOnly while this node accepts none, as when its disk is full. srvr shows the reason."""
     return encode_reply(xid, client.service.index, NOT_READ_ONLY)
 
 
@@ -139,7 +139,10 @@ def authenticated_ids(frame: bytes, address: str, super_digest: bytes | None) ->
 
 
 def rewrite_auth(xid: int, frame: bytes, address: str, super_digest: bytes | None) -> list[bytes]:
-    """Rewrite an auth request for the log, as one request per proven id and without the secret. An empty list means failure."""
+    """Verify an auth request, and return the requests to put on the replicated log: one per proven id, without the secret.
+
+    An empty list means that authentication failed.
+    """
     try:
         return [encode_auth(xid, *proved) for proved in authenticated_ids(frame, address, super_digest)]
     except FrameError:
@@ -156,7 +159,7 @@ HANDLERS: Final[dict[int, Handler]] = {
     OP_AUTH: auth_failed,
 }
 
-# The counter of each opcode. Writes are counted separately, per run.
+# The counter of each opcode. Writes are counted separately, a batch at a time.
 OTHER: Final = "other_requests"
 CLASS_OF: Final[dict[int, str]] = {
     **dict.fromkeys(reads.HANDLERS, "reads"),

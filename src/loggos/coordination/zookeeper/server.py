@@ -58,7 +58,7 @@ class ZooKeeperServer:
             connection.close("the node is stopping", event=NO_EVENT)
 
     def loop_soon(self, callback: Callable[[], None]) -> None:
-        """Run a callback in the next loop turn."""
+        """Run a callback in the next event loop iteration."""
         asyncio.get_running_loop().call_soon(callback)
 
     def loop_later(self, seconds: float, callback: Callable[[], None]) -> None:
@@ -87,10 +87,10 @@ class ZooKeeperServer:
         return True
 
     def _evict_idle(self, address: str | None) -> bool:
-        """Close the oldest connection that has sent no connect request, only from `address` if given. Return whether there was
-        one.
+        """Close the oldest connection that has sent no connect request, so that idle connections cannot lock clients out.
 
-        So idle connections cannot lock clients out. The search covers a bounded number of the oldest handshakes.
+        If `address` is given, only connections from it are considered. The search covers a bounded number of the oldest
+        connections. Returns whether one was closed.
         """
         for oldest in islice(self._handshaking, IDLE_CONNECTION_SCAN_MAX):
             if oldest.state == CONNECTING and address in (None, oldest.address):
@@ -125,7 +125,7 @@ class ZooKeeperServer:
         self._read_only[connection] = None
 
     def record_catch_up(self, seconds: float) -> None:
-        """Adapt `catch_up_wait_s` to the time that a read barrier took."""
+        """Adjust how long a client that is ahead of this node waits for it to catch up, given that a sync took `seconds`."""
         self.catch_up_wait_s = min(max(2 * seconds, CATCH_UP_WAIT_MS / 1000), CATCH_UP_WAIT_MS_MAX / 1000)
 
     def linger(self, connection: ManagedConnection) -> None:
@@ -134,11 +134,11 @@ class ZooKeeperServer:
         self._lingering[connection] = self._deadline_s()
 
     def frame_started(self, connection: ManagedConnection) -> None:
-        """Start the deadline for completing a partial request."""
+        """Start the timeout within which the client must send the rest of a partly received request."""
         self._partial_frames[connection] = self.service.clock.monotonic() + self.service.options.frame_deadline_ms / 1000
 
     def frame_finished(self, connection: ManagedConnection) -> None:
-        """Cancel the deadline of a partial request."""
+        """Cancel the timeout within which the client had to send the rest of a partly received request."""
         self._partial_frames.pop(connection, None)
 
     def reading_resumed(self, connection: ManagedConnection) -> None:

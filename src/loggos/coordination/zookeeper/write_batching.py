@@ -1,4 +1,4 @@
-"""Batching of one client's writes: they are collected during a loop turn, sealed into a command, and tracked while in flight."""
+"""Batches the writes that one client sends during an event loop iteration into a log command, and tracks it until applied."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ assert BATCH_BYTES_MAX >= 4 + JUTE_FRAME_BYTES_MAX, "every legal frame fits a co
 class WriteBatcher:
     """The writes of one connection that have not been applied yet.
 
-    `sealed` holds (command, last sequence, time) for commands that the log has not accepted yet. `in_flight` holds (last
-    sequence, size, time) for those that it has.
+    They are collected in a batch, which is then encoded as one log command. `sealed` holds (command, sequence number of its last
+    write, time of encoding) for the commands that the log has not accepted yet. `in_flight` holds (sequence number, size in
+    bytes, time) for those that the log has accepted.
     """
 
     __slots__ = ("_chunks", "_size_bytes", "count", "in_flight", "sealed")
@@ -31,19 +32,22 @@ class WriteBatcher:
         self.in_flight: deque[tuple[int, int, float]] = deque()
 
     def fits(self, chunk: bytes, count: int) -> bool:
-        """Return whether these writes fit into the open batch."""
+        """Return whether the `count` write requests in `chunk` fit into the batch being collected for one log command."""
         return not self.count or (
             self._size_bytes + len(chunk) <= BATCH_BYTES_MAX and self.count + count <= REQUESTS_PER_COMMAND_MAX
         )
 
     def add(self, chunk: bytes, count: int) -> None:
-        """Add a chunk of `count` write frames to the open batch."""
+        """Add the `count` write requests in `chunk` to the batch that is being collected."""
         self._chunks.append(chunk)
         self._size_bytes += len(chunk)
         self.count += count
 
     def seal(self, session: SessionId, generation: int, last: int, now_s: float) -> int:
-        """Turn the open batch, whose last write has the sequence `last`, into a command. Return its size in bytes."""
+        """Encode the collected writes as one log command, queue it for proposing, and return its size in bytes.
+
+        `last` is the sequence number of the last write, and `generation` is the number of the session's connection.
+        """
         count = self.count
         command = encode_request_chunks(session, generation, last - count + 1, count, self._chunks)
         self.sealed.append((command, last, now_s))
@@ -52,7 +56,7 @@ class WriteBatcher:
         return len(command)
 
     def propose_sealed(self, propose: Callable[[bytes], bool]) -> bool:
-        """Propose the sealed commands in order. Return False if the log does not accept them all."""
+        """Propose the queued batches of writes to the replicated log, in order. Return False if it does not accept them all."""
         while self.sealed:
             command, last, when_s = first = self.sealed.popleft()
             self.in_flight.append((last, len(command), when_s))  # before proposing, because the log may answer synchronously
@@ -63,7 +67,10 @@ class WriteBatcher:
         return True
 
     def held_bytes(self) -> int:
-        """Return the size of the sealed commands. Commands in flight are not counted, because the log bounds them."""
+        """Return the bytes of the batches of writes that wait to be proposed.
+
+        Proposed ones are not counted, because the log bounds them.
+        """
         return sum([len(command) for command, _, _ in self.sealed]) if self.sealed else 0
 
     def drop(self) -> None:

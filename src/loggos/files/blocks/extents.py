@@ -1,4 +1,4 @@
-"""Extents, which describe a file's content as a sequence of block ranges.
+"""Extents: the ranges of blocks that make up a file's content, in order. Several small files may share one block.
 
 Each extent takes 16 bytes: block id (u64), offset (u32) and length (u32).
 """
@@ -15,27 +15,27 @@ Extent = tuple[int, int, int]
 
 
 def pack(block: int, offset: int, length: int) -> bytes:
-    """Encode one extent."""
+    """Encode one extent: a range of `length` bytes at `offset` in a block, which holds a part of a file's content."""
     return _EXTENT.pack(block, offset, length)
 
 
 def unpack(extents: bytes) -> Iterator[Extent]:
-    """Yield the block id, offset and length of each extent."""
+    """Yield the block id, offset and length of each extent (range of a block) in a file's encoded list of extents."""
     return _EXTENT.iter_unpack(extents)
 
 
 def count(extents: bytes) -> int:
-    """Return the number of extents."""
+    """Return the number of extents (ranges of blocks) in a file's encoded list of extents."""
     return len(extents) // SIZE
 
 
 def length(extents: bytes) -> int:
-    """Return the total length of the extents in bytes."""
+    """Return the number of bytes of file content that an encoded list of extents (ranges of blocks) covers."""
     return sum([size for _, _, size in unpack(extents)])
 
 
 def subrange(extents: bytes, start: int, end: int) -> bytes:
-    """Return the extents that hold the bytes from `start` up to `end` of the content."""
+    """Cut a file's encoded list of extents (ranges of blocks) down to the file's bytes from `start` up to `end`."""
     found = []
     at = 0
     for block, offset, size in unpack(extents):

@@ -1,10 +1,9 @@
-"""The block manager: the part of the state machine that tracks blocks, replicas and data nodes. It is independent of the
-namespace.
+"""The block manager: the part of the state machine that tracks blocks, replicas and data nodes, apart from the namespace.
 
 Invariants:
 
-- A node becomes a holder of a block by acknowledging every byte (`CommitBlock`), or by making a verified copy of a sealed block
-  (`ReplicaCopied`).
+- A node becomes a holder of a block (it has a replica) by acknowledging every byte (`CommitBlock`), or by making a verified copy
+  of a sealed (finalized) block (`ReplicaCopied`).
 - A file refers only to committed bytes. A block is removed when no file uses it and its writer's lease has ended. Nodes delete
   the replicas that the log does not list.
 - A replica is dropped only if enough others are in service when that log entry is applied.
@@ -37,9 +36,9 @@ def _without(nodes: tuple[int, ...], *gone: int) -> tuple[int, ...]:
 
 
 class BlockManager:
-    """Holds the tables of blocks and data nodes, and applies the changes to them.
+    """Holds the replicated tables of blocks and data nodes, and applies the log's changes to them.
 
-    A handler raises FilesError to reject a change.
+    The methods that apply a change raise FilesError to reject it.
     """
 
     def __init__(self) -> None:
@@ -59,7 +58,10 @@ class BlockManager:
     # --- reference counting -----------------------------------------------------------------------------------------------------
 
     def committed_length(self, content: bytes) -> int:
-        """Return the total length of the extents. Raises FilesError if any of their bytes is not committed."""
+        """Return the total bytes of the encoded block ranges in `content`.
+
+        Raises FilesError if a range extends beyond the length that the log records as durable for its block.
+        """
         total = 0
         for block_id, offset, size in extents.unpack(content):
             if offset + size > self._block(block_id).length:
@@ -68,9 +70,10 @@ class BlockManager:
         return total
 
     def update_references(self, content: bytes, replication: int, sign: int) -> None:
-        """Count a reference to the extents: `times` is 1 to add one and -1 to remove one.
+        """Record that a file with this replication factor starts (`sign` 1) or stops (-1) using the block ranges in `content`.
 
-        When one file replaces another, add before removing, or a block that both use would be dropped in between.
+        A block that no file uses and no writer holds is dropped. So when one file replaces another, add before removing, or a
+        block that both use would be dropped in between.
         """
         for block_id, _, size in extents.unpack(content):
             block = self.all[block_id]
@@ -86,7 +89,7 @@ class BlockManager:
             self._put_or_drop(replace(block, uses=tuple(sorted(uses.items()))))
 
     def lease_ended(self, block_id: int) -> None:
-        """Seal a block whose writer's lease has ended, and drop it if no file uses it."""
+        """Close a block to further writes because its writer's lease has ended, and drop the block if no file uses it."""
         self._put_or_drop(replace(self.all[block_id], lease=0, is_sealed=True))
 
     def _put_or_drop(self, block: Block) -> None:
@@ -104,7 +107,10 @@ class BlockManager:
     # --- replicas --------------------------------------------------------------------------------------------------------------
 
     def commit(self, change: CommitBlock, origin: ChangeOrigin) -> int:
-        """Record a block's durable length and its holders. A sealed block and a holder that was dropped earlier are rejected."""
+        """Record how many bytes of a block are durable, and on which nodes.
+
+        Raises FilesError if the block is closed to writes, or if one of the nodes has been removed from its replicas.
+        """
         block = self._block(change.block)
         if block.is_sealed or not change.holders or _without(change.holders, *block.holders):
             raise _block_closed(block.id)
@@ -118,7 +124,7 @@ class BlockManager:
         return 0
 
     def mark_corrupt(self, change: ReportCorrupt, origin: ChangeOrigin) -> int:
-        """Mark a replica as corrupt and seal its block.
+        """Mark a replica as corrupt, and close its block to further writes.
 
         Returns 1 if the replica counted as intact until then, and 0 otherwise.
         """
@@ -131,7 +137,7 @@ class BlockManager:
         return 1
 
     def add_replica(self, change: ReplicaCopied, origin: ChangeOrigin) -> int:
-        """Make the sending node a holder of the block."""
+        """Record that the node that sent this change has an intact replica of the block."""
         block = self._block(change.block)
         node = origin.node
         self.all.put(replace(block, holders=(*_without(block.holders, node), node), damaged=_without(block.damaged, node)))

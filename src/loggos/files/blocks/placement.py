@@ -20,7 +20,10 @@ def _rank(seed: int, node: int) -> bytes:
 def choose_nodes(
     candidates: Iterable[DataNode], count: int, seed: int, racks: Sequence[str] = (), preferred: Collection[int] = ()
 ) -> list[int]:
-    """Return up to `count` nodes for additional replicas. `racks` lists the racks of the existing replicas."""
+    """Choose up to `count` of the candidate nodes for additional replicas of a block, spread over as many racks as possible.
+
+    `racks` lists the racks of the existing replicas. Ties go to the `preferred` nodes, and then by a hash with `seed`.
+    """
     left = list(candidates)
     taken = list(racks)
     chosen = list[int]()
@@ -57,7 +60,7 @@ def is_moving(block: Block, data_nodes: DataNodes) -> bool:
 
 
 def replication_target(block: Block, data_nodes: DataNodes, gone: Collection[int]) -> int | None:
-    """Return the node that should fetch a replica next, or None.
+    """Return the node that should fetch another replica of the block, or None if none is needed or possible.
 
     `gone` lists the nodes that have been down too long to wait for.
     """
@@ -86,7 +89,10 @@ def _counts_as_replica(data_node: DataNode, gone: Collection[int]) -> bool:
 
 
 def excess_replicas(block: Block, data_nodes: DataNodes) -> list[int]:
-    """Return the nodes whose replicas can be deleted. There are none unless enough replicas are in service."""
+    """Return the nodes whose replicas of the block can be deleted, because they are surplus, corrupt or being decommissioned.
+
+    The list is empty unless the replication factor is met by intact replicas on live nodes in normal service.
+    """
     in_service = in_service_holders(block, data_nodes)
     if len(in_service) < block.target_replication:
         return []
@@ -100,7 +106,7 @@ def excess_replicas(block: Block, data_nodes: DataNodes) -> list[int]:
 
 
 class BalancerPlan:
-    """Plans moves that bring each node's utilization to within `threshold` of the cluster's mean.
+    """Plans replica moves that bring each node's disk utilization to within `threshold` of the cluster's mean.
 
     `used` and `capacity` give the bytes of each node that is in service.
     """
@@ -116,7 +122,7 @@ class BalancerPlan:
         return (self._used[node] + more) / self._capacity[node] - self._mean
 
     def plan_move(self, block: Block) -> tuple[int, int] | None:
-        """Return the source and target of a move that improves the balance without losing a rack, or None.
+        """Return the source and target node of a move of this block that improves the balance and keeps its rack count, or None.
 
         Later calls assume that the returned move was carried out.
         """

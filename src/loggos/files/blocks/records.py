@@ -21,7 +21,7 @@ class AdminState(IntEnum):
 
 
 class DataNode(Record, frozen=True):
-    """A node that stores blocks. `epoch` is that of the last data process that joined from it."""
+    """A node that stores blocks. `epoch` identifies the process that last joined from it, like a Kafka broker epoch."""
 
     node: int
     epoch: int
@@ -62,7 +62,7 @@ class Block(Record, frozen=True):
 
     @property
     def used_bytes(self) -> int:
-        """The number of bytes that files refer to."""
+        """The number of the block's bytes that files still refer to."""
         return sum([size for _, size in self.uses])
 
 

@@ -6,7 +6,7 @@ from loggos.files.blocks.records import Block
 
 
 class BlockStatistics:
-    """The blocks with a corrupt replica anywhere in the cluster, and the bytes in the replicas of one node."""
+    """Two running totals for metrics: the cluster's blocks that have a corrupt replica, and the bytes of this node's replicas."""
 
     def __init__(self, node: int) -> None:
         self._node = node
@@ -15,11 +15,11 @@ class BlockStatistics:
         self.used_bytes = 0
 
     def counted(self) -> list[int]:
-        """Return the ids of the blocks that contribute to a total."""
+        """Return the ids of the blocks that have a replica on this node or a corrupt replica anywhere."""
         return [*self._lengths, *self.corrupt]
 
     def update(self, block_id: int, block: Block | None) -> None:
-        """Replace what is counted for this block. `block` is None if it has been deleted."""
+        """Update the corrupt-block and used-bytes totals after a block has changed. `block` is None if it has been deleted."""
         self.used_bytes -= self._lengths.pop(block_id, 0)
         self.corrupt.pop(block_id, None)
         if block is None:

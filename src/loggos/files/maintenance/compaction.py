@@ -1,10 +1,10 @@
 """Rewrites file data to reclaim space and to reduce fragmentation.
 
 - Repacking moves the data out of blocks of which less than half is used, so that those blocks can be deleted. Blocks do not refer
-  to their files, so this scans all leaves, and does so only when there is space to gain.
-- Merging replaces the many small appends of a file by one extent.
+  to their files, so this scans all directory entries, and does so only when there is space to gain.
+- Merging replaces the many small appends of a file by one contiguous block range (extent).
 - Compaction replaces repacking on a full disk, which accepts no ordinary writes. Each block is rewritten without its unused bytes
-  on the nodes that hold it, using part of their reserve, so every node gains more space than it spends.
+  on the nodes that hold it, using part of the disk space that is kept in reserve, so every node gains more space than it spends.
 """
 
 from __future__ import annotations
@@ -41,7 +41,11 @@ logger = logging.getLogger(__name__)
 
 
 class _ExtentRun(NamedTuple):
-    """Consecutive extents of a file, identified as in `RelocateExtents`."""
+    """Consecutive extents (block ranges) of one file that are to be rewritten elsewhere.
+
+    `name` and `leaf` (a page of directory entries) identify the file. `old` holds the extents, and `first` is the index of the
+    first.
+    """
 
     leaf: int
     name: str
@@ -54,9 +58,9 @@ class _ExtentRun(NamedTuple):
 
 
 async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
-    """Merge a file's last extents if they are many and small.
+    """Rewrite a file's most recent appends as one contiguous block range, if there are many and they are small.
 
-    An extent that was merged before waits for others of similar size.
+    A range that resulted from an earlier merge is merged again only with others of similar size, so no byte is rewritten often.
     """
     file = resolved.node
     name = resolved.names[-1]
@@ -72,7 +76,10 @@ async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
 
 
 async def repack(files: FileService) -> None:
-    """Periodically compact full disks and repack sparse blocks, if this is the first live node. Runs forever."""
+    """Periodically reclaim the space of deleted files by rewriting partly unused blocks. Runs forever.
+
+    Only the live data node with the lowest id does this work.
+    """
     period_s = files.context.section.repack_s
     due_s = files.env.loop.time() + period_s
     failed: set[int] = set()  # blocks that are not retried in this period
@@ -107,7 +114,10 @@ async def _compact_round(files: FileService, full: set[int], failed: set[int]) -
 
 
 async def _worth_compacting(files: FileService, full: set[int], failed: set[int]) -> list[Block]:
-    """Return the emptiest blocks on the full nodes whose used bytes together fit into their holders' reserves."""
+    """Choose blocks on the `full` nodes to rewrite without their unused bytes, emptiest first and skipping those in `failed`.
+
+    The rewritten copies must together fit into the reserved disk space of the nodes that store them.
+    """
     candidates = []
     async for block in paced(files.machine.blocks.all.walk()):
         is_wasteful = not block.lease and block.length - block.used_bytes > files.SIZES.waste
@@ -150,7 +160,7 @@ async def _compact(files: FileService, block: Block, runs: list[_ExtentRun]) -> 
 
 
 async def _rewrite(files: FileService, pipeline: WritePipeline, piece: int, runs: list[_ExtentRun]) -> dict[bytes, bytes]:
-    """Write the runs back to back, and return the replacement for each extent."""
+    """Copy the block ranges in `runs` back to back into a new block, and return a map from each old range to its new one."""
     step = files.SIZES.packet // piece * (piece - SUM_BYTES)  # whole pieces, so that no padding comes between two writes
     moved: dict[bytes, bytes] = {}
     pending = b""
@@ -169,9 +179,9 @@ async def _rewrite(files: FileService, pipeline: WritePipeline, piece: int, runs
 
 
 def _needs_repacking(block: Block, sizes: IoSizes) -> bool:
-    """Return whether a block is mostly unused, or is shared and has no intact replica.
+    """Return whether to move the files out of a block: it is mostly unused, or holds several files and has no intact replica.
 
-    Repacking a block that cannot be repaired saves the files that do not depend on its lost pieces.
+    Moving the files out of a block that cannot be repaired saves those that are not in its corrupt parts.
     """
     unused = block.length - block.used_bytes
     is_shared = block.piece == sizes.pack_piece or unused > 0
@@ -202,7 +212,10 @@ def _runs_in(leaf: Leaf, blocks: Collection[int]) -> Iterator[_ExtentRun]:
 
 
 async def _move(files: FileService, runs: list[_ExtentRun]) -> None:
-    """Rewrite the runs, the small ones together. A run that cannot be moved stays where it is."""
+    """Copy the block ranges in `runs` to new blocks, and point their files at the copies.
+
+    Small ranges are written together. A range that cannot be moved stays where it is.
+    """
     small: list[tuple[_ExtentRun, bytes]] = []
     for run in runs:
         with suppress(FilesError):

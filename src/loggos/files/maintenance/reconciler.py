@@ -1,11 +1,11 @@
 """Reconciles this node's block store with the block metadata on the log.
 
-The reconciler fetches the replicas that placement assigns to this node, starting with the blocks that have the fewest. It reports
-local replicas that are missing, and deletes those that the log does not list.
+The reconciler fetches the replicas that the placement policy assigns to this node, starting with the blocks that have the fewest
+replicas. It reports local replicas that are missing, and deletes those that the log does not list.
 
-Deleting is safe because a node becomes a holder in only two ways: when the block is allocated, or through its own
-`ReplicaCopied`, whose outcome it awaits. In addition, the local state already includes every change that an earlier process of
-this node sent.
+Deleting is safe because the log lists a node as having a replica in only two ways: when the block is allocated, or through its
+own `ReplicaCopied`, whose outcome it awaits. In addition, the local state already includes every change that an earlier process
+of this node sent.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ logger = logging.getLogger(__name__)
 
 
 class BlockReconciler(BaseLogListener):
-    """Re-replicates and deletes blocks. `under_replicated` maps each block with too few live replicas to their number."""
+    """Fetches and deletes this node's replicas so that its disk matches the block metadata on the replicated log.
+
+    `under_replicated` maps the id of each block that has too few live replicas to the number that it has.
+    """
 
     def __init__(self, files: FileService) -> None:
         self._files = files
@@ -66,15 +69,20 @@ class BlockReconciler(BaseLogListener):
         files.context.log.subscribe(FILES, self)
 
     def batch_done(self, index: Index) -> None:
+        """After log entries were applied, trigger a join as a data node if this process has a new cluster registration."""
         if self._files.sender.epoch not in (0, self._epoch):
             self._must_join.set()
 
     def restored(self) -> None:
+        """After the state was restored from a snapshot, recheck all blocks, and join as a data node again if necessary."""
         self._stores_changed[self._node] = None  # forces a pass over all blocks
         self._must_join.set()
 
     async def join(self) -> None:
-        """Report missing replicas and join as a data node, once in each epoch. Runs forever."""
+        """Whenever this process has registered with the cluster, report its missing replicas and join as a data node.
+
+        Runs forever.
+        """
         files = self._files
         location = self._files.context.config.place
         while True:
@@ -89,12 +97,12 @@ class BlockReconciler(BaseLogListener):
                 files.has_joined.set()
 
     def report_if_missing(self, block: Block) -> None:
-        """Report the block if the log lists this node as a holder but its file is missing."""
+        """Report this node's replica of the block as lost if the block metadata lists it, but its file is missing."""
         if block.length and self._node in block.holders and block.id not in self._block_store.held:
             self._files.reader.report_corrupt(block.id, self._node)
 
     async def run(self) -> None:
-        """Reconcile the changed blocks every RECONCILE_INTERVAL_MS. Runs forever."""
+        """Periodically fetch or delete this node's replicas of the blocks whose metadata has changed. Runs forever."""
         files = self._files
         await files.has_joined.wait()
         while True:
@@ -134,7 +142,10 @@ class BlockReconciler(BaseLogListener):
         return due
 
     def _reconcile(self, block_id: int) -> Command | None:
-        """Queue a block for fetching or deletion if necessary. Returns a change for the log, or None."""
+        """Queue a block for fetching to this node or deletion from it, if its metadata calls for that.
+
+        Returns a change to propose to the log, which finalizes the block or drops its excess replicas, or None.
+        """
         block = self._blocks.get(block_id)
         stores = self._stores
         self.statistics.update(block_id, block)
@@ -161,7 +172,7 @@ class BlockReconciler(BaseLogListener):
     # --- deleting --------------------------------------------------------------------------------------------------------------
 
     def is_garbage(self, block_id: int) -> bool:
-        """Return whether the log does not list this node's replica of the block."""
+        """Return whether this node's replica of the block may be deleted, because the block metadata does not list it."""
         block = self._blocks.get(block_id)
         if block is None:
             # A higher id was allocated in an entry that this node has not applied yet.
@@ -206,7 +217,7 @@ class BlockReconciler(BaseLogListener):
         self._fetch_more()
 
     async def copy(self, block: Block) -> None:
-        """Fetch a verified copy of a block, and record this node as a holder."""
+        """Copy a block from other nodes to this one, verifying its checksums, and record the replica on the replicated log."""
         files = self._files
         await self._block_store.receive(block.id, files.reader.read_for_copy(block))
         if await files.sender.send(ReplicaCopied(block.id)) == 0 and block.move is None:

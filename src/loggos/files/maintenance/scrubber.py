@@ -1,5 +1,4 @@
-"""The block scanner. It periodically verifies this node's replicas at a limited rate, to find corruption while other replicas are
-intact.
+"""The block scanner, which verifies this node's replicas at a limited rate, to find corruption while others are intact.
 
 It saves its position in the file scrub.mark, so that a node that restarts often still reaches every replica. The file holds the
 start time of the pass (i64) and the next block (i64, or 0 when the pass is complete). It is only a hint.
@@ -26,7 +25,7 @@ _MARK: Final = struct.Struct(">qq")
 
 
 async def scrub(files: FileService) -> None:
-    """Run a pass every `scrub_hours`, and whenever an operator requests one. Runs forever."""
+    """Verify the checksums of all replicas on this node every `scrub_hours`, and when an operator requests it. Runs forever."""
     await files.has_joined.wait()
     disk = files.env.disk
     clock = files.env.clock

@@ -34,7 +34,7 @@ def root(user: str) -> str:
 
 
 def users(tree: InodeTree) -> Iterator[str]:
-    """Yield the names in /user."""
+    """Yield the name of each user who has a home directory in /user."""
     if isinstance(homes := tree.resolve(["user"]).node, Directory):
         yield from (user for user, _ in traversal.children(tree, homes))
 
@@ -47,7 +47,10 @@ def roots(tree: InodeTree, user_names: Iterable[str]) -> Iterator[tuple[str, Dir
 
 
 def due_changes(tree: InodeTree, by: Caller, now_ms: int, minutes: int) -> Iterator[UserChange]:
-    """Yield the changes that checkpoint each trash and delete the checkpoints that are at least `minutes` old."""
+    """Yield the renames and deletes that empty each user's trash as Hadoop does.
+
+    .Trash/Current is renamed to a timestamped checkpoint, and checkpoints that are at least `minutes` old are deleted.
+    """
     now = datetime.fromtimestamp(now_ms // 1000, UTC)
     for path, trash in roots(tree, users(tree)):
         for name, _ in traversal.children(tree, trash):
@@ -61,7 +64,10 @@ def due_changes(tree: InodeTree, by: Caller, now_ms: int, minutes: int) -> Itera
 
 
 async def run_emptier(files: FileService) -> None:
-    """Periodically checkpoint and expire the trash, if this is the first live node. Returns at once if the trash is disabled."""
+    """Periodically checkpoint each user's trash and delete old checkpoints. Returns at once if the trash is disabled.
+
+    Only the live data node with the lowest id does this work.
+    """
     while minutes := files.context.section.trash_minutes:
         await asyncio.sleep(60 * min(minutes, _CHECKPOINT_MINUTES))
         if files.has_joined.is_set() and files.is_first_live_node:

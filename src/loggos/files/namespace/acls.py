@@ -26,7 +26,7 @@ _DEFAULT: Final = "default:"
 
 
 def _parse(texts: Iterable[str]) -> tuple[AclEntries, AclEntries]:
-    """Return the access entries and the default entries."""
+    """Parse ACL entries such as "user:bob:rw-", and return the access entries and the default entries."""
     found: tuple[AclEntries, AclEntries] = {}, {}
     for text in texts:
         kind, name, letters = text.removeprefix(_DEFAULT).split(":")
@@ -68,8 +68,9 @@ def allows(node: Inode, by: Caller, wanted: int) -> bool:
 
 
 def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bool) -> StoredAcl:
-    """Return the mode and ACL of an inode that is created in `parent`: the parent's default ACL, limited by the
-    requested mode.
+    """Return the mode and ACL of an inode that is created in `parent`: the parent's default ACL, limited by the requested mode.
+
+    `unmasked` is the requested mode before the client's umask. If given, it replaces `mode` when there is a default ACL.
     """
     default = _parse(parent.acl)[1] if parent.acl else None
     if not default:
@@ -101,7 +102,7 @@ def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) ->
 
 
 def _edit_scope(old: AclEntries, edit: AclEdit, given: AclEntries, base: AclEntries, path: str) -> AclEntries:
-    """Edit either the access entries or the default entries. `base` supplies the required entries that are missing.
+    """Apply an ACL edit to either the access or the default entries. `base` supplies required entries that are missing.
 
     If no mask is given, it becomes the union of the permissions of the groups and the named users.
     """

@@ -1,4 +1,4 @@
-"""The change handlers for inode attributes: owner, permissions, times, quotas, ACLs and extended attributes."""
+"""Applies the replicated log's changes to inode attributes: owner, permissions, times, quotas, ACLs and extended attributes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def check_xattr(by: Caller, xattr: str) -> None:
 
 
 class AttributeOps:
-    """Applies attribute changes. Each handler returns 0, or raises FilesError."""
+    """Applies changes to the attributes of inodes, such as owner or ACL. Each method returns 0, or raises FilesError."""
 
     def __init__(self, tree: InodeTree) -> None:
         self._tree = tree
@@ -54,7 +54,7 @@ class AttributeOps:
         return resolved, node
 
     def set_permission(self, change: SetPermission, origin: ChangeOrigin) -> int:
-        """Set the mode, which requires ownership."""
+        """Set an inode's permission bits. The caller must be its owner or the superuser."""
         self._tree.update(self._resolve_owned(change)[0], mode=change.mode)
         return 0
 
@@ -84,7 +84,7 @@ class AttributeOps:
         return 0
 
     def edit_acl(self, change: EditAcl, origin: ChangeOrigin) -> int:
-        """Edit the ACL, which requires ownership."""
+        """Edit an inode's ACL. The caller must be its owner or the superuser."""
         resolved, node = self._resolve_owned(change)
         mode, acl = acls.apply_edit(node, change.path, change.edit, change.entries)
         self._tree.update(resolved, mode=mode, acl=acl)

@@ -1,5 +1,6 @@
-"""The preconditions of reads and changes: permissions, quotas and valid names. A failed check raises FilesError with Hadoop's
-message.
+"""The preconditions of reads and changes: permissions, quotas and valid names.
+
+A failed check raises FilesError with Hadoop's message.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def check_parent_is_directory(resolved: ResolvedPath, kind: ErrorKind = ErrorKin
 
 
 def check_parent_write(by: Caller, resolved: ResolvedPath) -> None:
-    """Check that the caller may create or remove this name. The nearest existing ancestor decides."""
+    """Check that the caller may create or remove the path, which needs write permission on its nearest existing ancestor."""
     if by.is_super:
         return
     parent = resolved.directories[-1]
@@ -128,7 +129,7 @@ def check_new_names(resolved: ResolvedPath) -> None:
 
 
 def check_child_limit(resolved: ResolvedPath) -> None:
-    """Check that the nearest existing ancestor can take another entry."""
+    """Check that the path's nearest existing ancestor has not reached the maximum number of entries per directory."""
     if resolved.directories[-1].children >= CHILDREN_MAX:
         what = f"The directory item limit of {resolved.path_at(len(resolved.directories) - 1)} is exceeded"
         raise FilesError(ErrorKind.DIRECTORY_FULL, f"{what}: limit={CHILDREN_MAX} items={resolved.directories[-1].children}")

@@ -1,4 +1,4 @@
-"""The change handlers for directory entries: mkdirs, rename and delete. A handler returns 1 where WebHDFS responds with true."""
+"""Applies mkdirs, rename and delete to the namespace. Each returns 1 where WebHDFS responds with true, and 0 for false."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _OWNER_WRITE_EXECUTE = 0o300
 
 
 class DirectoryOps:
-    """Applies changes to directory entries. A handler raises FilesError to reject a change."""
+    """Applies mkdirs, rename and delete to the namespace. Its methods raise FilesError to reject a change."""
 
     def __init__(self, ids: IdAllocator, tree: InodeTree, leases: LeaseManager, snapshots: SnapshotManager) -> None:
         self._ids = ids
@@ -65,7 +65,7 @@ class DirectoryOps:
         self._tree.put(resolved, directory, now_ms)
 
     def delete(self, change: Delete, origin: ChangeOrigin) -> int:
-        """Delete a file or directory. Returns 0 if it does not exist or is the root.
+        """Delete a file or directory. Returns 1, or 0 if the path does not exist or is the root.
 
         The WebHDFS server checks the permissions inside the subtree beforehand, because that takes time in proportion to its
         size.
@@ -97,7 +97,11 @@ class DirectoryOps:
             self._leases.path_changed(old, new)
 
     def rename(self, change: Rename, origin: ChangeOrigin) -> int:
-        """Rename a file or directory atomically. Leases and snapshottable directories follow it."""
+        """Rename a file or directory atomically. Write leases and snapshottable directories below it move with it.
+
+        Returns 1. An impossible rename returns 0 in the mode MOVE_INTO, as HDFS's plain rename does, and otherwise raises
+        FilesError.
+        """
         tree = self._tree
         by = change.by
         is_lenient = change.onto is RenameMode.MOVE_INTO

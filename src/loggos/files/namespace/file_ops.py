@@ -1,6 +1,6 @@
-"""The change handlers for file contents: create, append, truncate, concat and replication.
+"""Applies create, append, truncate, concat and setReplication to the namespace.
 
-No handler reads or writes data. Each one changes a file's extents in a single log entry.
+No method reads or writes file data. Each one changes a file's extents (its list of block ranges) in a single log entry.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ _RESERVED_PREFIXES: Final = {name_prefix(name) for name in ("", paths.SNAPSHOTS,
 
 
 def batching_key(change: object) -> object:
-    """Return a key that is equal for file creations that differ only in name and content, or None if the change cannot be
-    batched.
+    """Return a key that is equal for file creations in one directory that differ only in name and content.
+
+    Such creations can be applied together. Returns None for a change that cannot be batched.
     """
     if type(change) is not WriteFile or change.creation is None or change.by.token:
         return None
@@ -61,7 +62,10 @@ def _check_extent_limit(count: int, path: str) -> None:
 
 
 class FileOps:
-    """Applies changes to file contents. A handler raises FilesError to reject a change."""
+    """Applies create, append, truncate, concat and setReplication to the namespace.
+
+    Its methods raise FilesError to reject a change.
+    """
 
     def __init__(
         self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree, leases: LeaseManager, names: DirectoryOps
@@ -84,7 +88,7 @@ class FileOps:
     # --- uploads ---------------------------------------------------------------------------------------------------------------
 
     def write(self, change: WriteFile, origin: ChangeOrigin) -> int:
-        """Create a file from committed extents, or append them to one."""
+        """Create a file from data that is already durable in blocks, or append such data to a file."""
         size = self._blocks.committed_length(change.extents)
         resolved = self.check_upload(change.by, change.path, change.creation, size)
         if change.creation is None:
@@ -94,7 +98,7 @@ class FileOps:
         return 0
 
     def write_batch(self, changes: Sequence[WriteFile], origin: ChangeOrigin) -> bool:
-        """Create several files that have the same `batching_key`, with one path lookup, one check and one usage update.
+        """Create several files in one directory with the same owner and options, resolving and checking the path only once.
 
         The resulting state equals that of calling `write` for each. Returns False without changing anything unless every change
         simply creates a file that does not exist.
@@ -137,7 +141,7 @@ class FileOps:
         return self._leases.grant(origin.node, file.id, change.path, resolved.node is None, change.by.token)
 
     def close(self, change: CompleteUpload, origin: ChangeOrigin) -> int:
-        """Give an upload's extents to its file, and end the lease."""
+        """Complete an upload: make the data that it has written to blocks part of its file, and end its lease."""
         lease = self.lease(change.lease, change.path)
         size = self._blocks.committed_length(change.extents)
         resolved = self.check_capacity(lease, change.creation, size, extents.count(change.extents))
@@ -155,7 +159,10 @@ class FileOps:
         return self._leases.require(lease_id)
 
     def check_capacity(self, lease: WriteLease, creation: CreateOptions | None, size: int, count: int) -> ResolvedPath:
-        """Check that the leased file can take `size` bytes in `count` extents, and return its resolved path."""
+        """Check that the file being uploaded can take `size` bytes in `count` block ranges, and return its resolved path.
+
+        Raises FilesError if that would exceed a quota or the maximum number of block ranges per file.
+        """
         resolved = self._tree.resolve(paths.split(lease.path))
         assert isinstance(resolved.node, File) and resolved.node.id == lease.file, lease
         _check_extent_limit(count + (0 if creation else extents.count(resolved.node.extents)), lease.path)
@@ -231,7 +238,7 @@ class FileOps:
         return 1
 
     def concat(self, change: Concat, origin: ChangeOrigin) -> int:
-        """Append the extents of the source files to the target, and delete the sources."""
+        """Append the source files to the target by moving their block references, and delete the sources."""
         resolved, file = self._resolve_writable(change.by, change.path, "CONCAT")
         sources = [self._source(change, path) for path in change.sources]
         if len(set(change.sources)) < len(sources):
@@ -269,9 +276,10 @@ class FileOps:
         return 1
 
     def relocate(self, change: RelocateExtents, origin: ChangeOrigin) -> int:
-        """Replace extents by others that hold the same bytes. Returns 1, or 0 if the file has changed or has left the leaf.
+        """Point a file at another copy of some of its bytes, after compaction has rewritten them to other blocks.
 
-        The file's id is not compared, because equal extents hold equal bytes whichever file refers to them.
+        Returns 1, or 0 if the file has changed or its directory entry has moved meanwhile. The file's id is not compared, because
+        equal block ranges hold equal bytes whichever file refers to them.
         """
         size = self._blocks.committed_length(change.new)
         assert size == extents.length(change.old), change

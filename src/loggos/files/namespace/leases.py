@@ -1,4 +1,4 @@
-"""Write leases. A lease gives one data process the exclusive right to write a file, and protects blocks that no file uses yet.
+"""Write leases. A lease gives one node the exclusive right to write a file, and keeps blocks that no file uses yet.
 
 A lease ends when its upload ends, its node is fenced, its file is deleted, or the lock that it depends on is lost. An upload adds
 nothing to the file before it completes, so there is no lease recovery: the upload's blocks are dropped, and so is its empty
@@ -23,7 +23,10 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class WriteLease(Record, frozen=True):
-    """A lease. `file` and `path` are empty if it only protects blocks. `made_file` is true if the upload created the file."""
+    """A node's exclusive right to write a file, which also keeps the blocks being written from being deleted.
+
+    `file` and `path` are empty if the lease only keeps blocks. `made_file` is true if the upload created the file.
+    """
 
     id: int
     node: int
@@ -68,18 +71,18 @@ class LeaseManager:
         return number
 
     def end(self, lease: WriteLease) -> None:
-        """Remove a lease, and stop protecting its blocks."""
+        """Remove a lease, close the blocks written under it to further writes, and drop those that no file uses."""
         for block in self.all.drop(lease.id).blocks:
             self._blocks.lease_ended(block)
 
     def abandon(self, lease: WriteLease, now_ms: int) -> None:
-        """End the lease of a failed upload, and delete its placeholder file."""
+        """End the lease of a failed upload. If the upload had created its file, delete that file, which is still empty."""
         self.end(lease)
         if lease.made_file:
             self._tree.put(self._tree.resolve(paths.split(lease.path)), None, now_ms)
 
     def abandon_all(self, predicate: Callable[[WriteLease], bool], now_ms: int) -> None:
-        """Abandon every lease for which `which` returns true."""
+        """End every lease for which `predicate` returns true, and discard the unfinished uploads that held them."""
         for lease in list(filter(predicate, self.all)):
             self.abandon(lease, now_ms)
 
@@ -94,11 +97,14 @@ class LeaseManager:
     # --- change handlers --------------------------------------------------------------------------------------------------------
 
     def acquire(self, change: AcquireLease, origin: ChangeOrigin) -> int:
-        """Grant a lease that belongs to no file, and return its id."""
+        """Grant a lease that belongs to no file, and return its id.
+
+        It keeps newly written blocks from being deleted until files refer to them.
+        """
         return self.grant(origin.node)
 
     def release(self, change: ReleaseLease, origin: ChangeOrigin) -> int:
-        """Abandon a lease, unless it has already ended."""
+        """End a lease, unless it has already ended, and discard what was written under it that no file uses."""
         if change.lease in self.all:
             self.abandon(self.all[change.lease], origin.now_ms)
         return 0

@@ -35,7 +35,7 @@ def validate_for_lookup(path: str) -> str:
 
 
 def collapse_slashes(path: str) -> str:
-    """Replace each run of slashes by one slash."""
+    """Replace consecutive slashes by one slash."""
     return re.sub("//+", "/", path)
 
 

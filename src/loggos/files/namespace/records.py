@@ -1,4 +1,4 @@
-"""The replicated records of files and directories, and the leaves that hold a directory's entries.
+"""The replicated records of files and directories, and the leaves (B-tree pages) that hold a directory's entries.
 
 A directory entry is a single bytes object, so that a file takes little more memory than its encoding. It consists of the name, a
 zero byte, and in MessagePack either the file itself or the key of a directory. Names are recoded so that entries sort in HDFS's
@@ -41,7 +41,10 @@ class File(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Directory(Record, frozen=True):
-    """A directory's inode. `key` identifies this row, while `id` identifies the directory and is the same in all snapshots."""
+    """A directory's inode. Snapshots share it by copy-on-write, so one directory may have several versions.
+
+    `key` identifies this version, while `id` identifies the directory and is the same in all snapshots.
+    """
 
     key: int
     id: int
@@ -65,7 +68,10 @@ class Directory(Record, frozen=True):
 
 
 class Leaf(Record, frozen=True):
-    """A sorted run of directory entries. `shares` is the number of directory rows that refer to it, minus one."""
+    """A sorted page of a directory's entries, like a B-tree leaf. Snapshots share it by copy-on-write.
+
+    `shares` is the number of directory versions that refer to it, minus one.
+    """
 
     key: int
     entries: tuple[bytes, ...]
@@ -93,7 +99,7 @@ _NOTHING: Final = QuotaUsage()
 
 
 def usage(node: Inode | None) -> QuotaUsage:
-    """Return the usage of an inode and everything below it."""
+    """Return what an inode and everything below it count against quotas: files, directories, length and replicated bytes."""
     if node is None:
         return _NOTHING
     if isinstance(node, File):
@@ -108,25 +114,25 @@ _DECODER: Final[msgspec.msgpack.Decoder[File | int]] = msgspec.msgpack.Decoder(F
 
 
 def name_prefix(name: str) -> bytes:
-    """Return the bytes with which the directory entry for this name begins."""
+    """Encode a file name as the sort key with which its directory entry begins. Keys sort in HDFS's listing order."""
     return name.encode().translate(_TO_ORDER) + b"\0"
 
 
 def encode_entry(prefix: bytes, node: Inode) -> bytes:
-    """Return the directory entry for an inode, given its name prefix."""
+    """Encode a directory entry: the encoded name `prefix`, followed by the file's inode or a reference to the subdirectory."""
     return prefix + _encode(node if isinstance(node, File) else node.key)
 
 
 def prefix_of(entry: bytes) -> bytes:
-    """Return the name prefix of a directory entry."""
+    """Return the encoded name with which a directory entry begins, which is its sort key."""
     return entry[: entry.index(0) + 1]
 
 
 def name_of(entry: bytes) -> str:
-    """Return the name in a directory entry."""
+    """Decode the file name from an encoded directory entry."""
     return entry[: entry.index(0)].translate(_BY_SIGN).decode()
 
 
 def value_of(entry: bytes) -> File | int:
-    """Return the file, or the key of the directory, that an entry holds."""
+    """Decode what a directory entry refers to: a file's inode, or the key under which a subdirectory's inode is stored."""
     return _DECODER.decode(entry[entry.index(0) + 1 :])

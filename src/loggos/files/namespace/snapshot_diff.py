@@ -1,4 +1,4 @@
-"""Snapshot diffs as HDFS reports them. Subtrees that both states share are skipped.
+"""Compares two snapshots of a directory, as HDFS's snapshot diff does. Subtrees that both snapshots share are skipped.
 
 Inodes are matched by id. A created or deleted directory is reported without its contents, except for those that were renamed into
 or out of it. Paths refer to the earlier state, except for the target of a rename.
@@ -35,7 +35,7 @@ class _SeenInode(NamedTuple):
 
 
 def _attributes(node: Inode) -> tuple[object, ...]:
-    """Return the attributes whose change counts as a modification.
+    """Return the attributes of an inode whose change a snapshot diff reports as a modification.
 
     Where the inode's data or entries are stored does not count.
     """
@@ -44,7 +44,7 @@ def _attributes(node: Inode) -> tuple[object, ...]:
 
 
 class SnapshotDiff:
-    """Compares two states of a directory. Exhaust `compare` first, then `report`.
+    """Compares two snapshots of a directory, or one with its current state. Exhaust `compare` first, then `report`.
 
     Both are generators that work in small steps, and the tree may change between two steps.
     """
@@ -78,7 +78,10 @@ class SnapshotDiff:
     def _record(
         self, path: str, *sides: tuple[Directory | None, Inode | None]
     ) -> list[tuple[str, Directory | None, Directory | None]]:
-        """Record the (parent, child) pairs of the earlier and the later state. Returns the directories to descend into."""
+        """Record that the inode at `path` may differ between two snapshots, and return the directories to compare next.
+
+        `sides` gives the (parent, inode) pair in the earlier and in the later snapshot.
+        """
         for seen, (parent, node) in zip((self._old, self._new), sides, strict=True):
             if parent is not None and node is not None:
                 seen[node.id] = _SeenInode(path, parent.id, node)
@@ -90,7 +93,7 @@ class SnapshotDiff:
         return [(path, old, new)] if old or new else []
 
     def report(self) -> Iterator[DiffEntry | None]:
-        """Yield the differences, and None for each step that found none."""
+        """Yield the entries of the diff report. None is yielded in between, so that the caller can let other tasks run."""
         old = self._old
         new = self._new
         entries: list[DiffEntry] = []

@@ -1,6 +1,4 @@
-"""Directory snapshots, which clients read as DIRECTORY/.snapshot/NAME. A snapshot is a clone of the directory's row (see
-tree.py).
-"""
+"""Directory snapshots, which clients read as DIRECTORY/.snapshot/NAME. Each is a copy-on-write clone (see tree.py)."""
 
 from __future__ import annotations
 
@@ -27,14 +25,14 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class Snapshottable(Record, frozen=True):
-    """A directory that may have snapshots. `folder` is its id."""
+    """A directory on which snapshots are allowed. `folder` is its inode id."""
 
     folder: int
     path: str
 
 
 class DirectorySnapshot(Record, frozen=True):
-    """A snapshot of the directory with the id `folder`. `key` identifies the cloned row."""
+    """A snapshot of the directory whose inode id is `folder`. `key` identifies the stored copy of the directory's inode."""
 
     folder: int
     name: str
@@ -59,10 +57,10 @@ class SnapshotManager:
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def find(self, by: Caller, path: str) -> Inode | None:
-        """Return the inode at a path, which may be inside a snapshot, or None. Raises FilesError if the caller may not traverse
-        it.
+        """Return the inode at a path, which may be inside a snapshot, or None if there is none.
 
-        DIRECTORY/.snapshot resolves to the directory without its contents.
+        DIRECTORY/.snapshot resolves to the directory without its contents. Raises FilesError if the caller may not traverse the
+        path.
         """
         names = paths.split(path)
         at = names.index(paths.SNAPSHOTS) if paths.SNAPSHOTS in names else len(names)
@@ -100,7 +98,7 @@ class SnapshotManager:
         return [(each.name, replace(rows[each.key], modified_ms=each.taken_ms, children=children)) for each in taken]
 
     def _current_directory(self, directory: Directory) -> Directory:
-        """Return the directory's current row. The inode that stands for DIRECTORY/.snapshot is not a stored row."""
+        """Return the live inode of a snapshottable directory, given the synthetic inode for DIRECTORY/.snapshot."""
         return checks.require_directory(self._tree.resolve(paths.split(self.snapshottable[directory.id].path)))
 
     def count_after(self, directory: Directory, name: str) -> int:

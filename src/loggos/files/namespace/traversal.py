@@ -1,4 +1,4 @@
-"""Traversals of the tree, which may change between two steps. An inode that does not change meanwhile is visited exactly once."""
+"""Iterators over the namespace, which may change during the iteration. An inode that does not change is visited exactly once."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The copy-on-write inode tree.
 
-A directory lists its leaves, a leaf holds entries, and an entry holds either a file or the key of a directory. A snapshot is one
-more directory row that lists the same leaves.
+Directories and leaves are rows of two tables. A directory lists its leaves, a leaf is a sorted page of directory entries, and an
+entry holds either a file's inode or the key of a directory row. A snapshot is one more directory row that lists the same leaves.
 
 Before a change, every shared row on the path is copied, which in turn makes the rows that it refers to shared. A directory that
 has lost its last reference is released in bounded steps by `sweep`. The cost of a snapshot or a delete therefore does not depend
@@ -42,7 +42,7 @@ Item = TypeVar("Item")
 
 
 class DeletedDirectory(Record, frozen=True):
-    """A directory row without references, whose contents `sweep` has yet to release."""
+    """A directory that was deleted and is in no snapshot, and whose contents have yet to be freed in the background."""
 
     key: int
 
@@ -53,7 +53,7 @@ class ResolvedPath:
     - `directories`: the ancestors that exist, starting at the root.
     - `node`: the inode at the path, or None.
     - `has_file_ancestor`: one of the ancestors is a file.
-    - `is_shared`: a row on the path is shared with a snapshot.
+    - `is_shared`: a snapshot shares a part of the path, which must be copied before it is changed.
     """
 
     __slots__ = ("directories", "has_file_ancestor", "is_shared", "names", "node")
@@ -84,13 +84,20 @@ def _spliced(items: tuple[Item, ...], start: int, end: int, *others: Item) -> tu
 
 
 def _entry_span(leaf: Leaf, prefix: bytes) -> tuple[int, int]:
-    """Return the index range of the entry with this prefix. If there is none, the range is empty and marks where it belongs."""
+    """Return the index range, in a sorted page of directory entries, of the entry whose encoded name is `prefix`.
+
+    If there is no such entry, the range is empty and marks where it belongs.
+    """
     at = bisect_left(leaf.entries, prefix)
     return at, at + (at < len(leaf.entries) and leaf.entries[at].startswith(prefix))
 
 
 class InodeTree:
-    """Holds the tables of directories and leaves, and keeps their reference counts and usage totals."""
+    """The namespace: a tree of directories and files that snapshots share by copy-on-write.
+
+    It holds the tables of directories and of leaves (sorted pages of their entries), and keeps their reference counts and quota
+    usage.
+    """
 
     LEAF_ENTRIES: ClassVar[int] = LEAF_ENTRIES_MAX
 
@@ -109,7 +116,7 @@ class InodeTree:
         return self.directories[ROOT]
 
     def resolve(self, names: Sequence[str], top: int = ROOT) -> ResolvedPath:
-        """Resolve path components, starting at the directory row with the key `top`."""
+        """Look up the path with the components `names`, starting at the directory `top`: the root or a snapshot's root."""
         resolved = ResolvedPath(names)
         node: Inode | None = self.directories[top]
         for name in names:
@@ -126,15 +133,15 @@ class InodeTree:
         return resolved
 
     def leaf_of(self, directory: Directory, prefix: bytes) -> Leaf | None:
-        """Return the leaf in which an entry with this prefix belongs, or None if the directory is empty."""
+        """Return the page of the directory's entries where the encoded name `prefix` belongs, or None if it has no entries."""
         return self.leaves[directory.leaves[bisect_right(directory.bounds, prefix)]] if directory.leaves else None
 
     def has(self, directory: Directory, prefix: bytes) -> bool:
-        """Return whether the directory has an entry with this prefix."""
+        """Return whether the directory has an entry whose encoded name is `prefix`."""
         return (leaf := self.leaf_of(directory, prefix)) is not None and self.find_in_leaf(leaf, prefix) is not None
 
     def find_in_leaf(self, leaf: Leaf, prefix: bytes) -> Inode | None:
-        """Return the inode of the leaf's entry with this prefix, or None."""
+        """Return the inode with the encoded name `prefix` in `leaf`, a sorted page of directory entries, or None."""
         start, end = _entry_span(leaf, prefix)
         return self.inode_of(leaf.entries[start]) if start < end else None
 
@@ -168,8 +175,8 @@ class InodeTree:
     def put(self, resolved: ResolvedPath, node: Inode | None, now_ms: int | None = None) -> None:
         """Store an inode at a path whose parent exists, or remove the entry if `node` is None.
 
-        If `now_ms` is given, it becomes the parent's modification time. Afterwards the caller must `share` the added inode and
-        then `release` the replaced one.
+        If `now_ms` is given, it becomes the parent's modification time. Afterwards the caller must update the reference counts:
+        `share` for the added inode, and then `release` for the replaced one.
         """
         assert resolved.names and not resolved.parents_missing, resolved.names
         directories = self._unshare_path(resolved.names[:-1]) if resolved.is_shared else resolved.directories
@@ -195,7 +202,7 @@ class InodeTree:
         self._add_usage((*resolved.directories[:-1], parent), count, 0, length, space)
 
     def _add_usage(self, directories: Iterable[Directory], files: int, folders: int, length: int, space: int) -> None:
-        """Store the directories with these amounts added to their usage totals."""
+        """Add these numbers of files, subdirectories, bytes and replicated bytes to the subtree totals of each directory."""
         for each in directories:
             sums = each.files + files, each.folders + folders, each.length + length, each.space + space
             self.directories.put(replace(each, files=sums[0], folders=sums[1], length=sums[2], space=sums[3]))
@@ -208,11 +215,14 @@ class InodeTree:
             self.directories.put(replace(self._unshare_path(resolved.names)[-1], **attributes))
 
     def replace_entry(self, leaf: Leaf, prefix: bytes, file: File) -> None:
-        """Replace a file's entry in place, so that every snapshot that shares the leaf sees the change."""
+        """Replace a file's inode in a page of directory entries without copy-on-write, so that snapshots see the change too."""
         self.leaves.put(replace(leaf, entries=_spliced(leaf.entries, *_entry_span(leaf, prefix), encode_entry(prefix, file))))
 
     def _set_entry(self, directory: Directory, prefix: bytes, node: Inode | None) -> Directory:
-        """Set or remove an entry. Returns the directory with its updated list of leaves, which the caller must store."""
+        """Set the directory entry with the encoded name `prefix` to `node`, or remove it if `node` is None.
+
+        Returns the directory's updated inode, which the caller must store.
+        """
         new = () if node is None else (encode_entry(prefix, node),)
         if not directory.leaves:
             return replace(directory, leaves=(self._add_leaf(new),))
@@ -227,13 +237,16 @@ class InodeTree:
         return self._merge_leaves(directory, position) if node is None else directory
 
     def _split_entries(self, entries: tuple[bytes, ...]) -> list[tuple[bytes, ...]]:
-        """Halve the entries repeatedly until each part fits a leaf."""
+        """Halve a sorted list of directory entries repeatedly until each part fits into one page (leaf)."""
         if len(entries) <= (self.LEAF_ENTRIES if len(b"".join(entries)) <= LEAF_BYTES_MAX else 1):
             return [entries]
         return self._split_entries(entries[: len(entries) // 2]) + self._split_entries(entries[len(entries) // 2 :])
 
     def _merge_leaves(self, directory: Directory, position: int) -> Directory:
-        """After an entry was removed, drop its leaf if that is empty, or merge it with a neighbour if both are small."""
+        """After a removal from the directory's page of entries at `position`, drop that page if empty or merge it if small.
+
+        Returns the directory's updated inode.
+        """
         if not self.leaves[directory.leaves[position]].entries:
             return self._without_leaf(directory, position)
         for first in range(max(position - 1, 0), min(position + 1, len(directory.leaves) - 1)):
@@ -263,7 +276,10 @@ class InodeTree:
     # --- sharing ---------------------------------------------------------------------------------------------------------------
 
     def clone(self, directory: Directory) -> Directory:
-        """Store and return a copy of a directory row that shares its leaves. The caller holds the only reference to the copy."""
+        """Store and return a copy-on-write clone of a directory, which shares its entries.
+
+        The caller has the only reference to the clone.
+        """
         for key in directory.leaves:
             leaf = self.leaves[key]
             self.leaves.put(replace(leaf, shares=leaf.shares + 1))
@@ -272,7 +288,7 @@ class InodeTree:
         return copy
 
     def _unshare_path(self, names: Sequence[str]) -> list[Directory]:
-        """Copy the rows on a path that a snapshot shares, and return the directories from the root to that path."""
+        """Before a change, copy the directories on a path that a snapshot shares. Return the directories from the root down."""
         directories = [self.root]
         for prefix in map(name_prefix, names):
             parent, leaf = self._unshare_leaf(directories[-1], bisect_right(directories[-1].bounds, prefix))
@@ -297,14 +313,17 @@ class InodeTree:
         return replace(directory, leaves=_spliced(directory.leaves, position, position + 1, key)), self.leaves[key]
 
     def share(self, node: Inode) -> None:
-        """Count one more reference to an inode."""
+        """Increment the reference count of a directory, or of a file's blocks, because one more entry refers to the inode."""
         if isinstance(node, File):
             self._blocks.update_references(node.extents, node.replication, 1)
         else:
             self.directories.put(replace(node, shares=node.shares + 1))
 
     def release(self, node: Inode) -> None:
-        """Count one reference less to an inode. A non-empty directory that has none left is queued for `sweep`."""
+        """Decrement the reference count of a directory, or of a file's blocks.
+
+        A non-empty directory without references is queued, and `sweep` frees its contents later.
+        """
         if isinstance(node, File):
             self._blocks.update_references(node.extents, node.replication, -1)
             return
@@ -317,7 +336,7 @@ class InodeTree:
             self.directories.drop(directory.key)
 
     def sweep(self) -> None:
-        """Release about SWEEP_ITEMS items that only deleted directories refer to."""
+        """Free a bounded number (about SWEEP_ITEMS) of the inodes and block references under deleted directories."""
         left = SWEEP_ITEMS
         while left > 0 and len(self.deleted):
             directory = self.directories[next(iter(self.deleted)).key]
@@ -327,14 +346,17 @@ class InodeTree:
                 left -= self._release_leaf(self.leaves[directory.leaves[kept]])
             if kept:
                 self.directories.put(replace(directory, leaves=directory.leaves[:kept], bounds=directory.bounds[: kept - 1]))
-                # Writing the row again makes the table's watcher continue the sweep.
+                # The leader proposes the next SweepDeleted when this table changes, so write the row again.
                 self.deleted.put(DeletedDirectory(directory.key))
             else:
                 self.directories.drop(directory.key)
                 self.deleted.drop(directory.key)
 
     def _release_leaf(self, leaf: Leaf) -> int:
-        """Drop one reference to a leaf. Returns the number of items that were released."""
+        """Drop one reference to a page of directory entries, and release its inodes if that was the last.
+
+        Returns a measure of the work done: the number of inodes and block references that were released, or 1 if the page stays.
+        """
         if leaf.shares:
             self.leaves.put(replace(leaf, shares=leaf.shares - 1))
             return 1

@@ -1,8 +1,8 @@
-"""The format of a block on disk and on the wire: pieces of equal size, each a payload followed by its CRC-32C (u32, big-endian).
+"""The format of a block on disk and on the wire: pieces of equal size, each a payload followed by its CRC-32C (big-endian).
 
-A piece corresponds to a checksum chunk in HDFS. The checksum is seeded with the block id and the piece's index, so a misplaced
-piece fails it. The writer computes it once, and every reader verifies it. Each write is padded with zeros to whole pieces, which
-are whole pages, so a later write never modifies a committed page.
+A piece is what HDFS calls a checksum chunk. The checksum is seeded with the block id and the piece's index, so a misplaced piece
+fails it. The writer computes it once, and every reader verifies it. Each write is padded with zeros to whole pieces, which are
+whole pages, so a later write never modifies a committed page.
 """
 
 from __future__ import annotations
@@ -22,16 +22,17 @@ _U32: Final = 0xFFFFFFFF
 
 
 class IoSizes(NamedTuple):
-    """Sizes on disk, in bytes. Each block records its piece size, so changing them keeps old blocks readable. The simulator uses
-    small ones.
+    """The sizes, in bytes, of checksum chunks, packets and other units of block I/O.
+
+    Each block records its checksum chunk size, so changing these keeps old blocks readable. The simulator uses small values.
     """
 
     piece: int = 64 << 10  # for a block of a single file; at this size checksums cost almost nothing
-    pack_piece: int = 4 << 10  # for a pack; also the least space that one batch of small files takes
+    pack_piece: int = 4 << 10  # for a pack (a block of small files); also the least space that one batch of them takes
     packet: int = 1 << 20  # the unit of writing, sending, acknowledging and reading; shorter uploads go into a pack
     stride: int = 4 << 20  # the unit of reading for a long range
     streaming_threshold: int = 16 << 20  # Upload data beyond this, and longer reads, bypass the page cache.
-    pack: int = 64 << 20
+    pack: int = 64 << 20  # A pack is closed at this size.
     waste: int = 256 << 10  # A block with fewer unused bytes than this is not worth repacking.
 
     @property
@@ -41,14 +42,14 @@ class IoSizes(NamedTuple):
 
 
 def count(length: int, piece: int) -> int:
-    """Return the number of pieces that hold `length` bytes of data."""
+    """Return how many checksum chunks hold `length` bytes of data, if each takes `piece` bytes including its checksum."""
     return -(-length // (piece - SUM_BYTES))
 
 
 def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocate: Callable[[int], memoryview]) -> memoryview:
-    """Encode the data as checksummed pieces, starting at index `first`.
+    """Encode the buffers `chunks` in the on-disk block format: checksum chunks of `piece` bytes each, numbered from `first`.
 
-    This makes the only copy, which sockets and disk share.
+    The result is in a buffer from `allocate`. It is the only copy of the data that is made, and sockets and disk share it.
     """
     payload = piece - SUM_BYTES
     out = allocate(count(sum(map(len, chunks)), piece) * piece)
@@ -71,7 +72,10 @@ def encode(block: int, piece: int, first: int, chunks: Sequence[Buffer], allocat
 
 
 def verify(block: int, piece: int, first: int, wanted: int, stored: Buffer) -> list[memoryview | None]:
-    """Return the payloads of `wanted` pieces, with None for each piece that is corrupt or missing."""
+    """Verify `wanted` checksum chunks of a block, numbered from `first`, in the bytes `stored`. Each takes `piece` bytes.
+
+    Returns the data of each chunk, or None for one that is corrupt or missing.
+    """
     view = memoryview(stored)
     size = piece - SUM_BYTES
     found = [

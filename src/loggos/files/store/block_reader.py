@@ -1,7 +1,7 @@
-"""Reads blocks and verifies every piece.
+"""Reads blocks and verifies every checksum chunk, which the code calls a piece.
 
 A piece that fails its checksum is read from the next replica, which may itself be corrupt in other pieces. The node that finds a
-corrupt replica reports it to the log.
+corrupt replica reports it to the replicated log.
 """
 
 from __future__ import annotations
@@ -50,13 +50,16 @@ class BlockReader:
         self._scans = 0  # long reads in progress
 
     def packets(self, block: Block, start: int, end: int, size: int = 0) -> list[tuple[int, int]]:
-        """Return the first piece and the number of pieces of each packet that covers a byte range."""
+        """Split a block's byte range into packets of `size` bytes, or of the default size if that is 0.
+
+        Returns, for each packet, the index of its first checksum chunk and its number of chunks.
+        """
         last = block_format.count(end, block.piece)
         step = max((size or self._sizes.packet) // block.piece, 1)
         return [(first, min(step, last - first)) for first in range(start // (block.piece - block_format.SUM_BYTES), last, step)]
 
     def read_range(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
-        """Yield a byte range packet by packet. Raises FilesError if no replica has one of its pieces intact.
+        """Yield a block's byte range packet by packet. Raises FilesError if a checksum chunk is intact on no replica.
 
         A long range enters the page cache only on its second read, so that a single scan of large files evicts nothing.
         """
@@ -76,9 +79,9 @@ class BlockReader:
             yield _trim(await self.read(self._blocks.all.get(block.id) or block, first, count), first, start, end)
 
     async def _scan(self, block: Block, start: int, end: int) -> AsyncIterator[list[memoryview]]:
-        """Read from one replica's disk, one stride ahead of the client.
+        """Yield a long byte range of a block from one replica, bypassing the page cache and reading ahead of the client.
 
-        After the first error, continue through the page cache.
+        After the first error, the rest is read in the normal way, from any replica.
         """
         strides = self.packets(block, start, end, self._sizes.stride)
         node = next(iter(self._sources(block)), self._peers.own_id)
@@ -105,7 +108,7 @@ class BlockReader:
                 yield packet
 
     def read_cached(self, block: Block, start: int, end: int) -> list[memoryview] | None:
-        """Return a short range without waiting if it is intact in this node's page cache, or else None."""
+        """Return a short byte range of a block without waiting if it is intact in this node's page cache, or else None."""
         first = start // (block.piece - block_format.SUM_BYTES)
         count = block_format.count(end, block.piece) - first
         if count * block.piece > self._sizes.packet or self._peers.own_id not in block.holders:
@@ -121,9 +124,9 @@ class BlockReader:
             yield [block_format.encode(block.id, block.piece, first, found, self._peers.allocate_buffer)]
 
     async def read(self, block: Block, first: int, count: int, bypasses_cache: bool = False) -> list[memoryview]:
-        """Return the payloads of `count` pieces, combining replicas if necessary.
+        """Return the data of `count` checksum chunks of a block from index `first` on, combining replicas if necessary.
 
-        Raises FilesError if a piece is intact nowhere.
+        Raises FilesError if a chunk is intact on no replica.
         """
         found: list[memoryview | None] = [None] * count
         reasons: list[str] = []
@@ -146,7 +149,10 @@ class BlockReader:
     async def read_replica(
         self, node: int, block: Block, first: int, count: int, bypasses_cache: bool
     ) -> list[memoryview | None] | BlockRequestError:
-        """Read pieces from one node. Returns their payloads, with None for each corrupt piece, or the request's error."""
+        """Read `count` checksum chunks of a block from one node, from index `first` on.
+
+        Returns the data of each chunk, with None for a corrupt one. If the request fails, its error is returned instead.
+        """
         where = block.id, first * block.piece, count * block.piece
         cached = self._block_store.read_cached(*where) if node == self._peers.own_id and not bypasses_cache else None
         stored = cached or await self._peers.request(node, BlockRequest(FrameType.READ, *where, bypasses_cache=bypasses_cache))
@@ -159,7 +165,7 @@ class BlockReader:
         return found
 
     def verify(self, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
-        """Return the payloads of the stored pieces, with None for each corrupt piece."""
+        """Verify `count` checksum chunks of a block in `stored`, and return the data of each, or None for a corrupt one."""
         return block_format.verify(block.id, block.piece, first, count, stored)
 
     def report_corrupt(self, block: int, node: int) -> asyncio.Future[ChangeResult]:

@@ -39,7 +39,11 @@ class _Handle:
 
 
 class BlockStore:
-    """The local replicas. `held` has the blocks with a file, and `arrived` those added since the reconciler's last pass."""
+    """The block replicas on this node's disk.
+
+    `held` has the ids of all blocks that have a file, and `arrived` those added since they were last checked against the
+    metadata.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -67,8 +71,9 @@ class BlockStore:
         await self.measure_space()
 
     async def measure_space(self) -> None:
-        """Update the capacity and the free space. A full disk needs some extra free space to count as not full, which avoids
-        flapping.
+        """Measure the disk's capacity and free space.
+
+        A disk that was full counts as full until it has some extra free space, which avoids flapping.
         """
         volume = await self._disk.volume_bytes()
         reserve = min(BULK_RESERVE_BYTES, volume // BULK_RESERVE_DIVISOR)
@@ -102,7 +107,11 @@ class BlockStore:
     async def write(
         self, block: int, offset: int, chunks: Sequence[Buffer], keep_cached: bool, uses_reserve: bool = False
     ) -> None:
-        """Write to a block file durably. `keep_cached` keeps the data in the page cache."""
+        """Write the buffers `chunks` to a block's file durably.
+
+        `keep_cached` keeps the data in the page cache. `uses_reserve` lets compaction use the space that is reserved on a full
+        disk.
+        """
         self._reserve_space(sum(map(len, chunks)), uses_reserve)
         handle = await self._handle(block)
         try:
@@ -116,7 +125,7 @@ class BlockStore:
         await file.write_sync(offset, chunks)
 
     def read_cached(self, block: int, offset: int, size: int) -> Buffer | None:
-        """Return the bytes if they can be read without waiting, or else None."""
+        """Return a range of a block's file if the file is open and the range is in the page cache, or else None."""
         handle = self._handles.get(block)
         return None if handle is None else handle.file.read_cached(offset, size)
 

@@ -33,12 +33,18 @@ class BlockWriter:
 
     @property
     def next_write_size(self) -> int:
-        """The bytes that the next write should have. A long upload writes two packets at a time, which halves its syncs."""
+        """The number of bytes to pass to the next `write`.
+
+        A long upload writes two packets at a time, which halves its disk syncs.
+        """
         most = self._files.SIZES.packet_payload * (2 if self._is_long else 1)
         return min(most, self._block_size - (self._pipeline.length if self._pipeline else 0))
 
     async def write(self, chunks: Sequence[Buffer], size: int) -> None:
-        """Write the next bytes. The block is committed when it is full or has lost a holder."""
+        """Write the upload's next `size` bytes.
+
+        The current block is finalized when it is full or one of its replicas has failed.
+        """
         if self._pipeline is None:
             self._pipeline = await self._files.pipelines.begin(self._lease, self._files.SIZES.piece, self._replication)
         expected = self._pipeline.length
@@ -57,7 +63,10 @@ class BlockWriter:
         self._pipeline = None
 
     async def finish(self) -> bytes:
-        """Commit the last block, wait until every block has its minimum number of replicas, and return the extents."""
+        """Finalize the last block, and wait until every block has its minimum number of replicas.
+
+        Returns the encoded list of the block ranges that were written.
+        """
         if self._pipeline is not None:
             await self._end_block(self._pipeline)
         files = self._files

@@ -1,6 +1,6 @@
 """Sends block requests to any node, including this one, and serves the requests of other nodes.
 
-Every request gets a response or fails within a timeout. A node that fails a request is excluded for a while.
+Every request gets a response or fails within a timeout. A node that fails a request is avoided for a while.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from loggos.node.config import parse_address
 
 
 class BlockPeers:
-    """One interface to the block stores of all nodes.
+    """Sends block reads and writes to any data node, including this one, and serves those of other nodes.
 
     `status` holds this node's counters, which other components update. `scrub_requested` is set when an operator requests a
-    scrub. `failures` holds each node's last error.
+    checksum scan of all replicas. `failures` holds each node's last error.
     """
 
     def __init__(self, context: FilesContext, block_store: BlockStore) -> None:
@@ -118,9 +118,9 @@ class BlockPeers:
     # --- serving other nodes ----------------------------------------------------------------------------------------------------
 
     def accept(self) -> PeerHandler:
-        """Return the protocol for an incoming connection.
+        """Return the asyncio protocol for an incoming block transfer connection.
 
-        At the limit, the oldest one is closed, preferably one without a HELLO.
+        At the connection limit, the oldest connection is closed, preferably one that has not completed its handshake.
         """
         if len(self._incoming) >= PEER_CONNECTIONS_MAX:
             oldest = min(self._incoming, key=self._incoming.__getitem__)

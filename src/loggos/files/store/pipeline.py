@@ -1,9 +1,11 @@
-"""Writes one block to its replicas. The node that receives the upload sends each packet to all holders in parallel, and each
-holder acknowledges when the packet is durable.
+"""Writes one block to its replicas.
 
-A holder that fails once is dropped from the block, and the block is sealed at its current length. The next block uses another
-node, and re-replication restores the missing replica. No replica is therefore ever rewound or recovered. This follows the sealing
-of extents in "Windows Azure Storage" (SOSP 2011).
+The node that receives the upload sends each packet in parallel to all nodes that hold a replica, and each of them acknowledges
+when the packet is durable.
+
+A node that fails once is dropped from the block, and the block is sealed (finalized) at its current length. The next block uses
+another node, and re-replication restores the missing replica. No replica is therefore ever rewound or recovered. This follows the
+sealing of extents in "Windows Azure Storage" (SOSP 2011).
 """
 
 from __future__ import annotations
@@ -27,7 +29,11 @@ from loggos.files.store.transfer_protocol import DISK_FULL, BlockRequest, BlockR
 
 
 class WritePipeline:
-    """Writes one block. `holders` lists the nodes that have not failed. `packet_slots` limits the process's packets in flight."""
+    """Writes one block to all its replicas in parallel.
+
+    `holders` lists the nodes with a replica that have not failed. The semaphore `packet_slots` limits the unacknowledged packets
+    of all uploads in this process.
+    """
 
     def __init__(
         self, peers: BlockPeers, packet_slots: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]
@@ -44,7 +50,10 @@ class WritePipeline:
         self._progress = asyncio.Event()
 
     async def write(self, chunks: Sequence[Buffer], size: int, bypasses_cache: bool = False) -> int:
-        """Send data, starting at the next piece boundary, and return its offset in the block. It is durable after `flush`."""
+        """Send `size` bytes to all replicas, and return their offset in the block. They are durable after `flush`.
+
+        The data starts at the next boundary of a checksum chunk.
+        """
         await self.flush(PIPELINE_PACKETS - 1)
         first = block_format.count(self.length, self._piece)
         start = first * (self._piece - block_format.SUM_BYTES)
@@ -56,7 +65,7 @@ class WritePipeline:
         return start
 
     async def call(self, request: BlockRequest) -> None:
-        """Send a request to all holders, without waiting for their responses."""
+        """Send a request to every node that has a replica of this block, without waiting for the responses."""
         await self._packet_slots.acquire()
         if not (waiting := list(self.holders)):
             self._packet_slots.release()
@@ -86,7 +95,10 @@ class WritePipeline:
             await self._progress.wait()
 
     def commit(self, is_last: bool) -> CommitBlock:
-        """Return the change that commits what was written. Call `flush` first."""
+        """Return the change for the replicated log that records the block's durable length and replicas. Call `flush` first.
+
+        `is_last` also closes the block to further writes.
+        """
         return CommitBlock(self.block, self.length, tuple(self.holders), is_last)
 
 
@@ -113,7 +125,10 @@ class PipelineFactory:
         return max(min(MIN_REPLICATION, replication, node_count), 1)
 
     def _joining(self) -> list[int]:
-        """Return the nodes that are about to join. During the first writes, that includes every voter that has never joined."""
+        """Return the nodes that are starting and will soon accept replicas.
+
+        Shortly after this process's first write, that includes every voting cluster member that has never joined as a data node.
+        """
         context = self._context
         stores = self._stores
         registrations = [
@@ -133,8 +148,9 @@ class PipelineFactory:
         return found
 
     async def begin(self, lease: int, piece: int, replication: int) -> WritePipeline:
-        """Allocate a block, create its file on every holder, and return its pipeline. Raises FilesError if too few nodes are
-        available.
+        """Allocate a block under `lease`, create its file on the nodes chosen for it, and return its write pipeline.
+
+        `piece` is the size of its checksum chunks in bytes. Raises FilesError if too few nodes are available.
         """
         loop = self._context.env.loop
         began_s = loop.time()
@@ -160,7 +176,10 @@ class PipelineFactory:
                 await asyncio.sleep(RETRY_MS / 1000)
 
     async def begin_in_reserve(self, lease: int, piece: int, replication: int, holders: Sequence[int]) -> WritePipeline:
-        """Begin a block on exactly these nodes, even if they are full. The caller checks `is_intact`. Raises FilesError."""
+        """Allocate a block for compaction on exactly the nodes `holders`, in the space that full disks keep in reserve.
+
+        Returns its write pipeline, whose `is_intact` is false if a node has failed. Raises FilesError if the allocation fails.
+        """
         block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
         pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
         pipeline.uses_reserve = True

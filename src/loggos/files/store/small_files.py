@@ -1,10 +1,10 @@
 """Stores many small files in one shared block, which is called a pack.
 
-While one batch of files is being synced, the next accumulates. A batch costs one write, one sync and one message per holder, and
-its changes share a log entry.
+While one batch of files is being synced, the next accumulates. A batch costs one write, one sync and one message per replica, and
+its namespace changes share one entry of the replicated log.
 
-A write never removes a holder from a pack. If a holder fails, the pack is closed at its committed length and the batch is written
-to another pack.
+A write never removes a replica from a pack. If a replica's node fails, the pack is closed at its committed length and the batch
+is written to another pack.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class _SmallFile(NamedTuple):
 
 
 class SmallFilePacker:
-    """Writes the small files of one replication factor into packs."""
+    """Writes small files of one replication factor together into shared blocks, which are called packs."""
 
     def __init__(
         self, context: FilesContext, sender: ChangeSender, pipelines: PipelineFactory, sizes: IoSizes, replication: int
@@ -57,7 +57,10 @@ class SmallFilePacker:
         context.env.spawner.spawn(self._run(), "packer")
 
     async def store(self, chunks: Sequence[Buffer], size: int, make_change: ChangeFactory) -> int:
-        """Write the bytes durably, then apply the change and return its handler's result. Raises FilesError."""
+        """Write a small file's bytes durably to a shared block, then apply the namespace change that refers to them.
+
+        `make_change` builds that change from the block range that was written. Returns the change's result, or raises FilesError.
+        """
         until_s = self._loop.time() + PLACEMENT_TIMEOUT_MS / 1000
         tries = 0
         while True:
@@ -75,7 +78,10 @@ class SmallFilePacker:
                 return unwrap_result(result)
 
     def close_if_idle(self) -> None:
-        """Close the pack if it has been idle for too long or cannot take more files. Called periodically."""
+        """Finalize the block that collects small files if it has been idle for too long or cannot take more.
+
+        Called periodically.
+        """
         if self._idle_since_s is not None and self._lease:
             is_unused = self._loop.time() - self._idle_since_s > PACK_IDLE_MS / 1000
             if is_unused or not self._is_open():
@@ -103,7 +109,7 @@ class SmallFilePacker:
         return block is not None and not block.is_sealed and all(blocks.stores[node].accepts_replicas for node in pack.holders)
 
     def _close(self) -> None:
-        """Release the pack's lease. The release is queued after the changes that refer to the pack's contents."""
+        """Stop adding small files to the current block, and release its lease after the queued changes that refer to it."""
         if self._lease:
             self._sender.send(ReleaseLease(self._lease))
         self._pack = None

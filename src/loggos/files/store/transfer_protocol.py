@@ -1,17 +1,16 @@
-"""The block transfer protocol between data processes. It uses the framing of node/wire.py, and many requests share one
-connection.
+"""The block transfer protocol between data nodes. It uses the framing of node/wire.py, and requests share one connection.
 
     HELLO    the first frame: the protocol version, the intended node and the cluster name, as text
     CREATE   request id u64, block u64, offset u64, size u32, flags u8; creates the block's file
-    WRITE    the same header, then pieces; answered when they are durable
+    WRITE    the same header, then checksum chunks; answered when they are durable
     READ     the same header; answered with the bytes on disk
     STATUS   answered with a DataNodeStatus in MessagePack
-    SCRUB    starts a scrub pass
+    SCRUB    starts a checksum scan of all replicas
     DONE     request id u64, then the result
     FAILED   request id u64, then the reason as text
 
-Requests carry no epoch, because a late request is harmless: a block's bytes never change, and they count only once the log has
-committed them.
+Requests carry no fencing epoch, because a late request is harmless: a block's bytes never change, and they count only once the
+log has committed them.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from loggos.node.bulk_frames import BulkFrameReader
 from loggos.node.wire import frame
 
 _CALL: Final = struct.Struct(">QQQIB")
-# A request flag. A node that does not know _RESERVE reads it as this flag, and rejects the write if it is full.
+# The request flags. An older release reads _RESERVE as _BYPASS_CACHE, and rejects the write if its disk is full.
 _BYPASS_CACHE: Final = 1
 _RESERVE: Final = 2
 _NUMBER: Final = struct.Struct(">Q")
@@ -64,7 +63,10 @@ class BlockRequest(NamedTuple):
 
 
 class DataNodeStatus(msgspec.Struct, rename="camel"):
-    """A data node's local status, which is not on the log. The counters start at 0 when its data process starts."""
+    """A data node's disk space, and its counters of checksum scans and repairs.
+
+    It is not replicated, and the counters start at 0 when the process starts.
+    """
 
     capacity: int = 0
     free: int = 0
@@ -84,7 +86,7 @@ DISK_FULL: Final = "its disk is full"  # This exact reason signals that a retry 
 
 
 def hello(cluster: str, node: int) -> bytes:
-    """Return the body of the HELLO frame for a connection to this node."""
+    """Return the body of the first frame of a block transfer connection, which names the cluster and the node to be reached."""
     return f"blocks 1 {node} {cluster}".encode()
 
 
@@ -115,8 +117,9 @@ class _Endpoint(asyncio.BufferedProtocol):
 
 
 class PeerClient(_Endpoint):
-    """An outgoing connection to another node. It accepts requests before it is established, and fails all pending ones when it
-    ends.
+    """An outgoing block transfer connection to another node.
+
+    It accepts requests before it is established, and fails all pending requests when it ends.
     """
 
     def __init__(self, env: Environment, address: tuple[str, int], greeting: bytes) -> None:
@@ -160,6 +163,7 @@ class PeerClient(_Endpoint):
         callback(rest if kind is FrameType.DONE else BlockRequestError(str(rest, "utf-8", "replace")))
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Fail all pending requests, because the connection has closed."""
         self.end("the connection broke")
 
     def end(self, reason: str) -> None:
@@ -173,10 +177,10 @@ class PeerClient(_Endpoint):
 
 
 class PeerHandler(_Endpoint):
-    """An incoming connection from another node.
+    """An incoming block transfer connection from another node.
 
-    For backpressure, it stops reading while many requests are in progress or the peer is not reading responses. `all` maps each
-    open connection to whether it has sent HELLO.
+    For backpressure, it stops reading while many requests are in progress or the peer is not reading responses. `connections`
+    maps each open connection to whether it has completed its handshake.
     """
 
     def __init__(
@@ -195,6 +199,7 @@ class PeerHandler(_Endpoint):
         connections[self] = False
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Remove this connection from the set of open connections."""
         self._connections.pop(self, None)
 
     def _received(self, kind: FrameType, body: memoryview) -> None:
@@ -221,9 +226,11 @@ class PeerHandler(_Endpoint):
         self._add_load(-1)
 
     def pause_writing(self) -> None:
+        """Stop reading requests, because the peer is not reading its responses."""
         self._add_load(PEER_CALLS_MAX)
 
     def resume_writing(self) -> None:
+        """Read requests again, unless too many are in progress, because the peer has caught up with its responses."""
         self._add_load(-PEER_CALLS_MAX)
 
     def _add_load(self, more: int) -> None:

@@ -79,10 +79,9 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
 
 
 async def fsck(call: WebHdfsCall) -> HttpResponse:
-    """FSCK: report the missing and under-replicated blocks of a subtree. A block is missing if no live node has an intact
-    replica.
+    """FSCK: report the under-replicated blocks of a subtree, and the missing ones, of which no live node has an intact replica.
 
-    This reads only the metadata on the log, which the scrubber and readers keep accurate.
+    This reads only the metadata on the log, which the block scanner and readers keep accurate by reporting corrupt replicas.
     """
     top = await call.require_inode()
     blocks = call.machine.blocks
@@ -120,7 +119,7 @@ async def set_node(call: WebHdfsCall) -> HttpResponse:
 
 
 async def scrub(call: WebHdfsCall) -> HttpResponse:
-    """SCRUB: start a scrub pass on every live data node."""
+    """SCRUB: make every live data node verify the checksums of all its replicas, like HDFS's block scanner."""
     checks.check_superuser(call.by, "scrub")
     await call.files.read_barrier()
     for node in [store.node for store in call.machine.blocks.stores if store.is_live]:
@@ -139,7 +138,7 @@ def _threshold(call: WebHdfsCall) -> float:
 
 
 async def balance(call: WebHdfsCall) -> HttpResponse:
-    """BALANCE: start a round of balancer moves, unless the previous round is still in progress."""
+    """BALANCE: start a batch of replica moves that even out disk usage, unless earlier moves are still in progress."""
     checks.check_superuser(call.by, "balance")
     threshold = _threshold(call)
     stores = call.machine.blocks.stores

@@ -52,7 +52,7 @@ def _times(call: WebHdfsCall) -> UserChange:
 
 
 def _quota(call: WebHdfsCall) -> UserChange:
-    """Parse SETQUOTA. As in HDFS, the largest Java long leaves a quota unchanged."""
+    """Parse the parameters of SETQUOTA. As in HDFS, the value Long.MAX_VALUE leaves a quota unchanged."""
     names, space = (call.number(name, LONG_MAX, -1) for name in ("namespacequota", "storagespacequota"))
     if not names:
         raise invalid_parameter("namespacequota", "A directory counts itself: give 1 or more, or -1 for no quota.")

@@ -24,7 +24,10 @@ _NAME: Final = re.compile(r"^[A-Za-z_][A-Za-z0-9._-]*[$]?$")
 
 
 class Authenticator:
-    """Maps the peer address, `user.name` and `doas` to a caller. `authenticate` caches the results."""
+    """Determines a request's user and groups from the client's address and the parameters `user.name` and `doas`.
+
+    The results are cached.
+    """
 
     def __init__(self, section: FilesConfig, superuser: str) -> None:
         self._groups = section.groups
@@ -33,7 +36,10 @@ class Authenticator:
         self.authenticate = lru_cache(1024)(self._authenticate)
 
     def _authenticate(self, peer: str, user: str, doas: str) -> Caller:
-        """Return the caller. Raises FilesError if a name is invalid, the peer is not trusted, or impersonation is not allowed."""
+        """Return the user and groups as which a request from the address `peer` runs.
+
+        Raises FilesError if a name is invalid, the address is not trusted, or `user` may not impersonate `doas`.
+        """
         for parameter, name in (("user.name", user), ("doas", doas)):
             if name and name != self._superuser and (len(name) > NAME_BYTES_MAX or not _NAME.fullmatch(name)):
                 raise outside_domain(parameter, name, _NAME.pattern)

@@ -83,7 +83,10 @@ def parameters(query: str) -> Mapping[str, str]:
 
 
 class WebHdfsCall:
-    """One WebHDFS request. The server sets `by` after authentication. Methods that parse a parameter raise FilesError."""
+    """One WebHDFS request.
+
+    The server sets `by` to the authenticated user. Methods that parse a parameter raise FilesError if it is invalid.
+    """
 
     __slots__ = ("query", "by", "files", "params", "machine", "op", "path", "request")
     by: Caller
@@ -145,11 +148,11 @@ class WebHdfsCall:
         return words
 
     def lookup(self) -> Inode | None:
-        """Return the inode at the path from the local state, which may be stale, or None."""
+        """Return the inode at the request's path, or None, from this node's copy of the namespace, which may be stale."""
         return self.machine.snapshots.find(self.by, self.path)
 
     async def require_inode(self) -> Inode:
-        """Return the inode at the path after a read barrier. Raises FilesError if there is none."""
+        """Return the inode at the request's path, with a linearizable read. Raises FilesError if there is none."""
         await self.files.read_barrier()
         if (node := self.lookup()) is None:
             raise file_not_found(self.path)

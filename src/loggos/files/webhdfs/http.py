@@ -52,7 +52,10 @@ class HttpResponse(NamedTuple):
 
 
 class HttpRequest:
-    """A request's head, and its body as an `UploadSource`. Header names are in lower case. Raises FrameError for invalid HTTP."""
+    """An HTTP request: its method, target and headers, and a body that is read on demand.
+
+    Header names are in lower case. The constructor raises FrameError for invalid HTTP.
+    """
 
     __slots__ = (
         "_held", "_held_bytes", "_left", "content_length", "awaits_continue", "closes", "connection", "has_ended", "headers",
@@ -74,7 +77,7 @@ class HttpRequest:
         self._held_bytes = 0
 
     def has_arrived(self, size: int) -> bool:
-        """Return whether `ends_within` can answer without waiting."""
+        """Return whether the body has either arrived completely or is known to have at least `size` bytes. Does not wait."""
         return (self.content_length is not None and self.content_length >= size) or self._gather(size)
 
     async def ends_within(self, size: int, timeout_s: float) -> bool:
@@ -113,7 +116,10 @@ class HttpRequest:
             await self.connection.wait_for_data()
 
     def _gather(self, size: int) -> bool:
-        """Consume received data without waiting. Returns whether `size` bytes or the rest of the body are held."""
+        """Move received body data into the request's buffer without waiting.
+
+        Returns whether the buffer has `size` bytes or the rest of the body.
+        """
         if self.awaits_continue:
             self.awaits_continue = False
             self.connection.write([b"HTTP/1.1 100 Continue\r\n\r\n"])
@@ -180,10 +186,11 @@ class HttpTraffic:
 
 
 class HttpConnection(asyncio.Protocol):
-    """One client connection.
+    """One HTTP client connection.
 
-    `answer` is called for each request, and `reject` for invalid HTTP. `all` holds the open connections. `waits_since_s` is when
-    the connection began to wait for its client, or None while the server is working. `is_idle` is true between two requests.
+    `handle` is called for each request, and `reject` for invalid HTTP. `connections` holds all open connections. `waits_since_s`
+    is when the connection began to wait for its client, or None while the server is working. `is_idle` is true between two
+    requests.
     """
 
     def __init__(
@@ -210,12 +217,14 @@ class HttpConnection(asyncio.Protocol):
     # --- the transport ---------------------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register the connection, and start the task that serves its requests."""
         self.transport = cast(asyncio.Transport, transport)
         self.peer: str = (transport.get_extra_info("peername") or ("",))[0]
         self._connections[self] = None
         self._env.spawner.spawn(self._serve(), "webhdfs")
 
     def data_received(self, data: bytes) -> None:
+        """Buffer received data, and pause reading if too much of it is unconsumed."""
         self._received.append(data)
         self._received_bytes += len(data)
         self._traffic.received_bytes += len(data)
@@ -225,20 +234,24 @@ class HttpConnection(asyncio.Protocol):
         self._wake()
 
     def eof_received(self) -> bool:
+        """Record that the client has finished sending, and keep the connection open for the response."""
         self._has_eof = True
         self._wake()
         return True  # A client that has half-closed may still be waiting for its response.
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Unregister the connection, and wake its task so that it ends."""
         self._has_eof = True
         self._is_write_paused = False
         self._connections.pop(self, None)
         self._wake()
 
     def pause_writing(self) -> None:
+        """Pause sending response data, because the client is not reading it fast enough."""
         self._is_write_paused = True
 
     def resume_writing(self) -> None:
+        """Continue sending response data, because the client has caught up."""
         self._is_write_paused = False
         self._wake()
 
@@ -257,7 +270,7 @@ class HttpConnection(asyncio.Protocol):
     # --- reading and writing ----------------------------------------------------------------------------------------------------
 
     async def wait_for_data(self) -> None:
-        """Wait for the next event on the connection. Raises ClientDisconnected if no more data can arrive."""
+        """Wait until data arrives or the connection's state changes. Raises ClientDisconnected if no more data can arrive."""
         if self._has_eof or self.transport.is_closing():
             raise ClientDisconnected
         if self._is_paused:
@@ -274,7 +287,7 @@ class HttpConnection(asyncio.Protocol):
         return part
 
     def peek(self, size: int) -> bytes:
-        """Return up to `size` bytes of the first buffer without consuming them."""
+        """Return up to `size` of the next received bytes without consuming them. Only the oldest receive buffer is used."""
         return self._received[0][self._at : self._at + size] if self._received else b""
 
     def read_until(self, end: bytes) -> bytes | None:

@@ -44,7 +44,7 @@ def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObje
 
 
 def blocks_of(files: FileService, file: File, start: int, end: int) -> Iterator[tuple[Block, int, int]]:
-    """Yield each block that overlaps a byte range of the file, with the file offset and the length of its extent."""
+    """Yield each block that overlaps a byte range of the file, with the file offset and length of the data in that block."""
     offset = 0
     for number, _, size in extents.unpack(file.extents):
         if offset + size > start and offset < max(end, start + 1):
@@ -66,7 +66,7 @@ def _datanodes(files: FileService, block: Block) -> list[JsonObject]:
 
 
 def location(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
-    """Return the BlockLocation object of one extent."""
+    """Return WebHDFS's BlockLocation object for the `size` bytes at `offset` of a file, which are stored in `block`."""
     nodes = _datanodes(files, block)
     return {
         "topologyPaths": [f"{node['networkLocation']}/{node['name']}" for node in nodes],
@@ -81,7 +81,10 @@ def location(files: FileService, block: Block, offset: int, size: int) -> JsonOb
 
 
 def located_block(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
-    """Return the LocatedBlock object of one extent. Hadoop's Java clients before 3.4 request this private form."""
+    """Return Hadoop's LocatedBlock object for the `size` bytes at `offset` of a file, which are stored in `block`.
+
+    Hadoop's Java clients before 3.4 request this private form.
+    """
     nodes = _datanodes(files, block)
     return {
         "block": {"blockId": block.id, "blockPoolId": files.context.config.cluster, "generationStamp": 1, "numBytes": size},

@@ -1,7 +1,7 @@
 """The WebHDFS operations that read metadata.
 
-Each read of the namespace waits for a read barrier first, because a WebHDFS request does not state what its client has already
-seen.
+Each read of the namespace first waits until this node has every acknowledged write, because a WebHDFS request does not state what
+its client has already seen.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ async def file_status(call: WebHdfsCall) -> HttpResponse:
 
 
 def _page(call: WebHdfsCall, after: str) -> tuple[Inode, list[json_objects.JsonObject]]:
-    """Return the listed inode, and one page of its entries after the name `after`."""
+    """Return the inode at the request's path, and the FileStatus objects of one page of its listing after the name `after`."""
     node = call.lookup()
     if node is None:
         raise FilesError(ErrorKind.NOT_FOUND, f"File {call.path} does not exist.")

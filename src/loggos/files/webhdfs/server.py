@@ -57,8 +57,8 @@ class WebHdfsServer:
     def connection(self) -> asyncio.Protocol:
         """Return the protocol for an incoming connection.
 
-        At the limit, the connection that has waited longest for its client is closed, preferably an idle one. If none is waiting,
-        the incoming connection is rejected.
+        At the connection limit, the connection that has waited longest for its client is closed, preferably an idle one. If none
+        is waiting, the incoming connection is rejected.
         """
         if len(self.connections) >= self._connections_max:
             waiting = [each for each in self.connections if each.waits_since_s is not None]

@@ -61,7 +61,7 @@ async def _snapshottable_directory(call: WebHdfsCall) -> Directory:
 
 
 async def list_snapshots(call: WebHdfsCall) -> HttpResponse:
-    """GETSNAPSHOTLIST: list a directory's snapshots. Each page is read after its own read barrier."""
+    """GETSNAPSHOTLIST: list a directory's snapshots. A long list is read in pages, each with a linearizable read."""
     found = list[json_objects.JsonObject]()
     after = ""
     while page := call.machine.snapshots.page(await _snapshottable_directory(call), after, LISTING_ENTRIES):
@@ -96,7 +96,7 @@ def _state(call: WebHdfsCall, name: str) -> Directory:
 
 
 async def snapshot_diff(call: WebHdfsCall) -> HttpResponse:
-    """GETSNAPSHOTDIFF: compare two states of a directory.
+    """GETSNAPSHOTDIFF: compare two snapshots of a directory, or a snapshot with its current state.
 
     The report reveals names anywhere in the subtree, so the caller needs read permission on every directory.
     """

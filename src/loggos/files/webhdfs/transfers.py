@@ -4,7 +4,8 @@ In Hadoop each takes two requests, the first to the NameNode and the second to a
 same node, under the host name that the client used. The parameter `namenoderpcaddress` identifies the second request, as at a
 DataNode. `data=true` skips the first request, as in HttpFS.
 
-The second request repeats every check, so the first needs a read barrier only before it returns an error.
+The second request repeats every check, so the first may use stale local state. It catches up with the leader only before it
+returns an error.
 """
 
 from __future__ import annotations
@@ -53,8 +54,9 @@ def _second_query(query: str, op: str, host: str) -> str:
 
 
 def _quoted(path: str) -> str:
-    """Quote a path for a URL. "CREATE" is escaped, because older fsspec derives the APPEND URL by replacing every occurrence of
-    it.
+    """Quote a path for a redirect URL.
+
+    "CREATE" is escaped too, because older fsspec derives the APPEND URL by replacing every occurrence of that word.
     """
     return quote(path, safe="/+&=").replace("CREATE", "%43REATE")
 
@@ -79,7 +81,7 @@ async def _in_two_steps(
 
 
 def _check_create(call: WebHdfsCall) -> None:
-    """Check only that the parameters can be parsed."""
+    """Check that the parameters of a CREATE can be parsed, before redirecting it. The redirected request checks the rest."""
     call.number("blocksize", 0, 1)
     call.number("replication", 0, 1, SHORT_MAX)
     call.mode("permission", 0)
@@ -144,8 +146,9 @@ async def _readable(call: WebHdfsCall) -> File:
 
 
 async def open_file(call: WebHdfsCall) -> HttpResponse:
-    """OPEN: stream a byte range of a file. The first packet is read before the response starts, so that its failure is a proper
-    error.
+    """OPEN: stream a byte range of a file.
+
+    The first packet is read before the response starts, so that a failure to read it gets an error response.
     """
     start = call.number("offset", 0)
     length = call.number("length", LONG_MAX)

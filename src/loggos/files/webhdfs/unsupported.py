@@ -1,5 +1,6 @@
-"""The WebHDFS operations for features that Loggos lacks. Queries return the fixed value that applies here, and changes are
-rejected.
+"""The WebHDFS operations for features that Loggos lacks, such as erasure coding.
+
+Queries return a fixed value or are rejected, and all changes are rejected.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _UNSUPPORTED: Final = {
         "POST UNSETECPOLICY",
     ),
     "Delegation tokens are not supported: there is no authentication": ("PUT RENEWDELEGATIONTOKEN", "PUT CANCELDELEGATIONTOKEN"),
-    # Hadoop's Java client then falls back to that.
+    # On this error, Hadoop's Java client falls back to GETSNAPSHOTDIFF.
     "GETSNAPSHOTDIFFLISTING is not supported: use GETSNAPSHOTDIFF": ("GET GETSNAPSHOTDIFFLISTING",),
 }  # fmt: skip
 

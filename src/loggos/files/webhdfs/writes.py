@@ -1,4 +1,4 @@
-"""The WebHDFS operations that change the namespace without a request body. Each turns its parameters into one change."""
+"""The WebHDFS operations that change the namespace without a request body. Each is one change on the replicated log."""
 
 from __future__ import annotations
 
@@ -62,8 +62,9 @@ async def delete(call: WebHdfsCall) -> HttpResponse:
 
 
 async def _check_deletable(call: WebHdfsCall) -> None:
-    """Check that the caller has full access to every non-empty directory in the subtree, and that no sticky bit protects an
-    entry.
+    """Check that the caller may delete a whole subtree.
+
+    The caller needs full access to every non-empty directory in it, and no sticky bit may protect an entry.
     """
     if call.by.is_super:
         return

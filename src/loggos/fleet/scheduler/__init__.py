@@ -8,7 +8,7 @@
     fleet.py        the state of all nodes and jobs
     node_state.py   the free resources of one node
     shapes.py       groups tasks with equal requests and constraints
-    candidates.py   finds the best node for a shape incrementally
+    candidates.py   finds the best node for such a group incrementally
     scores/         scoring functions: bin packing, GPU packing and fragmentation
     topology.py     affinity, anti-affinity and topology spread
     fairness.py     queues with quotas and dominant resource fairness

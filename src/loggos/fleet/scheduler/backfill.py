@@ -29,7 +29,7 @@ class TaskEnd(NamedTuple):
 
 
 class BackfillReservation:
-    """The reservation for the first job that does not fit."""
+    """Nodes that are reserved from a future time for the first job that does not fit, so that smaller jobs cannot starve it."""
 
     def __init__(self, job: str, tasks: int, start_s: float, shadows: dict[int, FreeResources]) -> None:
         self.job = job
@@ -38,19 +38,25 @@ class BackfillReservation:
         self.shadows = shadows  # node number → what will be free at the start, after the reserved tasks
 
     def admits(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> bool:
-        """Return whether a task that ends by `end_s` may start on this node without delaying the reservation."""
+        """Return whether a task that ends by `end_s` may start on the node `number` without delaying the job that reserved it.
+
+        `shape` is the task's requirements, and `devices` the GPUs that it would take.
+        """
         shadow = self.shadows.get(number)
         return shadow is None or end_s <= self.start_s or shadow.fits(shape, devices)
 
     def record_start(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> None:
-        """Account for a task that was started on this node and ends by `end_s`."""
+        """Record that a task was started on the node `number`.
+
+        If it runs past the reservation's start, it uses up resources that the reserving job leaves free there.
+        """
         shadow = self.shadows.get(number)
         if shadow is not None and end_s > self.start_s:
             self.shadows[number] = shadow.minus(shape, devices)
 
 
 def expected_ends(fleet: Fleet, now_s: float) -> list[TaskEnd]:
-    """Return the running tasks that have a run time, ordered by their expected end."""
+    """Return when each running task will end at the latest, earliest first. Tasks without a declared run time are left out."""
     found = []
     for state in fleet.jobs.values():
         if state.job.runtime_s is not None:
@@ -61,7 +67,11 @@ def expected_ends(fleet: Fleet, now_s: float) -> list[TaskEnd]:
 
 
 def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFilter | None) -> BackfillReservation | None:
-    """Return the earliest reservation for the job's next tasks, or None if the expected ends do not free enough."""
+    """Reserve nodes for a pending job, at the earliest time when enough running tasks will have ended for it to fit.
+
+    `state` is the job, `ending` lists the expected task ends in order, and `accept` filters the nodes. Returns None if those ends
+    do not free enough resources.
+    """
     wanted = state.batch_size()
     shape = state.shape
     nodes = [node_state for node_state in fleet.nodes() if shape.may_use(node_state.node)]
@@ -88,7 +98,7 @@ def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFi
 def fitting_slots(
     node_state: NodeState, free: FreeResources, shape: TaskShape, wanted: int, accept: NodeFilter | None
 ) -> list[Devices]:
-    """Return the devices for as many tasks of this shape as fit into `free`, up to `wanted`."""
+    """Fit up to `wanted` tasks with the requirements `shape` into a node's `free` resources, and return the GPUs of each."""
     slots: list[Devices] = []
     while len(slots) < wanted:
         devices = next((chosen for chosen in free.device_options(shape) if accept is None or accept(node_state, chosen)), None)
@@ -102,7 +112,11 @@ def fitting_slots(
 def _reserved_nodes(
     shadows: dict[int, FreeResources], fits: dict[int, list[Devices]], shape: TaskShape, wanted: int
 ) -> Iterator[tuple[int, FreeResources]]:
-    """Yield the nodes to reserve, each with what remains after the reserved tasks. Those that fit the most come first."""
+    """Yield the nodes to reserve for `wanted` tasks, each with the resources that it has left after those tasks.
+
+    `shadows` is each node's free resources at the reservation's start, and `fits` lists the tasks that fit there. Nodes that fit
+    the most tasks come first.
+    """
     for number in sorted(fits, key=lambda number: (-len(fits[number]), number)):
         free = shadows[number]
         for devices in fits[number][:wanted]:

@@ -1,9 +1,9 @@
-"""Finds the lowest-cost node for a shape without scoring every node for every task.
+"""Finds the lowest-cost node for a task without scoring every node for every task.
 
-A `CandidateHeap` holds (cost, node, devices) for one shape and one score. Before each query it rescores only the nodes that
-changed since the last query. Outdated entries are recognized by the node's version, and dropped when they reach the top. So
-10,000 equal tasks cost one evaluation of every node, and then about one each. Ties go to the lowest node number, and then to the
-fullest device.
+A `CandidateHeap` holds (cost, node, GPUs) for one task shape (a set of resource and node requirements) and one scoring function.
+Before each query it rescores only the nodes that changed since the last query. Outdated entries are recognized by the node's
+version, and dropped when they reach the top. So 10,000 equal tasks cost one evaluation of every node, and then about one each.
+Ties go to the lowest node number, and then to the fullest GPU.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ NodeFilter = Callable[[NodeState, Devices], bool]  # a test beyond the shape: to
 
 
 class NodeChoice(NamedTuple):
-    """A possible placement, ordered best first. It is valid while `version` equals the node's version."""
+    """A node and GPUs on which a task could run, with their cost. Choices sort by lowest cost.
+
+    A choice is outdated once the node has changed, which `version` detects.
+    """
 
     cost: float
     number: int
@@ -34,7 +37,7 @@ cost_of = attrgetter("cost")  # among one node's choices, `min` then keeps the f
 
 
 class CandidateHeap:
-    """The nodes that fit one shape, ordered by one score."""
+    """The nodes that fit tasks with one set of requirements (`shape`), ordered by the cost that a scoring function gives them."""
 
     def __init__(self, fleet: Fleet, shape: TaskShape, score: Score) -> None:
         self.fleet = fleet
@@ -45,12 +48,12 @@ class CandidateHeap:
         self._epoch = -1
 
     def best(self, accept: NodeFilter | None = None) -> tuple[NodeState, NodeChoice] | None:
-        """Return the lowest-cost placement that `accept` allows, or None."""
+        """Return the lowest-cost node and GPUs for the task among those that the filter `accept` allows, or None."""
         found = self.ranked(1, accept)
         return found[0] if found else None
 
     def ranked(self, count: int, accept: NodeFilter | None = None) -> list[tuple[NodeState, NodeChoice]]:
-        """Return up to `count` placements on different nodes that `accept` allows, lowest cost first."""
+        """Return up to `count` placements for the task, on different nodes that the filter `accept` allows, lowest cost first."""
         self._refresh()
         heap = self._heap
         nodes = self.fleet.node_states
@@ -74,7 +77,7 @@ class CandidateHeap:
         return found
 
     def _best_accepted(self, node_state: NodeState, accept: NodeFilter) -> NodeChoice | None:
-        """Return the best allowed choice of devices on a node whose best choice was rejected."""
+        """Return the lowest-cost choice of GPUs on this node that the filter `accept` allows, or None."""
         options = [devices for devices in node_state.free.device_options(self.shape) if accept(node_state, devices)]
         return min((self._choice(node_state, devices) for devices in options), key=cost_of, default=None)
 
@@ -95,7 +98,7 @@ class CandidateHeap:
         self._epoch = fleet.epoch
 
     def _score_all_nodes(self) -> list[NodeChoice]:
-        """Score all open nodes. Nodes of the same kind with the same free resources are scored only once."""
+        """Return the best placement on each uncordoned node. Identical nodes with equal free resources are scored once."""
         alike: dict[tuple[int, FreeResources], NodeChoice | None] = {}
         heap = []
         for node_state in self.fleet.nodes():

@@ -16,7 +16,10 @@ class NodeJoined:
 
 @dataclass(frozen=True, slots=True)
 class NodeLeft:
-    """A node has left. Its tasks become pending, and so does all of a gang that falls below its size."""
+    """A node has left the fleet, so its tasks become pending.
+
+    If that leaves a gang (tasks that must run together) with too few running tasks, its other tasks become pending too.
+    """
 
     name: str
 

@@ -1,7 +1,7 @@
-"""Explains why a job is pending, by counting how many nodes fail each filter.
+"""Explains why a job is pending, by counting how many nodes fail each of its requirements (filters), such as free memory.
 
-A node counts under every filter that it fails. `only` counts the nodes that fail no other filter, which shows the easiest fix.
-This module changes no state, and scheduling does not depend on it.
+A node counts under every filter that it fails. Each filter also counts the nodes that fail no other one, which shows the easiest
+fix. This module changes no state, and scheduling does not depend on it.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def explain_pending(
 
 
 def explain_quota(state: JobState, share: QueueShare) -> PendingReason:
-    """Return the explanation for a job that the limit of the queue `share` holds back."""
+    """Return the explanation for a job that is pending because it would exceed the resource limit of the queue `share`."""
     wanted = state.batch_size()
     over = [
         f"{share.used.get(name, 0) + wanted * amount} of {share.queue.limit[name]} {name}"
@@ -71,7 +71,10 @@ def explain_quota(state: JobState, share: QueueShare) -> PendingReason:
 
 
 def failed_filters(fleet: Fleet, topology: Topology, state: JobState, node_state: NodeState) -> dict[str, int]:
-    """Return the filters that a node fails for the job's next task, each with the missing amount or else 0."""
+    """Return the requirements of the job's next task that a node does not meet, by description.
+
+    The value is the missing amount for a resource, and 0 for other requirements, such as a label.
+    """
     node = node_state.node
     shape = state.shape
     free = node_state.free
@@ -102,7 +105,7 @@ def failed_filters(fleet: Fleet, topology: Topology, state: JobState, node_state
 
 
 def _remedy(failures: tuple[FilterFailure, ...]) -> str:
-    """Suggest a fix for the filter that alone excludes the most nodes."""
+    """Suggest how to make a pending job fit, by naming the requirement that is the only obstacle on the most nodes."""
     helpful = [failure for failure in failures if failure.only]
     if not helpful:
         return "Every node fails more than one filter." if failures else ""

@@ -20,7 +20,7 @@ from loggos.fleet.scheduler.specs import GPU, Job, Node, Queue
 
 
 class QueueShare:
-    """A queue in the tree, and the resources that it and its descendants use."""
+    """A job queue in the hierarchy of queues, with the resources that it and its descendants use."""
 
     __slots__ = ("children", "order", "parent", "queue", "used")
 
@@ -32,18 +32,24 @@ class QueueShare:
         self.used: dict[str, int] = {}
 
     def dominant_share(self, capacity: Mapping[str, int]) -> float:
-        """Return the dominant share divided by the weight. A resource that no node has counts as having a capacity of 1."""
+        """Return the largest fraction that the queue uses of any resource in `capacity`, divided by the queue's weight.
+
+        A resource that no node has counts as having a capacity of 1.
+        """
         weight = self.queue.weight
         return max((used / (max(1, capacity.get(name, 0)) * weight) for name, used in self.used.items()), default=0.0)
 
     def within(self, quota: Mapping[str, int], shape: TaskShape, times: int) -> bool:
-        """Return whether `times` more tasks of this shape stay within `quota`. Resources without a quota are unlimited."""
+        """Return whether the queue's usage stays within `quota` after `times` more tasks with the requirements `shape`.
+
+        Resources that `quota` does not list are unlimited.
+        """
         more = dict(shape.totals)
         return all(self.used.get(name, 0) + times * more.get(name, 0) <= amount for name, amount in quota.items())
 
 
 class QueueTree:
-    """All queues and their usage. If none are given, there is one called "default"."""
+    """The hierarchy of job queues, with their resource usage. If no queues are given, there is one called "default"."""
 
     def __init__(self, queues: Sequence[Queue]) -> None:
         self.capacity: dict[str, int] = {}
@@ -91,7 +97,10 @@ class QueueTree:
 
     @staticmethod
     def within_guarantee(share: QueueShare, shape: TaskShape, times: int) -> bool:
-        """Return whether `times` more tasks stay within the queue's guarantee. They must use some guaranteed resource."""
+        """Return whether the queue `share` stays within its guaranteed resources after `times` more tasks that need `shape`.
+
+        The result is False if such a task uses none of the guaranteed resources.
+        """
         quota = share.queue.guaranteed
         return any(name in quota for name, _ in shape.totals) and share.within(quota, shape, times)
 
@@ -100,11 +109,17 @@ class QueueTree:
         return next((share for share in self.ancestry(queue) if not share.within(share.queue.limit, shape, times)), None)
 
     def guaranteed(self, queue: str, shape: TaskShape, times: int = 1) -> bool:
-        """Return whether `times` more tasks, or fewer if negative, stay within a guarantee of the queue or an ancestor."""
+        """Return whether the queue or an ancestor stays within its guaranteed resources after `times` more tasks.
+
+        `shape` is the requirements of each task. A negative `times` means that many fewer tasks.
+        """
         return any(self.within_guarantee(share, shape, times) for share in self.ancestry(queue))
 
     def next(self, heads: Mapping[str, TaskShape]) -> str:
-        """Return the queue to serve next. `heads` maps each queue with pending jobs to the shape of its first job."""
+        """Return the name of the queue whose job is scheduled next, by dominant resource fairness.
+
+        `heads` maps each queue with pending jobs to the task requirements of its first job.
+        """
         assert heads, "at least one queue must have a pending job"
         if len(heads) == 1:
             return next(iter(heads))

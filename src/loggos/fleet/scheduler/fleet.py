@@ -33,7 +33,7 @@ from loggos.fleet.scheduler.specs import (
 
 
 class RunningTask(NamedTuple):
-    """The node, devices and start time of a running task."""
+    """The node, GPUs and start time of a running task."""
 
     node_state: NodeState
     devices: Devices
@@ -60,7 +60,10 @@ class JobState:
         return -self.job.priority, self.arrival
 
     def disruptions_allowed(self) -> int:
-        """Return how many more of its tasks the disruption budget allows to interrupt. For a gang that is all or none."""
+        """Return how many more of the job's tasks may be preempted or moved, like Kubernetes's pod disruption budget.
+
+        For a gang (tasks that must run together), that is all or none.
+        """
         if self.job.disruptions is None:
             return len(self.running)
         if self.job.gang:
@@ -72,11 +75,11 @@ class JobState:
         return min(self.job.gang, len(self.running) + len(self.pending))
 
     def batch_size(self) -> int:
-        """Return how many tasks must be placed together next: the number missing from its gang, and at least 1."""
+        """Return how many of the job's tasks must be placed at once: 1, or as many as its gang (all-or-nothing group) lacks."""
         return max(1, self.gang_size() - len(self.running))
 
     def domain_counts(self, key: str) -> dict[str, int]:
-        """Return the number of running tasks in each domain of the label `key`, or on each node if `key` is "".
+        """Return the number of the job's running tasks by value of the node label `key`, such as by zone, or by node if it is "".
 
         The counts are maintained incrementally after the first call.
         """
@@ -88,25 +91,28 @@ class JobState:
         return counts
 
     def count(self, node_state: NodeState, sign: int) -> None:
-        """Update the domain counts for a task that starts (`sign` 1) or stops (`sign` -1) on this node."""
+        """Update the job's task counts per zone or other label for a task that starts (`sign` 1) or stops (-1) on a node."""
         for key, counts in self._domain_counts.items():
             count_in(counts, node_state, key, sign)
 
 
 def domain(node_state: NodeState, key: str) -> str | None:
-    """Return the node's topology domain for the label `key`, or None without that label. With "", it is the node's name."""
+    """Return the node's topology domain, such as its zone: the value of its label `key`, or None if it has no such label.
+
+    If `key` is "", each node is its own domain, and the node's name is returned.
+    """
     return node_state.node.labels.get(key) if key else node_state.node.name
 
 
 def count_in(counts: dict[str, int], node_state: NodeState, key: str, sign: int) -> None:
-    """Add `sign` to the count of the node's domain, if it has one."""
+    """Add `sign` to the entry of `counts` for the node's value of the label `key`, such as its zone, if it has that label."""
     where = domain(node_state, key)
     if where is not None:
         counts[where] = counts.get(where, 0) + sign
 
 
 class Fleet:
-    """All nodes, jobs and placements."""
+    """The scheduler's state: all nodes, all jobs, and which task runs where."""
 
     def __init__(self, queues: Sequence[Queue] = ()) -> None:
         self.node_states: list[NodeState | None] = []
@@ -118,8 +124,8 @@ class Fleet:
         self.scale: list[int] = []  # by resource index: the largest capacity of any node so far, at least 1
         self.devices_max = 1
         self.epoch = 0  # increases when all nodes must be scored again
-        self.nodes_seen = 0  # increases when a node joins, leaves, opens or closes
-        self.anti_affinity: dict[str, dict[Affinity, None]] = {}  # job → the mirror images of other jobs' rules against it
+        self.nodes_seen = 0  # increases when a node joins, leaves, is cordoned or is uncordoned
+        self.anti_affinity: dict[str, dict[Affinity, None]] = {}  # job → rules to avoid the jobs that avoid it
         self.freed = 0  # increases when resources become free, so that unschedulable shapes are retried
         self.running_at: dict[int, int] = {}  # priority → the number of running preemptible tasks
         self.tasks_seen = 0
@@ -141,7 +147,10 @@ class Fleet:
     def shape(
         self, request: ResourceRequest, constraints: tuple[Constraint, ...] = (), tolerates: tuple[str, ...] = ()
     ) -> TaskShape:
-        """Return the shape for these requirements. Equal requirements get the same object."""
+        """Return the `TaskShape` that combines a resource request, label constraints and tolerations.
+
+        Equal requirements get the same object.
+        """
         totals = tuple(request.totals().items())
         key = (totals, request.gpus, request.gpu_milli, constraints, tolerates)
         shape = self._shapes.get(key)
@@ -153,13 +162,13 @@ class Fleet:
         return shape
 
     def changes_since(self, cursor: int) -> Sequence[int] | None:
-        """Return the numbers of the nodes that changed since `cursor`, or None if that history was discarded."""
+        """Return the ids of the nodes that changed since `Fleet.cursor` had this value, or None if that is too long ago."""
         start = cursor - self._discarded_changes
         return None if start < 0 else self._changes[start:]
 
     @property
     def cursor(self) -> int:
-        """The current position in the change history, for `changes_since`."""
+        """The current position in the history of node changes. Pass it to `changes_since` later to learn which nodes changed."""
         return self._discarded_changes + len(self._changes)
 
     # --- events ----------------------------------------------------------------------------------------------------------
@@ -285,7 +294,10 @@ class Fleet:
         self.queues.charge(state.job.queue, state.shape, 1)
 
     def evict(self, task: TaskId, undo: bool = False) -> None:
-        """Make a running task pending again. With `undo`, this does not count as a disruption."""
+        """Stop a running task and make it pending again.
+
+        With `undo`, this reverts a tentative placement, and does not count against the job's limit of interrupted tasks.
+        """
         state = self.jobs[task.job]
         self._release(task)
         heapq.heappush(state.pending, task.number)
@@ -320,7 +332,10 @@ class Fleet:
         return self._kinds.setdefault(alike, len(self._kinds))
 
     def _index(self, name: str) -> int:
-        """Return the index of a resource. An unknown resource is added, with a capacity of 0 on all nodes."""
+        """Return the position of a resource, such as "cpu_milli", in the tuples of amounts.
+
+        An unknown resource is added, with a capacity of 0 on all nodes.
+        """
         index = self.resources.get(name)
         if index is None:
             index = self.resources[name] = len(self.resources)
@@ -332,5 +347,5 @@ class Fleet:
 
 
 def placement_of(running: RunningTask) -> Placement:
-    """Return the placement of a running task."""
+    """Return the name of the node and the GPUs on which a task runs."""
     return Placement(running.node_state.node.name, running.devices)

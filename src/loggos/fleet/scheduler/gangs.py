@@ -1,4 +1,4 @@
-"""Gang scheduling: placements and evictions are applied one at a time, and then kept or rolled back together."""
+"""Gang (all-or-nothing) scheduling: placements and evictions are applied one at a time, then kept or rolled back together."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from loggos.fleet.scheduler.specs import TaskId
 
 
 class UndoEntry(NamedTuple):
-    """One applied change, with what is needed to undo it."""
+    """One tentative start or eviction of a task, with what is needed to undo it."""
 
     task: TaskId
     stopped: RunningTask | None  # the previous placement, if the change was an eviction
@@ -19,7 +19,10 @@ class UndoEntry(NamedTuple):
 
 
 class GangTrial:
-    """Tentative changes to a fleet. The caller collects the matching `decisions`."""
+    """Tentative starts and evictions of tasks, which can be rolled back together if a group of tasks does not fit as a whole.
+
+    The caller appends the plan's entry for each of them to `decisions`.
+    """
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
@@ -38,7 +41,7 @@ class GangTrial:
         self.fleet.evict(task)
 
     def undo(self) -> None:
-        """Roll back all changes, and discard the decisions."""
+        """Roll back all tentative starts and evictions, and discard the plan entries that were collected for them."""
         for task, stopped, was_down in reversed(self._undo_log):
             if stopped is None:
                 self.fleet.evict(task, undo=True)

@@ -1,7 +1,7 @@
 """The free resources of one node, and the arithmetic of allocating and releasing them.
 
 - Free resources are immutable tuples, so a caller can keep one and compare it later.
-- A request for whole GPUs takes only devices with all 1,000 milli free.
+- A request for whole GPUs takes only GPUs that are entirely free. GPU amounts are in thousandths of a GPU (milli).
 - `version` changes with every modification, and is unique across all nodes of a fleet.
 """
 
@@ -20,13 +20,16 @@ NO_OPTION: Final[tuple[Devices, ...]] = ()
 
 
 class FreeResources(NamedTuple):
-    """The unallocated resources and GPU shares of a node."""
+    """A node's unallocated resources: the amounts such as CPU and memory, and the free thousandths of each GPU."""
 
     amounts: Amounts
     devices: Devices
 
     def device_options(self, shape: TaskShape) -> tuple[Devices, ...]:
-        """Return the distinct choices of devices with which a task of this shape fits, fullest first, or () if it does not."""
+        """Return the distinct sets of GPUs on which a task with the requirements `shape` fits, fullest first.
+
+        Returns () if the task does not fit, and a single empty set if it fits and needs no GPU.
+        """
         amounts, devices = self
         for index, amount in shape.needs:
             if amounts[index] < amount:
@@ -40,11 +43,11 @@ class FreeResources(NamedTuple):
         return (tuple(whole[: shape.gpus]),) if len(whole) >= shape.gpus else NO_OPTION
 
     def minus(self, shape: TaskShape, chosen: Devices) -> FreeResources:
-        """Return what remains after a task of this shape takes the `chosen` devices."""
+        """Return the resources that remain free after a task with the requirements `shape` starts on the `chosen` GPUs."""
         return self._adjusted(shape, chosen, -1)
 
     def plus(self, shape: TaskShape, chosen: Devices) -> FreeResources:
-        """Return what is free after a task of this shape releases the `chosen` devices."""
+        """Return the resources that are free after a task with the requirements `shape` ends on the `chosen` GPUs."""
         return self._adjusted(shape, chosen, 1)
 
     def _adjusted(self, shape: TaskShape, chosen: Devices, sign: int) -> FreeResources:
@@ -59,22 +62,22 @@ class FreeResources(NamedTuple):
         return FreeResources(tuple(amounts), tuple(devices))
 
     def fits(self, shape: TaskShape, chosen: Devices) -> bool:
-        """Return whether a task of this shape fits on exactly the `chosen` devices."""
+        """Return whether a task with the requirements `shape` fits into these resources, using exactly the `chosen` GPUs."""
         amounts, devices = self
         return all(amounts[index] >= amount for index, amount in shape.needs) and all(
             devices[number] >= shape.gpu_milli for number in chosen
         )
 
     def options(self, shape: TaskShape) -> tuple[Devices, ...]:
-        """The former name of `device_options`, which a custom score may call."""
+        """Return the sets of GPUs on which a task fits. This alias of `device_options` is kept for users' scoring functions."""
         return self.device_options(shape)
 
     def less(self, shape: TaskShape, chosen: Devices) -> FreeResources:
-        """The former name of `minus`, which a custom score may call."""
+        """Return what remains free after a task starts. This alias of `minus` is kept for users' scoring functions."""
         return self.minus(shape, chosen)
 
     def holds(self, shape: TaskShape, chosen: Devices) -> bool:
-        """The former name of `fits`, which a custom score may call."""
+        """Return whether a task fits on the `chosen` GPUs. This alias of `fits` is kept for users' scoring functions."""
         return self.fits(shape, chosen)
 
 

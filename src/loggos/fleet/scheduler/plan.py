@@ -20,7 +20,10 @@ class RunnerUp(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """A task starts at the placement with the lowest `cost` under `score`. `runners_up` are the next best nodes."""
+    """The decision to start a task on the node to which the scoring function `score` gave the lowest `cost`.
+
+    `runners_up` are the next best nodes.
+    """
 
     task: TaskId
     placement: Placement
@@ -37,7 +40,10 @@ class Placed:
 
 @dataclass(frozen=True, slots=True)
 class Evicted:
-    """A task is preempted by a job of higher priority, and becomes pending. `together` is the number of victims in all."""
+    """The decision to preempt a task for a job of higher priority, which makes the task pending again.
+
+    `together` is the number of tasks, including this one, that are evicted to start the same task of that job.
+    """
 
     task: TaskId
     placement: Placement
@@ -53,7 +59,11 @@ class Evicted:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """A task restarts on another node. `gain` is the decrease of the score's potential, or None if its node is closed."""
+    """The decision to restart a task on another node, to rebalance the fleet.
+
+    `gain` is by how much the move lowers the fleet's total cost under the scoring function, or None if the task moves because its
+    node is cordoned.
+    """
 
     task: TaskId
     origin: Placement
@@ -67,10 +77,10 @@ class Moved:
 
 @dataclass(frozen=True, slots=True)
 class Reserved:
-    """The backfill reservation for the first job that does not fit.
+    """Nodes that are reserved for the first job that does not fit, so that smaller jobs cannot starve it (backfilling).
 
-    Its next `tasks` tasks start on `nodes` by `start_s`, unless a task exceeds its run time. No job of equal or lower priority
-    may delay that.
+    The job's next `tasks` tasks start on `nodes` by `start_s`, unless a running task exceeds its declared run time. No job of
+    equal or lower priority may delay that.
     """
 
     job: str
@@ -83,9 +93,10 @@ class Reserved:
 
 
 class FilterFailure(NamedTuple):
-    """A filter (`test`) and the number of `nodes` that fail it. `only` counts those that fail no other filter.
+    """One requirement of a pending job (`test`), and the number of `nodes` that do not meet it.
 
-    For a filter on a resource amount, `node` is the node that comes closest, and `least_short` is the amount that it lacks.
+    `only` counts the nodes that meet every other requirement. If the requirement is an amount of a resource, `node` is the node
+    that comes closest, and `least_short` is the amount that it lacks.
     """
 
     test: str
@@ -101,7 +112,10 @@ class FilterFailure(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PendingReason:
-    """Why a job is pending. `failures` lists the filters that exclude the most nodes first, and `remedy` suggests a fix."""
+    """Why a job is pending. `failures` lists its unmet requirements, those that exclude the most nodes first.
+
+    `remedy` suggests a fix.
+    """
 
     summary: str
     nodes: int = 0
@@ -117,8 +131,8 @@ class PendingReason:
 class Pending:
     """A job with `tasks` pending tasks.
 
-    `why` is set only in the round in which the job starts to wait, and only if the policy enables explanations. Later, call
-    `Scheduler.why_pending`.
+    `why` is set only in the plan of the scheduler step in which the job starts to wait, and only if the policy enables
+    explanations. Later, call `Scheduler.why_pending`.
     """
 
     job: str
@@ -134,7 +148,7 @@ Decision = Placed | Evicted | Moved
 
 @dataclass(frozen=True, slots=True)
 class SchedulingPlan:
-    """The result of one round: the decisions in order, the pending jobs, and the backfill reservation."""
+    """The result of one scheduler step: the decisions in order, the jobs that stay pending, and the nodes reserved for one."""
 
     decisions: tuple[Decision, ...]
     pending: tuple[Pending, ...] = ()

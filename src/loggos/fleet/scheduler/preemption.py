@@ -1,7 +1,9 @@
 """Preemption: selects the fewest victims whose eviction lets a task of higher priority fit.
 
-- Victims are preemptible tasks of lower priority. A gang is evicted whole, from all nodes, and counts with its full size.
-- Evictions respect each job's disruption budget and the round's budget, and never take another queue below its guarantee.
+- Victims are preemptible tasks of lower priority. A gang (tasks that must run together) is evicted whole, from all nodes, and
+  counts with its full size.
+- Evictions respect each job's limit of interrupted tasks and the limit of evictions per scheduler step, and never take another
+  queue below its guarantee.
 - The best set has the fewest tasks, then the lowest priority, then the latest starts, then the lowest node number.
 - The search is exact for up to FLEET_VICTIM_SETS_MAX sets on each of FLEET_VICTIM_NODES_MAX nodes. Beyond that number of sets it
   is greedy, but still has no unnecessary victims.
@@ -22,7 +24,10 @@ from loggos.fleet.scheduler.specs import TaskId
 
 
 class EvictionUnit(NamedTuple):
-    """Tasks that can only be evicted together: one task or a whole gang. `on_node` are those on the node under consideration."""
+    """Tasks that can only be evicted together: one task, or all tasks of a gang-scheduled job.
+
+    `on_node` are those of them that run on the node where resources are needed.
+    """
 
     size: int
     priority: int
@@ -32,7 +37,7 @@ class EvictionUnit(NamedTuple):
 
 
 class Victims(NamedTuple):
-    """A set of victims for the node `number`, ordered best first."""
+    """A set of tasks to preempt so that another task fits on the node `number`. Sets sort by least disruption."""
 
     size: int
     priority: int
@@ -42,9 +47,9 @@ class Victims(NamedTuple):
 
 
 class EvictableNodes:
-    """The nodes on which a shape would fit if all preemptible tasks of lower priority were evicted, ignoring budgets.
+    """The nodes on which a task would fit if all preemptible tasks of lower priority were evicted.
 
-    Like a `CandidateHeap`, it re-examines only the nodes that changed.
+    Limits on evictions are ignored. Each query re-examines only the nodes that have changed.
     """
 
     def __init__(self, fleet: Fleet, shape: TaskShape, priority: int) -> None:
@@ -55,7 +60,7 @@ class EvictableNodes:
         self._cursor = -1
 
     def nodes(self) -> list[NodeState]:
-        """Return the nodes, ordered by number."""
+        """Return the nodes on which preempting lower-priority tasks could make the task fit, ordered by node id."""
         changed = self.fleet.changes_since(self._cursor)
         if changed is None:
             self._eligible.clear()
@@ -83,9 +88,9 @@ class EvictableNodes:
 def select_victims(
     fleet: Fleet, state: JobState, accept: NodeFilter | None, budget: int, nodes: Sequence[NodeState]
 ) -> Victims | None:
-    """Return the best set of at most `budget` victims for the job's next task, or None if no permitted set is enough.
+    """Return the least disruptive set of at most `budget` tasks to preempt so that the job's next task fits, or None.
 
-    `where` are the nodes to search, from the `EvictableNodes` of the job's shape and priority.
+    `state` is the job. Only `nodes` are searched, and the filter `accept` must allow the resulting placement.
     """
     options = []
     for node_state in nodes:
@@ -104,7 +109,7 @@ def select_victims(
 
 
 def _eviction_units(fleet: Fleet, state: JobState, node_state: NodeState, budget: int) -> Iterator[EvictionUnit]:
-    """Yield the units on this node that the job could evict individually."""
+    """Yield each task on this node that the job `state` may preempt. A gang-scheduled job's tasks are yielded as one group."""
     gangs: dict[str, None] = {}
     for task in node_state.tasks:
         other = fleet.jobs[task.job]
@@ -122,7 +127,7 @@ def _eviction_units(fleet: Fleet, state: JobState, node_state: NodeState, budget
 
 
 def _permitted(fleet: Fleet, state: JobState, units: Sequence[EvictionUnit]) -> bool:
-    """Return whether disruption budgets and queue guarantees allow evicting all these units together."""
+    """Return whether the job `state` may preempt all tasks in `units`, given their jobs' eviction limits and queue guarantees."""
     lost: dict[str, int] = {}
     for unit in units:
         lost[unit.tasks[0].job] = lost.get(unit.tasks[0].job, 0) + unit.size
@@ -150,13 +155,19 @@ def _free_after_eviction(fleet: Fleet, node_state: NodeState, units: Sequence[Ev
 def _fits(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None
 ) -> Devices | None:
-    """Return the devices on which the job's next task fits after these evictions, () if it needs none, or None."""
+    """Return the GPUs on which the job's next task fits on this node after the tasks in `units` are evicted.
+
+    Returns () if it fits and needs no GPU, and None if it does not fit.
+    """
     options = _free_after_eviction(fleet, node_state, units).device_options(state.shape)
     return next((devices for devices in options if accept is None or accept(node_state, devices)), None)
 
 
 def _victims_lower_bound(fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit]) -> int:
-    """Return a lower bound on the number of victims: for each resource, how many of its largest users cover the shortage."""
+    """Return a lower bound on the number of tasks to preempt on this node so that the job's next task fits.
+
+    For each resource, it counts how many of the largest users among `units` must go to cover the shortage.
+    """
     fewest = min(unit.size for unit in units)
     tasks = [task for unit in units for task in unit.on_node]
     for index, amount in state.shape.needs:
@@ -175,7 +186,7 @@ def _victims_lower_bound(fleet: Fleet, state: JobState, node_state: NodeState, u
 def _smallest_victim_set(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None, at_most: int
 ) -> Victims | None:
-    """Return the best set of at most `at_most` victims on this node, or None."""
+    """Return the least disruptive set of at most `at_most` tasks to preempt so that the job's next task fits here, or None."""
     best: Victims | None = None
     tried = 0
     for count in range(1, len(units) + 1):
@@ -196,7 +207,11 @@ def _smallest_victim_set(
 def _greedy(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None, at_most: int
 ) -> Victims | None:
-    """Add victims from the lowest priority up until the task fits. Then spare the unnecessary ones, highest priority first."""
+    """Choose tasks to preempt greedily, when there are too many combinations to try. Return None if it takes over `at_most`.
+
+    Victims are added from the lowest priority up until the job's next task fits. Then the unnecessary ones are spared, highest
+    priority first.
+    """
     chosen: list[EvictionUnit] = []
     for unit in sorted(units, key=lambda unit: (unit.priority, unit.size, unit.newest)):
         if _permitted(fleet, state, [*chosen, unit]):

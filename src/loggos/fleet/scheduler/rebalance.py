@@ -1,8 +1,9 @@
-"""Rebalancing: first drains closed nodes, then makes the moves that lower the score's potential.
+"""Rebalancing: first moves tasks off cordoned nodes, then makes the moves that improve the fleet's placement.
 
-Every move from an open node lowers the total potential by at least `gain_min`, and no task moves to a closed node. So repeated
-rounds terminate. A move interrupts its task, and counts against the job's `disruptions` together with the tasks that are already
-down. Gangs are not moved.
+The scoring function rates each node with a number, its potential, and lower is better. Every move from an uncordoned node lowers
+the sum over all nodes by at least `gain_min`, and no task moves to a cordoned node. So repeated calls terminate. A move
+interrupts its task, and counts against the job's `disruptions` limit together with the tasks that are already interrupted. The
+tasks of gang-scheduled jobs are not moved.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ from loggos.fleet.scheduler.topology import Topology
 
 
 class MoveCandidate(NamedTuple):
-    """A task that could move, ordered most urgent first. `relief` is the negated drop in its node's potential."""
+    """A task that rebalancing could move. Tasks on cordoned nodes sort first, then those whose departure helps their node most.
+
+    `relief` is the change in the node's cost under the scoring function if the task leaves, so lower is more urgent.
+    """
 
     is_node_open: bool
     relief: float
@@ -33,7 +37,11 @@ class MoveCandidate(NamedTuple):
 def rebalance(
     fleet: Fleet, topology: Topology, score: Potential, now_s: float, moves_max: int, gain_min: float
 ) -> Iterator[Moved]:
-    """Apply and yield up to `moves_max` moves. `gain_min` must be positive."""
+    """Move up to `moves_max` running tasks to other nodes, and yield each move.
+
+    A task moves if its node is cordoned, or if that lowers the fleet's total cost under `score` by at least `gain_min`, which
+    must be positive.
+    """
     assert gain_min > 0, "rebalancing terminates only with a positive gain"
     score.prepare(fleet)
     heaps: dict[TaskShape, CandidateHeap] = {}
@@ -63,7 +71,7 @@ def _move_candidates(fleet: Fleet, score: Potential) -> Iterator[MoveCandidate]:
 
 
 def _relief(score: Potential, node_state: NodeState, shape: TaskShape, devices: Devices) -> float:
-    """Return how much the node's potential falls when a task of this shape leaves it."""
+    """Return how much the node's cost under `score` falls when a task with the requirements `shape` leaves these GPUs."""
     return score.potential(node_state, node_state.free) - score.potential(node_state, node_state.free.plus(shape, devices))
 
 
@@ -71,7 +79,10 @@ def _try_move(
     fleet: Fleet, topology: Topology, score: Potential, candidates: CandidateHeap, state: JobState, task: TaskId, now_s: float,
     gain_min: float,
 ) -> Moved | None:  # fmt: skip
-    """Move the task to the best other node if that gains enough. Otherwise change nothing and return None."""
+    """Move the task to the best other node, if its node is cordoned or that lowers the total cost by at least `gain_min`.
+
+    Returns the move, or None if nothing was changed.
+    """
     running = state.running[task.number]
     origin = running.node_state
     relief = _relief(score, origin, state.shape, running.devices)

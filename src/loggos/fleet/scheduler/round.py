@@ -1,11 +1,13 @@
-"""One scheduling round. It places one task or one gang at a time:
+"""One scheduling round: a single pass over the pending jobs.
 
-1. Choose the next job by priority, then by its queue's dominant share (fairness.py), then by submission. The holder of the
-   backfill reservation goes first within its priority.
+It places one task, or one gang of tasks that must start together, at a time:
+
+1. Choose the next job by priority, then by dominant resource fairness between queues (fairness.py), then by submission. A job
+   for which the previous round reserved nodes goes first within its priority.
 2. If the job would exceed a queue's limit, leave it pending.
-3. Place it on the lowest-cost node that its shape, its topology rules and the reservation allow.
+3. Place it on the lowest-cost node that meets its requirements and is not reserved for another job.
 4. Otherwise preempt the fewest tasks of lower priority.
-5. Otherwise leave it pending for this round. The first such job gets the backfill reservation (backfill.py).
+5. Otherwise leave it pending for this round. Nodes are reserved for the first such job (backfill.py).
 """
 
 from __future__ import annotations
@@ -35,10 +37,11 @@ FOREVER = float("inf")
 
 
 class SchedulerCache:
-    """The state that is kept between rounds.
+    """What the scheduler remembers from one pass over the pending jobs to the next, to avoid repeating work.
 
-    It holds the candidate and evictable nodes of each shape, the reservation, the jobs that were already explained, and the
-    shapes that fit nowhere. Those are not tried again until resources become free.
+    For each set of task requirements, it holds the nodes that fit, the nodes where preemption could help, and whether no node
+    fits, in which case the search is skipped until resources become free. It also holds the nodes reserved for a waiting job, and
+    the jobs whose reason for waiting was already reported.
     """
 
     def __init__(self, fleet: Fleet) -> None:
@@ -50,34 +53,37 @@ class SchedulerCache:
         self._unschedulable: dict[int, int] = {}
 
     def forget_candidates(self) -> None:
-        """Drop all candidate heaps, because the score has changed."""
+        """Drop the cached rankings of nodes, because the scoring function has changed."""
         self._candidates.clear()
 
     def candidates(self, shape: TaskShape, score: Score) -> CandidateHeap:
-        """Return the candidate nodes for this shape."""
+        """Return the cached ranking of the nodes that fit a task with the requirements `shape`, creating it on first use."""
         found = self._candidates.get(shape.number)
         if found is None:
             found = self._candidates[shape.number] = CandidateHeap(self.fleet, shape, score)
         return found
 
     def evictable(self, shape: TaskShape, priority: int) -> EvictableNodes:
-        """Return the nodes on which preemption could make this shape fit."""
+        """Return the nodes on which preempting tasks below `priority` could make a task with the requirements `shape` fit."""
         key = (shape.number, priority)
         if key not in self._evictable:
             self._evictable[key] = EvictableNodes(self.fleet, shape, priority)
         return self._evictable[key]
 
     def is_unschedulable(self, fleet: Fleet, shape: TaskShape) -> bool:
-        """Return whether this shape fit on no node, and nothing has become free since."""
+        """Return whether a task with the requirements `shape` was found to fit on no node, and nothing has become free since."""
         return self._unschedulable.get(shape.number) == fleet.freed
 
     def mark_unschedulable(self, fleet: Fleet, shape: TaskShape) -> None:
-        """Record that this shape currently fits on no node."""
+        """Record that a task with the requirements `shape` currently fits on no node."""
         self._unschedulable[shape.number] = fleet.freed
 
 
 class JobOrder:
-    """The order in which jobs are served in one round: by priority, queue and submission. `first` leads its priority."""
+    """The order in which one scheduling pass tries the pending jobs: by priority, fair share of their queue, and submission.
+
+    The job `first`, for which nodes are reserved, precedes all other jobs of its priority.
+    """
 
     def __init__(self, fleet: Fleet, first: JobState | None) -> None:
         self.fleet = fleet
@@ -103,7 +109,7 @@ class JobOrder:
         queued.insert(index, state)
 
     def next(self) -> JobState | None:
-        """Return the job to serve next, or None if there is none."""
+        """Return the pending job that the scheduler should try next, or None if there is none."""
         while self._priorities:
             band = self._bands[-self._priorities[0]]
             if not band:
@@ -123,7 +129,7 @@ class JobOrder:
             del self._known[state.job.name]
 
     def block(self, state: JobState) -> None:
-        """Remove the job for the rest of this round."""
+        """Remove a job from the order, so that it is not tried again in this pass over the pending jobs."""
         if state is self.first:
             self.first = None
         band = self._bands[state.job.priority]
@@ -137,7 +143,7 @@ class JobOrder:
 
 
 class SchedulingRound:
-    """The state of one scheduling round."""
+    """One pass over the pending jobs, which places the tasks that fit and collects the decisions into a plan."""
 
     def __init__(
         self, fleet: Fleet, topology: Topology, policy: SchedulingPolicy, score: Score, cache: SchedulerCache, now_s: float
@@ -172,7 +178,7 @@ class SchedulingRound:
         return SchedulingPlan(tuple(self.decisions), tuple(self.pending), self.reserved)
 
     def _schedule(self, state: JobState) -> bool:
-        """Start the job's next task or gang. Return False, and record the reason, if it stays pending."""
+        """Start the job's next task, or all that must start together. If it stays pending, record the reason and return False."""
         wanted = state.batch_size()
         over = self.fleet.queues.over_limit(state.job.queue, state.shape, wanted)
         if over is not None:
@@ -212,7 +218,10 @@ class SchedulingRound:
         trial.decisions.append(Placed(task, placement, self.score.name, choice.cost, others))
 
     def _accept(self, state: JobState) -> NodeFilter | None:
-        """Return the filter for the job's topology rules and another job's reservation, or None if there are none."""
+        """Return a filter for the nodes that the job's affinity and spread rules, and another job's reservation, allow it to use.
+
+        Returns None if nothing restricts the job.
+        """
         topology = self.topology.accept(state)
         reservation = self.reservation
         if reservation is None or reservation.job == state.job.name:
@@ -232,7 +241,10 @@ class SchedulingRound:
 
     # --- preemption -------------------------------------------------------------------------------------------------------------
     def _preempt(self, state: JobState, trial: GangTrial) -> bool:
-        """Tentatively evict the fewest victims for the job's next task, and place it on their node. Return True on success."""
+        """Tentatively evict the fewest lower-priority tasks so that the job's next task fits, and place it.
+
+        Returns whether that succeeded.
+        """
         lowest_priority = min(
             (priority for priority, count in self.fleet.running_at.items() if count), default=state.job.priority
         )
@@ -275,7 +287,10 @@ class SchedulingRound:
             self._ending = None
 
     def _leave_pending(self, state: JobState) -> None:
-        """Record why the job does not fit, and give it the reservation if no other job has it."""
+        """Record why the job does not fit.
+
+        If it is the first such job, reserve nodes for it so that smaller jobs cannot starve it.
+        """
         self._record_pending(state, lambda: self._explain(state))
         if self.reservation is not None or not self.policy.backfill:
             return
@@ -292,14 +307,14 @@ class SchedulingRound:
             self.reserved = Reserved(state.job.name, self.reservation.tasks, self.reservation.start_s, tuple(names))
 
     def _record_pending(self, state: JobState, reason: Callable[[], PendingReason]) -> None:
-        """Add the job to the plan's pending jobs. The reason is computed only in the round in which it starts to wait."""
+        """Add the job to the plan's pending jobs. `reason` is called only in the first pass in which the job has to wait."""
         name = state.job.name
         should_explain = self.policy.explain and name not in self.cache.explained
         self._explained[name] = None
         self.pending.append(Pending(name, len(state.pending), reason() if should_explain else None))
 
     def _explain(self, state: JobState) -> PendingReason:
-        """Return why the job is pending. Jobs of one shape without a gang or topology rules share one result per round."""
+        """Return why the job is pending. Jobs with equal requirements and no gang, affinity or spread rules share one result."""
         if state.job.gang or self.topology.rules(state):
             return explain_pending(self.fleet, self.topology, state, self.reservation)
         reason = self._reasons.get(state.shape.number)

@@ -1,4 +1,4 @@
-"""The scheduler's entry point. Each `step` takes events and runs one round (round.py).
+"""The scheduler's entry point. Each `step` takes events and makes one pass over the pending jobs (round.py).
 
 - It is deterministic: the same queues, policy, events and times give equal plans.
 - Each plan is applied to the scheduler's own state as it is made. The caller carries the plan out, and reports what really
@@ -33,8 +33,9 @@ class SchedulingPolicy:
     - `score`: the scoring function, one of `scores.NAMES`.
     - `preempt`, `backfill` and `explain`: enable preemption, backfilling, and the reasons for pending jobs.
     - `runners_up`: how many alternative nodes each placement lists.
-    - `evictions_max`: the maximum number of preempted tasks per round.
-    - `workload`: jobs that represent future tasks, for workload-aware scores. By default these learn from submitted jobs.
+    - `evictions_max`: the maximum number of preempted tasks per scheduler step.
+    - `workload`: jobs that represent future tasks, for the scoring functions that plan for them (fgd, fill and fgd_fill). By
+      default these learn from the submitted jobs.
     """
 
     score: str = "best_fit"
@@ -53,7 +54,7 @@ class SchedulingPolicy:
 
 
 class Scheduler:
-    """Schedules the jobs of one fleet. Without `queues` there is a single queue, "default"."""
+    """Decides which task runs on which node of a fleet of machines. Without `queues` there is a single job queue, "default"."""
 
     def __init__(self, policy: SchedulingPolicy | None = None, queues: Sequence[Queue] = ()) -> None:
         self.policy = policy or SchedulingPolicy()
@@ -68,7 +69,7 @@ class Scheduler:
         self.score = scores.make(self.policy.score, self._classes())
 
     def step(self, happened: Iterable[Event], now_s: float) -> SchedulingPlan:
-        """Apply the events, run one scheduling round at `now_s`, and return its plan.
+        """Apply the events in `happened`, place the pending tasks that can start at `now_s`, and return the plan of decisions.
 
         Raises InputError if `now_s` is before the previous step or an event is invalid. The events before that one stay applied.
         """
@@ -83,10 +84,11 @@ class Scheduler:
         return SchedulingRound(self.fleet, self.topology, self.policy, self.score, self._cache, now_s).run()
 
     def rebalance(self, now_s: float, moves_max: int = FLEET_MOVES_PER_ROUND_MAX, gain_min: float = 1e-6) -> SchedulingPlan:
-        """Return a plan of up to `moves_max` moves that drain closed nodes or lower the score's potential by `gain_min` each.
+        """Return a plan that moves up to `moves_max` running tasks to other nodes.
 
-        A score without a potential spreads the load instead. Moves respect each job's `disruptions`. Repeated calls eventually
-        return an empty plan.
+        A task moves if its node is cordoned, or if that lowers the fleet's total cost under the scoring function by at least
+        `gain_min`. If the scoring function defines no total cost (it is not a `Potential`), the moves spread the load. They
+        respect each job's `disruptions` limit. Repeated calls eventually return an empty plan.
         """
         score = self.score if isinstance(self.score, scores.Potential) else scores.make("spread", ())
         assert isinstance(score, scores.Potential)
@@ -101,7 +103,7 @@ class Scheduler:
         return explain_quota(state, over) if over else explain_pending(self.fleet, self.topology, state, self._cache.reservation)
 
     def candidates(self, shape: TaskShape) -> CandidateHeap:
-        """Return the candidate nodes for this shape under the current score."""
+        """Return the nodes that fit a task with the requirements `shape`, ranked by the current scoring function."""
         return self._cache.candidates(shape, self.score)
 
     def _learn(self, job: Job) -> None:
@@ -109,7 +111,7 @@ class Scheduler:
         self._weights[shape] = self._weights.get(shape, 0) + job.count
 
     def _relearn(self) -> None:
-        """Rebuild a workload-aware score whenever the number of submitted tasks has doubled."""
+        """If the scoring function depends on the mix of submitted tasks, rebuild it whenever their number has doubled."""
         if (
             self.policy.score in scores.WORKLOAD_SCORES
             and not self.policy.workload

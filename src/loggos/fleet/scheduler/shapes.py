@@ -1,4 +1,4 @@
-"""Shapes: what a task requires of a single node. Tasks of one shape are interchangeable, so they share a candidate heap.
+"""Task shapes: what a task requires of a single node. Tasks of one shape are interchangeable, so they share a node ranking.
 
 Requirements on the placement of other tasks (affinity and spread) are not part of a shape: see topology.py.
 """
@@ -14,7 +14,8 @@ from loggos.fleet.scheduler.specs import DEVICE_MILLI, Constraint, Node
 class TaskShape:
     """A task's resource request, node constraints and tolerations.
 
-    `needs` holds sorted (resource index, positive amount) pairs. `totals` holds the same by name, with GPUs as "gpu_milli".
+    `needs` holds sorted (resource index, positive amount) pairs. `totals` holds the same by name, with GPUs in thousandths as
+    "gpu_milli".
     """
 
     needs: tuple[tuple[int, int], ...]
@@ -31,7 +32,7 @@ class TaskShape:
         return self.gpus == 1 and self.gpu_milli < DEVICE_MILLI
 
     def may_use(self, node: Node) -> bool:
-        """Return whether the node is open and its labels and taints admit this shape, regardless of free resources."""
+        """Return whether the node is uncordoned and its labels and taints admit this task, regardless of free resources."""
         return (
             node.open
             and all(taint in self.tolerates for taint in node.taints)

@@ -1,7 +1,7 @@
 """The specifications of nodes, resource requests, jobs and queues. They are immutable and validated on construction.
 
 - Amounts are integers in the smallest unit (cpu_milli, memory_mib, gpu_milli), so sums and plans are exact.
-- A node's GPUs are devices of 1,000 milli each. A request takes whole devices, or a fraction of one.
+- GPUs, also called devices, are measured in thousandths (milli). A request takes whole GPUs, or a fraction of one.
 - Quotas and shares count GPUs as "gpu_milli", summed over devices.
 - An invalid value raises InputError.
 """
@@ -41,8 +41,8 @@ class Placement(NamedTuple):
 class ResourceRequest:
     """The resources of one task.
 
-    `amounts` maps resource names to non-negative amounts. The task also takes `gpu_milli` of each of `gpus` devices. A fraction
-    (below 1,000) is allowed only with one device.
+    `amounts` maps resource names to non-negative amounts. The task also takes `gpu_milli` thousandths of each of `gpus` GPUs. A
+    fraction (below 1,000) is allowed only with one GPU.
     """
 
     amounts: Mapping[str, int] = field(default_factory=dict)
@@ -59,7 +59,7 @@ class ResourceRequest:
             )
 
     def totals(self) -> dict[str, int]:
-        """Return all non-zero amounts by name, with GPUs as "gpu_milli"."""
+        """Return all non-zero requested amounts by resource name, with GPUs in thousandths under "gpu_milli"."""
         totals = {name: amount for name, amount in sorted(self.amounts.items()) if amount}
         if self.gpus:
             totals[GPU] = self.gpus * self.gpu_milli
@@ -67,7 +67,10 @@ class ResourceRequest:
 
 
 def check_amounts(owner: str, amounts: Mapping[str, int]) -> None:
-    """Raise InputError for a negative amount, or for "gpu_milli", since GPUs are specified as devices."""
+    """Raise InputError if a resource amount is negative or is named "gpu_milli", since GPUs are given in a separate field.
+
+    `owner` names the node or request in the error message.
+    """
     for name, amount in amounts.items():
         if amount < 0:
             raise InputError(f"{owner}: {amount} of {name}; an amount must be 0 or more")
@@ -109,7 +112,10 @@ class Match(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Constraint:
-    """A requirement on a node's label. IS_NOT also holds without the label, and numeric tests fail unless it is a number."""
+    """A requirement on a node's label, like a Kubernetes node selector.
+
+    IS_NOT also holds if the node lacks the label. AT_LEAST and AT_MOST fail unless the label's value is a number.
+    """
 
     label: str
     test: Match
@@ -135,7 +141,7 @@ class Constraint:
             return value in self.values
         number = as_number(value)
         bound = as_number(self.values[0])
-        assert bound is not None, "checked when made"
+        assert bound is not None, "checked in __post_init__"
         return number is not None and (number >= bound if self.test is Match.AT_LEAST else number <= bound)
 
     def __str__(self) -> str:
@@ -153,7 +159,7 @@ def as_number(text: str) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Affinity:
-    """Requires a task to run in a domain that has a task of `job` (`near`), or in one that has none.
+    """Requires a task to run in the same domain, such as a zone, as a task of `job`, or in a different one if `near` is false.
 
     A domain is the set of nodes with the same value of the label `key`. With "", each node is its own domain. The first task of a
     job with affinity to itself may go to any domain.
@@ -166,7 +172,10 @@ class Affinity:
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """Spreads a job over the domains of the label `key`. A placement may put a domain at most `skew` above the emptiest."""
+    """Spreads a job's tasks over the values of the node label `key`, like a Kubernetes topology spread constraint.
+
+    After a placement, that zone or other domain may have at most `skew` more of the job's tasks than the emptiest one.
+    """
 
     key: str
     skew: int = 1
@@ -213,13 +222,13 @@ class Job:
             raise InputError(f"job {self.name}: {self.disruptions} disruptions; 0 or more are allowed")
 
     def tasks(self) -> list[TaskId]:
-        """Return the ids of all its tasks."""
+        """Return the ids of all tasks of the job."""
         return [TaskId(self.name, number) for number in range(self.count)]
 
 
 @dataclass(frozen=True, slots=True)
 class Queue:
-    """A queue, which shares the fleet with its siblings in proportion to `weight`.
+    """A job queue, which shares the fleet's resources with its sibling queues in proportion to `weight`.
 
     - `guaranteed`: usage up to these amounts is served first, and is never preempted by other queues.
     - `limit`: usage never exceeds these amounts.

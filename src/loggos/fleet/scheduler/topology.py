@@ -1,8 +1,10 @@
 """Affinity, anti-affinity and topology spread: a job's requirements on where other tasks run.
 
 - Anti-affinity is symmetric: if job A avoids job B, later tasks of B also avoid A.
-- A node without the label is in no domain, so it satisfies neither affinity nor spread.
-- Skew is measured against the emptiest domain that the job's shape may use, even if that domain has no free resources.
+- A domain is a set of nodes with the same value of a label, such as a zone. A node without the label is in no domain, so it
+  satisfies neither affinity nor spread.
+- Skew is measured against the emptiest domain that the job's constraints and tolerations allow, even if that domain has no free
+  resources.
 """
 
 from __future__ import annotations
@@ -18,18 +20,21 @@ Rule = Affinity | Spread
 
 
 class Topology:
-    """Evaluates topology rules for one fleet. It caches the domains of each shape until the nodes change."""
+    """Evaluates the affinity, anti-affinity and spread rules of jobs. It caches which zones or racks a task may use."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
         self._domains: dict[tuple[int, str], tuple[int, Sequence[str]]] = {}
 
     def rules(self, state: JobState) -> list[Rule]:
-        """Return the job's own rules, and the anti-affinity that other jobs impose on it."""
+        """Return the job's own affinity and spread rules, and the anti-affinity that other jobs impose on it."""
         return [*state.job.affinity, *state.job.spread, *self.fleet.anti_affinity.get(state.job.name, ())]
 
     def accept(self, state: JobState) -> NodeFilter | None:
-        """Return the node filter for the job's next task, or None without rules. It is valid until the next placement."""
+        """Return a filter for the nodes that affinity and spread rules allow for the job's next task, or None if it has no rules.
+
+        The filter is valid until the next placement.
+        """
         rules = self.rules(state)
         if not rules:
             return None
@@ -41,7 +46,7 @@ class Topology:
         return accepted
 
     def violations(self, state: JobState, node_state: NodeState) -> list[str]:
-        """Return descriptions of the rules that forbid the job's next task on this node."""
+        """Return descriptions of the affinity and spread rules that forbid the job's next task on this node."""
         lowest_counts = {rule: self._lowest_count(state, rule) for rule in state.job.spread}
         return [describe_rule(rule) for rule in self.rules(state) if not self._holds(state, rule, node_state, lowest_counts)]
 
@@ -60,7 +65,7 @@ class Topology:
         return has_other_job or (first_of_its_own and own_domain is not None)
 
     def _lowest_count(self, state: JobState, rule: Spread) -> int:
-        """Return the number of the job's tasks in the emptiest domain that it may use."""
+        """Return the lowest number of the job's tasks in any zone (or other value of the rule's label) that the job may use."""
         counts = state.domain_counts(rule.key)
         return min((counts.get(name, 0) for name in self._usable(state, rule.key)), default=0)
 
@@ -75,7 +80,7 @@ class Topology:
 
 
 def describe_rule(rule: Rule) -> str:
-    """Return a short description of a rule, for explanations."""
+    """Return a short description of an affinity or spread rule, to explain why a job is pending."""
     over = rule.key or "node"
     if isinstance(rule, Spread):
         return f"spread over {over} with skew {rule.skew}"

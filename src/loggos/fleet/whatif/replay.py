@@ -1,8 +1,8 @@
 """Replays a trace under one policy, and measures allocation, failures and fragmentation.
 
-Without departures, pods arrive in the order of the trace and never end. A pod that does not fit on arrival has failed. This fills
-the fleet as far as the policy can, and so compares packing. With departures, pods arrive at their creation times and run for
-their recorded durations. A pod that does not fit waits, and waiting times and utilization are measured.
+There are two modes. Without departures, pods arrive in the order of the trace and never end. A pod that does not fit on arrival
+has failed. This fills the fleet as far as the policy can, and so compares packing. With departures, pods arrive at their creation
+times and run for their recorded durations. A pod that does not fit waits, and waiting times and utilization are measured.
 
 Source of the measures: Weng et al., USENIX ATC 2023, section 3 (fragmentation) and section 6 (unallocated GPUs).
 """
@@ -28,7 +28,7 @@ SAMPLES: Final = 120  # points per plot: about one for every seven pixels
 class UsageSample(NamedTuple):
     """The fleet's utilization at one moment, as fractions of its capacity.
 
-    `at` is in seconds or, without departures, the number of pods that have arrived.
+    `at` is the time in seconds or, in a replay in which pods never end, the number of pods that have arrived.
     """
 
     at: float
@@ -41,7 +41,7 @@ class UsageSample(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ReplayOutcome:
-    """The result of one replay. GPU amounts are in devices, with fractions for shared ones.
+    """The result of replaying a trace of pods under one scheduling policy. GPU amounts are in GPUs, and may be fractional.
 
     `failed` counts the pods that never started. The waiting times cover the pods that waited and then started.
     """
@@ -82,7 +82,7 @@ class UsageSampler:
         return used / capacity if capacity else 0.0
 
     def sample(self, at: float) -> UsageSample:
-        """Measure the fleet, and label the sample with `at`."""
+        """Measure the fleet's utilization and GPU fragmentation. `at` is the sample's time, or the number of pods so far."""
         capacity = self.fleet.queues.capacity.get(GPU, 0)
         fragments = sum(self.measure.fragments_milli(node_state) for node_state in self.fleet.nodes())
         fragmented = fragments / capacity if capacity else 0.0
@@ -93,10 +93,11 @@ class UsageSampler:
 
 
 def replay(trace: Trace, score: str, departures: bool = False, foresight: bool = True) -> ReplayOutcome:
-    """Replay `trace` with the score called `score`. Raises ConfigError for an unknown score.
+    """Replay the pods of `trace` through the scheduler with the scoring function `score`, and return the measurements.
 
-    With `foresight`, workload-aware scores know the trace's distribution of task classes, but not their order, as if from the
-    users' history. Without it they learn the distribution as pods arrive.
+    With `departures`, pods end after their recorded durations; otherwise they run forever. With `foresight`, scoring functions
+    that plan for future tasks know the trace's mix of tasks, but not their order, as if from the users' history. Without it they
+    learn the mix as pods arrive. Raises ConfigError for an unknown scoring function.
     """
     workload = tuple(pod.job for pod in trace.pods) if foresight else ()
     policy = SchedulingPolicy(score, preempt=False, backfill=departures, explain=False, runners_up=0, workload=workload)
@@ -127,7 +128,7 @@ def _one_pass(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> Repl
 
 
 def _with_departures(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> ReplayOutcome:
-    """Replay with one scheduler step per event time, applying departures before arrivals."""
+    """Replay a trace in which pods end after their recorded durations. At equal times, ends are applied before arrivals."""
     arrivals = sorted(range(len(trace.pods)), key=lambda number: (trace.pods[number].created_s, number))
     numbers = {pod.job.name: number for number, pod in enumerate(trace.pods)}
     ends: list[tuple[float, int]] = []
@@ -168,7 +169,7 @@ def _with_departures(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) 
 
 
 def _mean(samples: Sequence[UsageSample], end_s: float) -> UsageSample:
-    """Return the time-weighted mean, in which each sample lasts until the next. If no time passes, return the last sample."""
+    """Return the time-weighted mean of utilization samples up to `end_s`. If no time passes, return the last sample."""
     times = [*(sample.at for sample in samples), max(end_s, samples[-1].at)]
     spans = [after - at for at, after in pairwise(times)]
     total = sum(spans)

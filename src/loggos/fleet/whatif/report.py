@@ -43,33 +43,36 @@ DEPARTURE_COLUMNS: Final = (
 
 
 def ranked(outcomes: Sequence[ReplayOutcome]) -> list[ReplayOutcome]:
-    """Return the outcomes best first: by unallocated GPUs or, with departures, by failed pods and total waiting time."""
+    """Return the replay results of several scheduling policies, best first.
+
+    If pods never end, fewer unallocated GPUs are better. Otherwise fewer failed pods are, and then less total waiting time.
+    """
     return sorted(
         outcomes, key=lambda o: (o.failed, o.wait_mean_s * o.waited) if o.departures else (o.gpus_unallocated, o.failed)
     )
 
 
 def title(trace: Trace, departures: bool) -> str:
-    """Return a one-line description of the trace and the replay mode."""
+    """Return a one-line description of the trace, which also states whether its pods end (`departures`) or run forever."""
     gpus = sum(node.gpus for node in trace.nodes)
     how = "pods come and go" if departures else "pods come in order and stay"
     return f"{trace.name}: {len(trace.pods):,} pods on {len(trace.nodes):,} nodes with {gpus:,} GPUs; {how}"
 
 
 def table(outcomes: Sequence[ReplayOutcome]) -> tuple[list[str], list[list[str]]]:
-    """Return the headings and rows of the comparison, best policy first."""
+    """Return the headings and rows of a table that compares the replay results of scheduling policies, best first."""
     columns = DEPARTURE_COLUMNS if outcomes and outcomes[0].departures else PACKING_COLUMNS
     return [column.head for column in columns], [[column.cell(outcome) for column in columns] for outcome in ranked(outcomes)]
 
 
 def as_data(outcome: ReplayOutcome) -> dict[str, Any]:
-    """Return one outcome as JSON data, without its samples."""
+    """Return the result of one trace replay as JSON data, without its time series of utilization."""
     names = [name for name in ReplayOutcome.__slots__ if name != "samples"]
     return {**{name: getattr(outcome, name) for name in names}, "gpus_unallocated": outcome.gpus_unallocated}
 
 
 def html(trace: Trace, outcomes: Sequence[ReplayOutcome]) -> str:
-    """Return the complete HTML report."""
+    """Return a self-contained HTML page that compares the scheduling policies under which `trace` was replayed."""
     best = ranked(outcomes)
     departures = best[0].departures
     parts = [f"<h1>What if: {escape(trace.name)}</h1><p class=soft>{escape(title(trace, departures))}</p>", _tiles(best)]

@@ -29,7 +29,7 @@ MODEL: Final = "model"  # the label that holds a node's GPU model
 
 @dataclass(frozen=True, slots=True)
 class Pod:
-    """A job with one task. `runtime_s` is None if the trace has no deletion time for it."""
+    """One pod of a recorded trace, as a job with one task. `runtime_s` is None if the trace has no deletion time for it."""
 
     job: Job
     created_s: float
@@ -70,7 +70,10 @@ class TraceRow:
         return value
 
     def integer(self, column: str) -> int:
-        """Return a non-negative integer, or raise InputError. "1.0" is accepted, as tools write sparse columns as floats."""
+        """Return the value in `column` as a non-negative integer, or raise InputError.
+
+        "1.0" is accepted, because some tools write columns with missing values as floats.
+        """
         value = self.text(column)
         found = self._number_format.number(value)
         if found is None or found < 0 or found != int(found):
@@ -84,7 +87,7 @@ class TraceRow:
 
 
 def read_trace(directory: Path) -> Trace:
-    """Read the trace in `directory`. Raises InputError unless it has exactly one file of each kind and all rows are valid."""
+    """Read the trace in `directory`. Raises InputError unless it has one valid CSV file of nodes and one of pods."""
     if not directory.is_dir():
         raise InputError(f"{directory} is not a directory: pass the directory with the trace's CSV files")
     nodes = None
@@ -103,7 +106,7 @@ def read_trace(directory: Path) -> Trace:
 
 
 def only_file(path: Path, before: Path | None, what: str) -> Path:
-    """Return `path`, or raise InputError if another file of the same kind was found `before`."""
+    """Return `path` as the trace's file of `what` (nodes or pods). Raises InputError if `before` is already such a file."""
     if before is not None:
         raise InputError(f"{path} and {before.name} both hold {what}: keep only one of them in the directory")
     return path

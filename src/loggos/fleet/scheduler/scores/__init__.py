@@ -1,9 +1,9 @@
-"""Scoring functions, which give each feasible placement a cost. `make("fgd", workload)` creates one by name.
+"""Scoring functions, which give each feasible placement of a task a cost. `make` creates one by name.
 
 score.py           the `Score` and `Potential` interfaces
 bin_packing.py     first_fit, best_fit, worst_fit, spread and dot_product
 gpu_packing.py     gpu_packing
-fragmentation.py   fgd, fill and fgd_fill, which are workload-aware
+fragmentation.py   fgd (fragmentation gradient descent), fill and fgd_fill, which keep GPUs usable for the expected tasks
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ NAMES: Final = (*STATIC_SCORES, *WORKLOAD_SCORES)
 
 
 def make(name: str, workload: Sequence[Class]) -> Score:
-    """Create the score called `name`, one of `NAMES`. Raises `ConfigError` for any other name.
+    """Create the scoring function called `name`, one of `NAMES`. Raises `ConfigError` for any other name.
 
-    `workload` describes the expected tasks. Only fgd, fill and fgd_fill use it.
+    `workload` describes the expected tasks. Only the functions that minimise GPU fragmentation use it: fgd, fill and fgd_fill.
     """
     if name in STATIC_SCORES:
         return STATIC_SCORES[name]()

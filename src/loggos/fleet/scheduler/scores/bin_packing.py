@@ -17,26 +17,29 @@ class FirstFit(Score):
     name = "first_fit"
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        """Return 0 for every node, so that the tie-break by node id decides."""
         return 0.0
 
 
 class BestFit(Score):
-    """Prefers the node with the least left over, summed over resources that are normalized by the largest node."""
+    """Prefers the node with the least free resources after the placement. Each resource is divided by its largest capacity."""
 
     name = "best_fit"
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        """Return the sum of the node's free resources after the placement, each as a fraction of the largest node's capacity."""
         amounts, gpus = bin_.free.minus(shape, devices)
         left = sum([free / whole for free, whole in zip(amounts, self.scale, strict=False)])
         return round(left + sum(gpus) / self.device_scale, 12)
 
 
 class WorstFit(BestFit):
-    """Prefers the node with the most left over."""
+    """Prefers the node with the most free resources after the placement."""
 
     name = "worst_fit"
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        """Return the negated best-fit cost, so that the node with the most free resources after the placement wins."""
         return -super().cost(bin_, shape, devices)
 
 
@@ -46,6 +49,7 @@ class Spread(Potential):
     name = "spread"
 
     def potential(self, bin_: NodeState, free: FreeResources) -> float:
+        """Return the sum of the squared utilizations of the node `bin_` if `free` were its free resources. GPUs count as one."""
         used = sum(
             ((whole - left) / whole) ** 2 for whole, left in zip(bin_.capacity.amounts, free.amounts, strict=True) if whole
         )
@@ -58,6 +62,7 @@ class DotProduct(Score):
     name = "dot_product"
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        """Return the negated dot product of the task's request and the node's free resources, both normalized."""
         amounts, gpus = bin_.free
         product = sum(amounts[index] * amount / self.scale[index] ** 2 for index, amount in shape.needs)
         taken = len(devices) * shape.gpu_milli

@@ -1,13 +1,14 @@
-"""Workload-aware scores, which measure how much of a node's free GPU capacity typical tasks could still use.
+"""Scoring functions that measure how much of a node's free GPU capacity the workload's typical tasks could still use.
 
-- `fgd` is fragmentation gradient descent. A node's fragmentation is the expected free GPU share that a task drawn from the
+- `fgd` is fragmentation gradient descent. A node's fragmentation is the expected free GPU capacity that a task drawn from the
   workload cannot use. A placement costs the fragmentation that it adds. Source: Weng et al., "Beware of Fragmentation: Scheduling
   GPU-Sharing Workloads with Fragmentation Gradient Descent", USENIX ATC 2023, section 3.
-- `fill` is the GPU share that would be allocated if the node were filled with tasks of one class, averaged over the classes. fgd
-  asks whether one more task fits and fill asks how many, so fill notices when CPUs run out before GPUs.
+- `fill` is the GPU capacity that would be allocated if the node were filled with tasks of one class (equal requirements),
+  averaged over the classes. fgd asks whether one more task fits and fill asks how many, so fill notices when CPUs run out before
+  GPUs.
 - `fgd_fill` is the sum of both. It packs best on the production trace in docs/guides/fleet.md.
 
-Classes without GPUs are ignored, because they can use no GPU share on any node.
+Classes without GPUs are ignored, because they can use no GPU capacity on any node.
 """
 
 from __future__ import annotations
@@ -25,21 +26,25 @@ Demand = tuple[int, int]  # the number of devices, and the milli of each
 
 
 class Class(NamedTuple):
-    """One class of tasks in a workload: their `shape`, and their relative frequency as `weight`."""
+    """One class of tasks in a workload: their resource and node requirements (`shape`) and relative frequency (`weight`)."""
 
     shape: TaskShape
     weight: float
 
 
 class Slots(NamedTuple):
-    """What a node's free devices offer to one GPU demand: how many tasks fit, and how much GPU share is usable."""
+    """For one size of GPU request: how many such tasks fit on a node's free GPUs, and how many thousandths they can use."""
 
     tasks: int
     usable_milli: int
 
 
 class Fragmentation(Potential):
-    """The potential of all three scores: the negated weighted sum of usable (fgd) and fillable (fill) GPU share."""
+    """The base of the scoring functions that keep free GPU capacity usable for the tasks that the workload is expected to have.
+
+    A node is rated by a weighted sum of two amounts: the free GPU capacity on which one more typical task could run (the function
+    fgd), and the capacity that such tasks would take if they filled the node (the function fill).
+    """
 
     usable_weight = 0.0
     fill_weight = 0.0
@@ -56,6 +61,7 @@ class Fragmentation(Potential):
         self._slots: dict[tuple[Demand, Devices], Slots] = {}
 
     def potential(self, bin_: NodeState, free: FreeResources) -> float:
+        """Return the negated GPU capacity, in thousandths, that typical tasks could use if the node `bin_` had `free` left."""
         if not free.devices:
             return 0.0
         key = (bin_.kind, free.amounts, tuple(sorted(free.devices)))
@@ -71,7 +77,7 @@ class Fragmentation(Potential):
         return value
 
     def _classes_by_demand(self, bin_: NodeState) -> list[tuple[Demand, list[Class]]]:
-        """Return the classes that may run on this kind of node, grouped by GPU demand."""
+        """Return the kinds of task in the workload that the node's labels and taints admit, grouped by their GPU request."""
         groups = self._by_kind.get(bin_.kind)
         if groups is None:
             by_demand: dict[Demand, list[Class]] = {}
@@ -110,25 +116,28 @@ class Fragmentation(Potential):
 
 
 class FragmentationGradient(Fragmentation):
-    """Fragmentation gradient descent: prefers the placement that leaves the least GPU share unusable for `workload`."""
+    """Fragmentation gradient descent: prefers the placement that adds the least GPU capacity that typical tasks cannot use."""
 
     name = "fgd"
     usable_weight = 1.0
 
     def fragments_milli(self, bin_: NodeState) -> float:
-        """Return the node's fragmentation: the free GPU share that a task of the workload cannot use on average, in milli."""
+        """Return the free GPU capacity of the node `bin_` that a task of the workload cannot use on average, in thousandths."""
         return sum(bin_.free.devices) + self.potential(bin_, bin_.free)
 
 
 class Fill(Fragmentation):
-    """Prefers the placement that least reduces the GPU share that tasks of the workload could still fill."""
+    """Prefers the placement that least reduces the GPU capacity that typical tasks would take if they filled the node."""
 
     name = "fill"
     fill_weight = 1.0
 
 
 class FragmentationFill(Fragmentation):
-    """The sum of the fgd and fill scores."""
+    """Prefers the placement that keeps the most GPU capacity usable, both for one more typical task and for filling the node.
+
+    Its cost is the sum of the costs of `FragmentationGradient` and `Fill`.
+    """
 
     name = "fgd_fill"
     usable_weight = 1.0

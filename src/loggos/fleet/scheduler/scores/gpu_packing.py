@@ -12,11 +12,15 @@ from loggos.fleet.scheduler.shapes import TaskShape
 
 
 class GpuPacking(Score):
-    """GPU-aware best fit."""
+    """A best-fit scoring function for GPUs, which keeps whole GPUs and whole GPU nodes free for the tasks that need them."""
 
     name = "gpu_packing"
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        """Return the cost of a placement, which is lower the less it leaves free.
+
+        What is left on the chosen GPUs weighs most, then the node's other GPUs, then its other resources.
+        """
         amounts, gpus = bin_.free
         cpu_left = sum(free / whole for free, whole in zip(amounts, self.scale, strict=False)) * 1e-3
         if not shape.gpus:

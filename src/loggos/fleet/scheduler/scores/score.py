@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class Score(ABC):
-    """Gives each feasible placement a cost. The lowest wins, and ties go to the lowest node number and the fullest device."""
+    """A scoring function, which gives each feasible placement of a task a cost.
+
+    The lowest cost wins. Ties go to the lowest node number, and then to the fullest GPU.
+    """
 
     name: ClassVar[str]
 
@@ -27,24 +30,31 @@ class Score(ABC):
         self.device_scale = DEVICE_MILLI
 
     def prepare(self, fleet: Fleet) -> None:
-        """Update the normalization for `fleet`. It is called before all nodes are scored, including after every new epoch."""
+        """Read the largest node capacities from `fleet`, by which amounts are normalized.
+
+        The scheduler calls this before it scores all nodes, which it also does whenever a larger node has joined.
+        """
         self.scale = tuple(fleet.scale)
         self.device_scale = fleet.devices_max * DEVICE_MILLI
 
     @abstractmethod
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
-        """Return the cost of placing a task of this `shape` on `devices` of the node `bin_`, where it is known to fit."""
+        """Return the cost of placing a task with the requirements `shape` on the GPUs `devices` of the node `bin_`.
+
+        The task is known to fit there. Lower is better.
+        """
 
 
 class Potential(Score):
-    """A score whose cost is the increase in a function of the node's state, its potential.
+    """A scoring function that rates each node's state with a number, its potential. A placement costs the increase in it.
 
-    Placements keep the fleet's total potential low and moves can only lower it, so rebalancing terminates.
+    Placements keep the sum over all nodes low, and rebalancing makes only moves that lower it, so rebalancing terminates.
     """
 
     @abstractmethod
     def potential(self, bin_: NodeState, free: FreeResources) -> float:
-        """Return the potential that the node `bin_` would have with the free resources `free`."""
+        """Rate the node `bin_` as if it had the free resources `free`. Lower is better, and a placement costs the increase."""
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
+        """Return how much the rating of the node `bin_` (its `potential`) rises if the task is placed on the GPUs `devices`."""
         return round(self.potential(bin_, bin_.free.minus(shape, devices)) - self.potential(bin_, bin_.free), 9)
