@@ -1,14 +1,15 @@
 """The coordination state machine. It applies the log's commands to the tree and the sessions, identically on every node.
 
-- It is deterministic: it uses no clock, no randomness and no set order. `answer` only decides whether replies are encoded.
-- It never raises on a malformed command. It returns an error code, which is the same on every node (safety rule 15).
-- Every operation takes one index, even if it fails. A rejected or duplicate command takes none. A reply carries its operation's
-  index as the zxid.
+- It is deterministic: it uses no clock, no randomness and no set order. The argument `answer` only decides whether replies are
+  encoded.
+- It never raises on a malformed command. It returns an error code, which is the same on every node.
+- Every client operation consumes one log index, even if it fails. A rejected or duplicate command consumes none. A reply carries
+  its operation's index as the zxid.
 - Reads are served from a node's local state and do not belong in the log. A read in a command gets Unimplemented.
 
 Each decision that safety depends on is a small method (`is_other_generation`, `is_gap`, `count_duplicates`, `may_expire`, …), so
-that the simulator can probe it and tests can plant a bug in it. See safety rules 11 to 19. The semantics of the operations follow
-Apache ZooKeeper 3.9.
+that the simulator can probe it and tests can replace it with a faulty one. See docs/internals/safety-rules.md, rules 11 to 19.
+The semantics of the operations follow Apache ZooKeeper 3.9.
 """
 
 from __future__ import annotations
@@ -62,16 +63,19 @@ _FAST_PATH_PATH_AT: Final = _REQUESTS_BYTES + 16
 _FAST_PATH_OPCODE_AT: Final = _REQUESTS_BYTES + 8
 _SET_DATA: Final = codec.INT32.pack(codec.OP_SET_DATA)
 _FAST_PATH_BYTES_MIN: Final = _FAST_PATH_PATH_AT + 8
-FastPathResult = tuple[int, Session, int, bytes, Znode]  # mark, session, xid, path, node
+FastPathResult = tuple[int, Session, int, bytes, Znode]  # the znode's version, session, xid, path, znode
 
 
 class CoordinationStateMachine:
-    """The tree and the sessions. Only applying and restoring change them; `tree.nodes` and `sessions` may be read in between."""
+    """The replicated znode tree and sessions.
+
+    They change only when a log command is applied or a snapshot is restored. Other code may read `tree.nodes` and `sessions`.
+    """
 
     ID: Final = commands.MACHINE_ID
     EMITS: Final = lock_binding.EMITS
     events = staticmethod(lock_binding.events)
-    slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many slices
+    slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many snapshot steps
 
     def __init__(self) -> None:
         self.acls = AclTable()
@@ -100,14 +104,17 @@ class CoordinationStateMachine:
         }
 
     def apply(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Apply one command whose first operation takes `first_index`. Replies are encoded only if `answer` is set."""
+        """Apply one log command, whose first operation gets the zxid `first_index`, and return its outcome.
+
+        `stamps` has the timestamps that the leader gave the command. Client replies are encoded only if `answer` is true.
+        """
         handler = self._commands.get(command[0]) if command else None
         if handler is None:
             return Outcome([], refused=UNIMPLEMENTED)
         return handler(first_index, stamps, command, answer)
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return a snapshot of the current state in bounded slices, between which `apply` may be called.
+        """Return a snapshot of the current state as chunks of bounded size, between which `apply` may be called.
 
         Only one snapshot runs at a time: starting another one invalidates it.
         """
@@ -118,7 +125,7 @@ class CoordinationStateMachine:
 
         Raises InternalError, without changing anything, if the snapshot is incomplete.
         """
-        tree, sessions = yield from snapshot.restoring(chunks, self.acls)
+        tree, sessions = yield from snapshot.restore_steps(chunks, self.acls)
         return lambda: self._replace_state(tree, sessions)
 
     def _replace_state(self, tree: Tree, sessions: SessionTable) -> None:
@@ -126,7 +133,7 @@ class CoordinationStateMachine:
         self.operations = TreeOperations(tree, sessions, self.acls)
 
     def discard_steps(self) -> Iterator[None]:
-        """Reset to the initial state, and return steps that free the old state's memory in bounded pieces."""
+        """Reset to the initial state, and return an iterator that frees the old state's memory a little in each step."""
         nodes, sessions = self.tree.nodes, self.sessions
         self._replace_state(Tree(), SessionTable())
         self.tree.add_reserved_nodes()
@@ -141,20 +148,21 @@ class CoordinationStateMachine:
         return snapshot.digest(self.tree, self.sessions)
 
     def digest_steps(self) -> DigestSteps:
-        """Compute `digest` in bounded steps, between which `apply` may be called. The first step only fixes the state to digest.
+        """Compute the checksum of the whole state, as a generator that yields between bounded steps.
 
-        The result is None if a snapshot is running or starts meanwhile. The snapshot is not disturbed.
+        The checksum covers the state at the first step, and `apply` may be called between steps. The generator returns None if a
+        snapshot is running or starts meanwhile. The snapshot is not disturbed.
         """
         if snapshot.has_active_walk(self.tree):
             return None
-        return (yield from self.make_digest_walk().digesting())
+        return (yield from self.make_digest_walk().digest_steps())
 
     def make_digest_walk(self) -> DigestWalk:
-        """Start the walk that `digesting` uses."""
+        """Start an incremental traversal that computes the checksum of all znodes and sessions as they are at this moment."""
         return DigestWalk(self.tree, self.sessions, min(self.slice_items, SCRUB_SLICE_ITEMS))
 
     def item_count(self) -> int:
-        """Return the number of znodes and sessions, which is what `digesting` walks over."""
+        """Return the number of znodes and sessions, as a measure of how much work a checksum of the whole state takes."""
         return len(self.tree.nodes) + len(self.sessions)
 
     # --- requests ---------------------------------------------------------------------------------------------------------
@@ -165,9 +173,9 @@ class CoordinationStateMachine:
         except struct.error:
             return Outcome([], refused=MARSHALLING_ERROR)
         if count == 1 and command.startswith(_SET_DATA, _FAST_PATH_OPCODE_AT):
-            plain = self._apply_fast_path_command(first_index, stamps, command, answer)
-            if plain is not None:
-                return plain
+            result = self._apply_fast_path_command(first_index, stamps, command, answer)
+            if result is not None:
+                return result
         session = self.sessions.get(session_id)
         outcome = Outcome([], session_id, generation, first_sequence)
         at = _REQUESTS_BYTES
@@ -190,22 +198,23 @@ class CoordinationStateMachine:
             at = commands.skip_frames(command, at, duplicates)
             count -= duplicates
         self.sessions.before_change(session)
-        run = ApplyContext(session, stamps, answer)
-        outcome.codes = self._apply_frames(run, command, at, first_index, count)
-        if not run.closed:
+        context = ApplyContext(session, stamps, answer)
+        outcome.codes = self._apply_frames(context, command, at, first_index, count)
+        if not context.closed:
             session.sequence = last
             session.last_seen = first_index + count - 1
-        outcome.events, outcome.marks = run.events, run.marks
-        outcome.ended = run.ended
+        outcome.events, outcome.marks = context.events, context.marks
+        outcome.ended = context.ended
         if answer:
-            outcome.replies, outcome.limit = run.replies, run.limit
+            outcome.replies, outcome.limit = context.replies, context.limit
         return outcome
 
     def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Stamps) -> FastPathResult | None:
-        """Apply the command batch[at:end] on the fast path. Return None, without changing anything, if it does not qualify.
+        """Apply the log command batch[at:end] on an optimised path, or change nothing and return None if it does not qualify.
 
-        It qualifies if it is a single successful setData, with version -1, of a znode that has the open ACL. That is the most
-        common write of clients that do not pipeline. No outcome or event is built. The mark is the znode's resulting version.
+        It qualifies if it is a single successful setData, with version -1, of a znode whose ACL is world:anyone. That is the most
+        common write of clients that do not pipeline. No outcome or watch event is built. Returns the znode's resulting version
+        (which nodes compare to detect divergence), the session, the xid, the path and the znode.
         """
         if end - at < _FAST_PATH_BYTES_MIN:
             return None
@@ -241,11 +250,11 @@ class CoordinationStateMachine:
         return node.version, session, xid, path, node
 
     def _apply_fast_path_command(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome | None:
-        """Try the fast path, and build the full outcome that `apply` returns."""
-        plain = self.apply_fast(command, 0, len(command), Index(first_index), stamps)
-        if plain is None:
+        """Apply a single unconditional setData on the optimised path and return its outcome, or None if it does not qualify."""
+        result = self.apply_fast(command, 0, len(command), Index(first_index), stamps)
+        if result is None:
             return None
-        mark, session, xid, path, node = plain
+        mark, session, xid, path, node = result
         outcome = Outcome([OK], session.id, session.generation, session.sequence)
         outcome.marks = [mark]
         outcome.events = [_new_tuple(TreeEvent, (0, CHANGED, path, first_index, OPEN_ACL, OPEN_ACL, 0))]
@@ -254,45 +263,50 @@ class CoordinationStateMachine:
         return outcome
 
     def _check_sequence(self, session: Session, outcome: Outcome) -> bool:
-        """Check a command that does not directly follow the session's last one. It is rejected unless it overlaps with
-        duplicates.
+        """Return whether to apply a batch of writes whose sequence number does not directly follow the session's last write.
+
+        It is applied if it only repeats earlier writes at its start. If it comes from an older connection or leaves a gap,
+        `outcome` is marked as refused with SessionMoved.
         """
         if self.is_other_generation(session, outcome.generation) or self.is_gap(session, outcome.first_sequence):
             outcome.refused = SESSION_MOVED
         return not outcome.refused
 
-    def _apply_frames(self, run: ApplyContext, command: bytes, at: int, index: int, count: int) -> list[int]:
-        """Apply `count` frames from offset `at` and return their codes. A truncated or undersized frame gets MarshallingError."""
+    def _apply_frames(self, context: ApplyContext, command: bytes, at: int, index: int, count: int) -> list[int]:
+        """Apply the `count` write requests that start at offset `at` of `command`, and return their ZooKeeper error codes.
+
+        The first one gets the zxid `index`. A truncated or undersized request frame gets MarshallingError.
+        """
         codes: list[int] = []
         size = len(command)
-        find, general = self._handlers.get, self._apply_operation
+        handler_for, default_handler = self._handlers.get, self._apply_operation
         for position in range(count):
-            run.index, run.position = index + position, position
+            context.index, context.position = index + position, position
             if at + _HEAD_BYTES > size:
-                codes.append(self._fail(run, 0, MARSHALLING_ERROR))
+                codes.append(self._fail(context, 0, MARSHALLING_ERROR))
                 continue
             length, xid, opcode = _HEAD(command, at)
             end = at + 4 + length
             if length < 8 or end > size:
-                codes.append(self._fail(run, 0, MARSHALLING_ERROR))
+                codes.append(self._fail(context, 0, MARSHALLING_ERROR))
                 at = size if length < 0 else end
-            elif run.closed:
-                codes.append(self._fail(run, xid, SESSION_EXPIRED))
+            elif context.closed:
+                codes.append(self._fail(context, xid, SESSION_EXPIRED))
                 at = end
             else:
-                codes.append(find(opcode, general)(run, opcode, xid, command, at + _HEAD_BYTES, end))
+                codes.append(handler_for(opcode, default_handler)(context, opcode, xid, command, at + _HEAD_BYTES, end))
                 at = end
         return codes
 
-    def _set_data(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """Apply a successful setData inline, because it is the hot operation. Other cases go to `_apply_operation`."""
+    def _set_data(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+        """Apply a setData and return its error code. For speed, a successful one bypasses the general request decoder."""
         try:
             path_end = at + 4 + _INT32(command, at)[0]
             path = command[at + 4 : path_end]
             data_end = path_end + 4 + _INT32(command, path_end)[0]
             version = _INT32(command, data_end)[0]
         except struct.error:
-            return self._apply_operation(run, opcode, xid, command, at, end)
+            return self._apply_operation(context, opcode, xid, command, at, end)
         tree = self.tree
         node = tree.nodes.get(path)
         if (
@@ -300,129 +314,132 @@ class CoordinationStateMachine:
             or not at < path_end <= data_end - 4
             or data_end + 4 > end
             or (version != -1 and not self.operations.version_matches(node.version, version))
-            or (node.acl is not OPEN_ACL and not permits(node.acl, PERM_WRITE, run.session.identities))
+            or (node.acl is not OPEN_ACL and not permits(node.acl, PERM_WRITE, context.session.identities))
         ):
-            return self._apply_operation(run, opcode, xid, command, at, end)
-        index = run.index
-        tree.set_data(path, node, command[path_end + 4 : data_end], index, run.wall_ms)
-        run.marks.append(node.version)
-        run.events.append(_new_tuple(TreeEvent, (run.position, CHANGED, path, index, node.acl, OPEN_ACL, 0)))
-        if run.answer:
-            run.replies.append(encode_stat_reply(xid, index, node))
+            return self._apply_operation(context, opcode, xid, command, at, end)
+        index = context.index
+        tree.set_data(path, node, command[path_end + 4 : data_end], index, context.wall_ms)
+        context.marks.append(node.version)
+        context.events.append(_new_tuple(TreeEvent, (context.position, CHANGED, path, index, node.acl, OPEN_ACL, 0)))
+        if context.answer:
+            context.replies.append(encode_stat_reply(xid, index, node))
         return OK
 
-    def _apply_operation(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+    def _apply_operation(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
         """Decode and execute any operation except multi, and encode its reply."""
         decode = DECODERS.get(opcode)
         if decode is None:
-            return self._fail(run, xid, UNIMPLEMENTED)
+            return self._fail(context, xid, UNIMPLEMENTED)
         try:
-            body = self._executors[opcode](run, *decode(Reader(command, at, end)))
+            body = self._executors[opcode](context, *decode(Reader(command, at, end)))
         except FrameError:
-            return self._fail(run, xid, MARSHALLING_ERROR)
+            return self._fail(context, xid, MARSHALLING_ERROR)
         except OperationRejection as rejection:
-            run.limit = rejection.limit or run.limit
-            return self._fail(run, xid, rejection.code)
-        run.marks.append(crc32c(body))
-        if run.answer:
-            run.replies.append(codec.encode_reply(xid, run.index, OK, body))
+            context.limit = rejection.limit or context.limit
+            return self._fail(context, xid, rejection.code)
+        context.marks.append(crc32c(body))
+        if context.answer:
+            context.replies.append(codec.encode_reply(xid, context.index, OK, body))
         return OK
 
-    def _fail(self, run: ApplyContext, xid: int, code: int) -> int:
-        run.marks.append(code)
-        if run.answer:
-            run.replies.append(codec.encode_reply(xid, run.index, code))
+    def _fail(self, context: ApplyContext, xid: int, code: int) -> int:
+        context.marks.append(code)
+        if context.answer:
+            context.replies.append(codec.encode_reply(xid, context.index, code))
         return code
 
     # --- single operations: each changes the state and returns the body of its reply --------------------------------------------
 
-    def _do_create(self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, _ = self.operations.create(run, path, data, self.acls.intern(acl), flags)
+    def _do_create(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
+        created, _ = self.operations.create(context, path, data, self.acls.intern(acl), flags)
         return codec.encode_buffer(created)
 
-    def _do_create2(self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, node = self.operations.create(run, path, data, self.acls.intern(acl), flags)
+    def _do_create2(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
+        created, node = self.operations.create(context, path, data, self.acls.intern(acl), flags)
         return codec.encode_buffer(created) + encode_stat(node)
 
-    def _do_create_container(self, run: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, node = self.operations.create(run, path, data, self.acls.intern(acl), flags, container=True)
+    def _do_create_container(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
+        created, node = self.operations.create(context, path, data, self.acls.intern(acl), flags, container=True)
         return codec.encode_buffer(created) + encode_stat(node)
 
-    def _do_delete(self, run: ApplyContext, path: bytes, version: int) -> bytes:
-        self.operations.delete(run, path, version)
+    def _do_delete(self, context: ApplyContext, path: bytes, version: int) -> bytes:
+        self.operations.delete(context, path, version)
         return b""
 
-    def _do_set_data(self, run: ApplyContext, path: bytes, data: bytes | None, version: int) -> bytes:
-        return encode_stat(self.operations.set_data(run, path, data, version))
+    def _do_set_data(self, context: ApplyContext, path: bytes, data: bytes | None, version: int) -> bytes:
+        return encode_stat(self.operations.set_data(context, path, data, version))
 
-    def _do_set_acl(self, run: ApplyContext, path: bytes, acl: AclList, version: int) -> bytes:
-        return encode_stat(self.operations.set_acl(run, path, self.acls.intern(acl), version))
+    def _do_set_acl(self, context: ApplyContext, path: bytes, acl: AclList, version: int) -> bytes:
+        return encode_stat(self.operations.set_acl(context, path, self.acls.intern(acl), version))
 
-    def _do_check(self, run: ApplyContext, path: bytes, version: int) -> bytes:
-        return encode_stat(self.operations.check(run, path, version))
+    def _do_check(self, context: ApplyContext, path: bytes, version: int) -> bytes:
+        return encode_stat(self.operations.check(context, path, version))
 
-    def _do_auth(self, run: ApplyContext, scheme: bytes, identity: bytes) -> bytes:
-        self.operations.authenticate(run, scheme, identity)
+    def _do_auth(self, context: ApplyContext, scheme: bytes, identity: bytes) -> bytes:
+        self.operations.authenticate(context, scheme, identity)
         return b""
 
-    def _do_close(self, run: ApplyContext) -> bytes:
-        self.operations.end_session(run, run.session)
-        run.closed = True
+    def _do_close(self, context: ApplyContext) -> bytes:
+        self.operations.end_session(context, context.session)
+        context.closed = True
         return b""
 
     # --- multi --------------------------------------------------------------------------------------------------------------
 
-    def _multi(self, run: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """Apply a multi atomically, under one index.
+    def _multi(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
+        """Apply a ZooKeeper multi request atomically, under one zxid, and return the error code of its failed operation or 0.
 
         A failed multi has OK in its reply header and an error code in each result.
         """
         try:
-            parts = read_multi_operations(Reader(command, at, end), run.stamps.level)
-            if len(parts) > (limit := multi_operations_max(run.stamps.level)):
-                run.limit = f"a multi has at most {limit:,} operations: split it into several"
-                return self._fail(run, xid, BAD_ARGUMENTS)
-            code, bodies = self._run_multi(run, parts)
+            operations = read_multi_operations(Reader(command, at, end), context.stamps.level)
+            if len(operations) > (limit := multi_operations_max(context.stamps.level)):
+                context.limit = f"a multi has at most {limit:,} operations: split it into several"
+                return self._fail(context, xid, BAD_ARGUMENTS)
+            code, bodies = self._run_multi(context, operations)
         except FrameError:
-            return self._fail(run, xid, MARSHALLING_ERROR)
+            return self._fail(context, xid, MARSHALLING_ERROR)
         body = b"".join(bodies)
-        run.marks.append(crc32c(body))
-        if run.answer:
-            run.replies.append(codec.encode_reply(xid, run.index, OK, body + codec.MULTI_END))
+        context.marks.append(crc32c(body))
+        if context.answer:
+            context.replies.append(codec.encode_reply(xid, context.index, OK, body + codec.MULTI_END))
         return code
 
-    def _run_multi(self, run: ApplyContext, parts: list[tuple[int, Arguments]]) -> tuple[int, list[bytes]]:
-        """Return the code of the operation that failed (0 if none did) and all results. On FrameError nothing has changed."""
-        events_before = len(run.events)
+    def _run_multi(self, context: ApplyContext, operations: list[tuple[int, Arguments]]) -> tuple[int, list[bytes]]:
+        """Run the operations of a multi. Return the error code of the one that failed (0 if none did), and each encoded result.
+
+        If one fails or FrameError is raised, all changes are rolled back.
+        """
+        events_before = len(context.events)
         bodies: list[bytes] = []
         self.tree.undo = []
-        for position, (opcode, arguments) in enumerate(parts):
+        for position, (opcode, arguments) in enumerate(operations):
             try:
-                bodies.append(self._run_multi_operation(run, opcode, arguments))
+                bodies.append(self._run_multi_operation(context, opcode, arguments))
             except (OperationRejection, FrameError) as rejection:
-                self.roll_back_multi(run, events_before)
+                self.roll_back_multi(context, events_before)
                 if not isinstance(rejection, OperationRejection):
                     raise
-                run.limit = rejection.limit or run.limit
-                after = len(parts) - position - 1
+                context.limit = rejection.limit or context.limit
+                after = len(operations) - position - 1
                 codes = [OK] * position + [rejection.code] + [RUNTIME_INCONSISTENCY] * after
                 header = codec.MULTI_HEADER.pack
                 return rejection.code, [header(codec.OP_ERROR, False, code) + codec.INT32.pack(code) for code in codes]
         self.tree.undo = None
         return OK, bodies
 
-    def roll_back_multi(self, run: ApplyContext, events_before: int) -> None:
+    def roll_back_multi(self, context: ApplyContext, events_before: int) -> None:
         """Undo the changes of a failed multi and discard its events."""
         self.tree.roll_back()
-        del run.events[events_before:]
+        del context.events[events_before:]
 
-    def _run_multi_operation(self, run: ApplyContext, opcode: int, arguments: Arguments) -> bytes:
+    def _run_multi_operation(self, context: ApplyContext, opcode: int, arguments: Arguments) -> bytes:
         execute = self._executors.get(opcode)
         if execute is None:
             raise OperationRejection(UNIMPLEMENTED)
         if opcode == codec.OP_CREATE and arguments[-1] in TTL_FLAGS:  # ZooKeeper fails only once it reaches this operation
             raise FrameError("a create in a multi has a TTL flag but no TTL")
-        body = execute(run, *arguments)
+        body = execute(context, *arguments)
         if opcode == codec.OP_CHECK:
             body = b""
         return codec.MULTI_HEADER.pack(codec.OP_CREATE2 if opcode == codec.OP_CREATE_CONTAINER else opcode, False, OK) + body
@@ -430,15 +447,15 @@ class CoordinationStateMachine:
     # --- sessions -----------------------------------------------------------------------------------------------------------
 
     def is_other_generation(self, session: Session, generation: int) -> bool:
-        """Return whether a command comes from a connection other than the session's newest (safety rule 11)."""
+        """Return whether writes come from a connection other than the session's newest. `generation` numbers its connections."""
         return generation != session.generation
 
     def is_gap(self, session: Session, first_sequence: int) -> bool:
-        """Return whether an earlier command of this generation is missing (safety rule 11)."""
+        """Return whether a write is missing between the session's last applied write and the one numbered `first_sequence`."""
         return first_sequence > session.sequence + 1 or first_sequence < 1
 
     def count_duplicates(self, session: Session, first_sequence: int) -> int:
-        """Return how many operations from `first_sequence` on have already been applied (safety rule 11)."""
+        """Return how many of the session's writes, from the sequence number `first_sequence` on, have already been applied."""
         return session.sequence + 1 - first_sequence
 
     def password_matches(self, session: Session, password: bytes) -> bool:
@@ -446,7 +463,10 @@ class CoordinationStateMachine:
         return hmac.compare_digest(session.password, password)
 
     def may_expire(self, session: Session, last_seen: int) -> bool:
-        """Return whether the session has been inactive since the leader proposed its expiry (safety rule 13)."""
+        """Return whether the session has neither written nor reconnected since the leader proposed its expiry.
+
+        `last_seen` is the zxid of the session's last activity, as the leader saw it then.
+        """
         return session.last_seen == last_seen
 
     def _apply_attach(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
@@ -473,7 +493,10 @@ class CoordinationStateMachine:
         return outcome
 
     def _apply_expire(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Expire sessions. Each expired session takes one index; a session that has been active since takes none."""
+        """Apply a log command that expires sessions.
+
+        Each consumes one zxid; a session that was active after the proposal is skipped.
+        """
         item, at = commands.EXPIRE_ITEM, commands.EXPIRE_HEADER.size
         if len(command) < at:
             return Outcome([], refused=MARSHALLING_ERROR)
@@ -490,14 +513,14 @@ class CoordinationStateMachine:
             if session is None or not self.may_expire(session, last_seen):
                 continue
             self.sessions.before_change(session)
-            run = ApplyContext(session, stamps, False)
-            run.position = len(outcome.codes)
-            run.index = first_index + run.position
-            self.operations.end_session(run, session)
+            context = ApplyContext(session, stamps, False)
+            context.position = len(outcome.codes)
+            context.index = first_index + context.position
+            self.operations.end_session(context, session)
             outcome.codes.append(OK)
-            marks.append(len(run.events))
-            events += run.events
-            ended += run.ended
+            marks.append(len(context.events))
+            events += context.events
+            ended += context.ended
         outcome.events, outcome.ended, outcome.marks = events, ended, marks
         return outcome
 
@@ -509,25 +532,28 @@ class CoordinationStateMachine:
         return node is not None and path in self.tree.empty_containers and node.pzxid == pzxid
 
     def _apply_reap(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Delete empty containers. Each deletion takes one index; a container that is in use again or missing takes none."""
+        """Apply a log command that deletes empty container znodes.
+
+        Each consumes one zxid; a container that is in use again or gone is skipped.
+        """
         try:
             items = commands.decode_reap(command)
         except FrameError:
             return Outcome([], refused=MARSHALLING_ERROR)
         outcome = Outcome([])
-        run = ApplyContext(_SYSTEM_SESSION, stamps, False)
+        context = ApplyContext(_SYSTEM_SESSION, stamps, False)
         for path, pzxid in items:
             if self.may_reap(path, pzxid):
-                run.position = len(outcome.codes)
-                run.index = first_index + run.position
-                self.operations.reap(run, path)
+                context.position = len(outcome.codes)
+                context.index = first_index + context.position
+                self.operations.reap(context, path)
                 outcome.codes.append(OK)
-        outcome.events = run.events
+        outcome.events = context.events
         return outcome
 
 
 def encode_stat_reply(xid: int, index: int, node: Znode) -> bytes:
-    """Encode the whole reply frame of a setData, whose body is a Stat, with a single pack call."""
+    """Encode the whole reply frame of a setData, whose body is a Stat. For speed, it is a single `struct.pack` call."""
     children, data, owner = node.children, node.data, node.owner
     return REPLY_STAT.pack(
         _REPLY_STAT_LENGTH,

@@ -63,7 +63,7 @@ DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_CLOSE_SESSION: _no_arguments,
 }
 # The operations that a multi may contain. createTTL is decoded only so that it can be rejected with an error of its own.
-_PART_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
+_MULTI_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_CREATE: _create,
     codec.OP_CREATE2: _create,
     codec.OP_DELETE: _path_version,
@@ -75,30 +75,34 @@ _PART_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
 
 
 def multi_operations_max(level: int) -> int:
-    """Return the most operations that a multi may have at a feature level. From level 4 on, only the frame size limits it."""
+    """Return the most operations that a multi may have at the cluster's feature `level` (like Kafka's metadata version).
+
+    From level 4 on, only the size of the request limits it.
+    """
     return MULTI_OPERATIONS_MAX_BEFORE_LEVEL_4 if level < ZOOKEEPER_39_LEVEL else JUTE_FRAME_BYTES_MAX
 
 
 def read_multi_operations(reader: Reader, level: int) -> list[tuple[int, Arguments]]:
-    """Return the opcode and the arguments of each operation of a multi, decoded by the rules of a feature level.
+    """Decode a multi request, and return the opcode and the arguments of each operation.
 
-    Decoding stops one operation past the limit, so that the caller can detect an oversized multi. Raises FrameError if the
-    request is malformed.
+    `level` is the cluster's feature level (like Kafka's metadata version), which selects the rules of ZooKeeper 3.8 or 3.9.
+    Decoding stops after one operation more than a multi may have, so that the caller can detect an oversized multi. Raises
+    FrameError if the request is malformed.
     """
-    parts: list[tuple[int, Arguments]] = []
+    operations: list[tuple[int, Arguments]] = []
     limit = multi_operations_max(level)
-    while len(parts) <= limit:
+    while len(operations) <= limit:
         opcode, done, _ = reader.int32(), reader.boolean(), reader.int32()
         if done:
             break
-        decode = _PART_DECODERS.get(opcode)
+        decode = _MULTI_DECODERS.get(opcode)
         if decode is None:
             raise FrameError(f"operation {opcode} cannot be part of a multi")
         arguments = decode(reader)
         if opcode in _CREATES:
             opcode = _create_opcode(opcode, arguments[-1], level)
-        parts.append((opcode, arguments))
-    return parts
+        operations.append((opcode, arguments))
+    return operations
 
 
 def _create_opcode(opcode: int, flags: int, level: int) -> int:

@@ -1,11 +1,11 @@
 """One client connection. It parses requests, batches writes for the log and answers reads, all in the order of the requests.
 
-- Write requests are copied verbatim from the input, and a run of them within a loop turn becomes one command. No object is
-  created per frame.
+- Write requests are copied verbatim from the input, and consecutive ones that arrive in one event loop iteration become one log
+  command. No object is created per frame.
 - A read is answered at once, unless earlier writes or queued reads of this session are outstanding. Then it waits for exactly
   those. A write after a queued read starts a new command, so that the read is answered between the two.
-- A write after an unfinished sync or subtree count stays in the input buffer until that has finished.
-- Output is queued in the order in which the client must see it, and is sent with one write per loop turn.
+- A write after an unfinished sync or getAllChildrenNumber stays in the input buffer until that has finished.
+- Output is queued in the order in which the client must see it, and is sent with one write per iteration.
 - Frame sizes, unanswered requests, queued reads and unread output are all bounded, and so is their sum over all clients of the
   node. Malformed input closes only the connection that sent it.
 
@@ -49,23 +49,22 @@ from loggos.coordination.zookeeper.interfaces import ConnectionManager
 from loggos.coordination.zookeeper.output import OutputQueue
 from loggos.coordination.zookeeper.queued_read import QueuedRead
 from loggos.coordination.zookeeper.states import ATTACHING, CLOSED, CONNECTING, ENDING, LIVE
-from loggos.coordination.zookeeper.write_batching import RUN_BYTES_MAX, WriteBatcher
+from loggos.coordination.zookeeper.write_batching import BATCH_BYTES_MAX, WriteBatcher
 
 
 class ZooKeeperConnection(asyncio.Protocol):
-    """The asyncio protocol of one client.
-
-    It implements the service's `ClientConnection` and the budget's `BudgetedConnection`.
-    """
+    """One ZooKeeper client's connection. It implements `asyncio.Protocol`, `ClientConnection` and `BudgetedConnection`."""
 
     __slots__ = (
-        "_dirty", "_gathering", "_pending_bytes", "_reply_overrides", "_waiting", "address", "answered_to", "batcher",
+        "_dirty", "_has_writes", "_pending_bytes", "_reply_overrides", "_waiting", "address", "last_answered", "batcher",
         "close_reason", "counters", "established_ms", "generation", "handshake", "heartbeat_pending", "input", "output", "port",
         "sequence", "server", "service", "session", "state", "stats", "syncs", "timeout_ms",
     )  # fmt: skip
 
     def __init__(self, server: ConnectionManager) -> None:
-        self.server, self.service, self.counters = server, server.service, server.service.counters
+        self.server = server
+        self.service = server.service
+        self.counters = server.service.counters
         self.state = CONNECTING
         self.address, self.port, self.established_ms = "", 0, 0
         self.session = SessionId(0)
@@ -78,10 +77,10 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.stats = ConnectionStats(self.service.clock, self.counters)
         self.handshake: Handshake | None = Handshake(self)
         self._dirty = False  # the service will call `flush`
-        self._gathering = False  # the service will call `flush_writes`
+        self._has_writes = False  # the service will call `flush_writes`
         self._pending_bytes = 0  # the size of all unanswered requests
         self.sequence = 0  # the sequence number of the last write taken from the input
-        self.answered_to = 0  # the sequence number of the last write whose reply is queued
+        self.last_answered = 0  # the sequence number of the last write whose reply is queued
         self._reply_overrides: dict[int, bytes] = {}  # by sequence: what to send instead of the reply to a generated write
         self._waiting: list[QueuedRead] = []  # reads that wait for earlier writes
         self.syncs = 0  # unfinished syncs and subtree counts, which later writes wait for
@@ -123,11 +122,11 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     # --- the session -------------------------------------------------------------------------------------------------------
 
-    def attached(self, answer: Attached) -> None:
-        """Pass the result of the connect request to the handshake."""
+    def attached(self, result: Attached) -> None:
+        """Answer the client's connect request, once the log has opened or resumed its session, or refused to."""
         handshake, self.handshake = self.handshake, None
         assert handshake is not None, "a connection is attached once"
-        handshake.attached(answer)
+        handshake.attached(result)
 
     def start_session(self, reply: bytes) -> None:
         """Send the connect reply, and process the requests that arrived during the handshake."""
@@ -137,7 +136,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.unblock()
 
     def end_session(self, reply: bytes) -> None:
-        """Close the session through the log, then send `reply` and close the connection."""
+        """Propose a closeSession to the replicated log. Once it is applied, send `reply` and close the connection."""
         self.state = ENDING
         self._add_writes(encode_request(0, OP_CLOSE_SESSION), 1)
         self._reply_overrides[self.sequence] = reply
@@ -151,19 +150,19 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.counters.bytes_received += len(data)
-        held = self.input
-        if held.held or held.is_blocked:
-            if held.keep_more(data):
+        buffer = self.input
+        if buffer.held or buffer.is_blocked:
+            if buffer.append(data):
                 self.service.budget.update(self)
                 self._record_heartbeat()
-                if self.state == ATTACHING and len(held.held) > CLIENT_EARLY_BYTES_MAX:
-                    held.pause(BLOCKED)
+                if self.state == ATTACHING and len(buffer.held) > CLIENT_EARLY_BYTES_MAX:
+                    buffer.pause(BLOCKED)
                 return
             data = self._release_held()
         if self.state == LIVE:
             if not self.heartbeat_pending:
                 self._record_heartbeat()
-            if self.sequence != self.answered_to or len(data) < 12 or not self._handle_single_request(data):
+            if self.sequence != self.last_answered or len(data) < 12 or not self._handle_single_request(data):
                 self._parse_requests(data)
         elif self.state < LIVE:
             self._handle_handshake(data)
@@ -179,9 +178,9 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.input.is_blocked = self.state == ATTACHING or self.output.is_congested
 
     def _buffer_partial(self, data: bytes, at: int) -> None:
-        """Buffer the unprocessed input from `at` on. It counts against the memory budget and the frame deadline."""
+        """Buffer `data` from offset `at` on, count it against the memory budget, and start the timeout for the request's rest."""
         if at < len(data):
-            self.input.keep(data, at)
+            self.input.store(data, at)
             self.server.frame_started(self)
             self.service.budget.update(self)
 
@@ -197,7 +196,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.input.pause(BLOCKED)
 
     def unblock(self) -> None:
-        """Process the buffered input again, and resume reading unless it blocks again."""
+        """Resume after backpressure: process the buffered requests, and read from the socket again unless one must still wait."""
         if not self.input.is_blocked or self.state == ATTACHING or self.state > LIVE:
             return
         self.input.is_blocked = False
@@ -218,10 +217,10 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- requests --------------------------------------------------------------------------------------------------------
 
     def _parse_requests(self, data: bytes) -> None:
-        """Process every complete request in `data`. This is the hot loop: writes are only counted, and copied as one slice."""
-        head, plain_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
+        """Process every complete request in `data`. For speed, consecutive writes are not decoded, but copied as one slice."""
+        head, accepted_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
         size = len(data)
-        at = run_at = count = 0
+        at = batch_at = count = 0
         opcode = xid = 0
         while size - at >= 12:
             length, xid, opcode = head(data, at)
@@ -231,22 +230,22 @@ class ZooKeeperConnection(asyncio.Protocol):
                 return
             if after > size:
                 break
-            if opcode in plain_writes and not self.syncs:
-                if count and (after - run_at > RUN_BYTES_MAX or count >= REQUESTS_PER_COMMAND_MAX):
-                    self._add_writes(data[run_at:at], count)
-                    run_at, count = at, 0
+            if opcode in accepted_writes and not self.syncs:
+                if count and (after - batch_at > BATCH_BYTES_MAX or count >= REQUESTS_PER_COMMAND_MAX):
+                    self._add_writes(data[batch_at:at], count)
+                    batch_at, count = at, 0
                 count += 1
                 at = after
                 continue
             if count:
-                self._add_writes(data[run_at:at], count)
+                self._add_writes(data[batch_at:at], count)
                 count = 0
             if not self._handle_request(opcode, xid, data[at:after]):
-                run_at = at
+                batch_at = at
                 break
-            at = run_at = after
+            at = batch_at = after
         if count:
-            self._add_writes(data[run_at:at], count)
+            self._add_writes(data[batch_at:at], count)
         self.stats.last_opcode, self.stats.last_xid = opcode, xid
         self._finish_parsing(data, at)
 
@@ -280,7 +279,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         return True
 
     def _finish_parsing(self, data: bytes, at: int) -> None:
-        """Buffer the unparsed rest, apply backpressure if too much is outstanding, and send the queued replies."""
+        """Buffer the unparsed `data[at:]`, pause reading if too many requests are unanswered, and send the queued replies."""
         if self.state == LIVE:
             left = len(data) - at
             if left:
@@ -290,13 +289,13 @@ class ZooKeeperConnection(asyncio.Protocol):
                 self._buffer_partial(data, at)
             if self._waiting:
                 self.service.budget.update(self)
-            if self.sequence - self.answered_to > CLIENT_PIPELINE_MAX or self._pending_bytes > CLIENT_PIPELINE_BYTES_MAX:
+            if self.sequence - self.last_answered > CLIENT_PIPELINE_MAX or self._pending_bytes > CLIENT_PIPELINE_BYTES_MAX:
                 self.input.pause(PIPELINE)
         if self.output.frames:
             self.flush()
 
     def _handle_request(self, opcode: int, xid: int, frame: bytes) -> bool:
-        """Handle a request that is not a batched write. Return False if the input is blocked or no more requests are accepted."""
+        """Handle a read, sync, auth, closeSession or write that cannot be proposed yet. Return whether parsing may continue."""
         if opcode in WRITE_OPS and (opcode not in BATCHED_WRITES or opcode in self.service.accepted_writes):
             if self.syncs:
                 self._block()
@@ -312,7 +311,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._queue_read(opcode, xid, frame)
             self.syncs += 1
             self._drain()
-        elif self.sequence != self.answered_to or self._waiting:
+        elif self.sequence != self.last_answered or self._waiting:
             self._queue_read(opcode, xid, frame)
         else:
             self.stats.record_zero_latency()
@@ -327,7 +326,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.flush()
 
     def _queue_read(self, opcode: int, xid: int, frame: bytes, *, done: bool = True) -> QueuedRead:
-        """Queue a read behind the earlier writes. The next write starts a new command."""
+        """Queue a read until the client's earlier writes are applied. Later writes go into a separate log command, after it."""
         if self.batcher.count:
             self._seal()
         waiting = QueuedRead(self.sequence, opcode, xid, frame, self.service.clock.monotonic(), done)
@@ -338,7 +337,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     def _drain(self) -> None:
         """Answer the queued reads whose earlier writes have been applied."""
         waiting = self._waiting
-        while waiting and waiting[0].after <= self.answered_to and waiting[0].done:
+        while waiting and waiting[0].after <= self.last_answered and waiting[0].done:
             if self.output.is_congested and self.state == LIVE:
                 return  # each reply may have megabytes, so wait until the client has read
             first = waiting[0]
@@ -363,7 +362,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.unblock()
 
     def _start_count(self, waiting: QueuedRead) -> None:
-        """Start a getAllChildrenNumber. Later writes wait for it, as they do for a sync."""
+        """Start counting the descendants for a queued getAllChildrenNumber. Later writes wait for it, as they do for a sync."""
 
         def on_counted(reply: bytes) -> None:
             waiting.reply, waiting.done = reply, True
@@ -411,7 +410,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         return True
 
     def _add_writes(self, chunk: bytes, count: int) -> None:
-        """Add `count` write frames to the batch that is proposed at the end of this loop turn."""
+        """Add the `count` write requests in `chunk` to the batch that is proposed at the end of this event loop iteration."""
         if not self.batcher.fits(chunk, count):
             self._seal()
         self.batcher.add(chunk, count)
@@ -420,17 +419,17 @@ class ZooKeeperConnection(asyncio.Protocol):
         self._schedule_flush_writes()
 
     def _schedule_flush_writes(self) -> None:
-        """Ask the service to call `flush_writes` at the end of this loop turn."""
-        if not self._gathering:
-            self._gathering = True
+        """Arrange for this client's collected writes to be proposed at the end of this event loop iteration."""
+        if not self._has_writes:
+            self._has_writes = True
             self.service.schedule_flush_writes(self)
 
     def _seal(self) -> None:
-        """Turn the writes collected so far into one command."""
+        """Encode the writes collected so far as one log command, and queue that for proposing."""
         self._pending_bytes += self.batcher.seal(self.session, self.generation, self.sequence, self.service.clock.monotonic())
 
     def flush_writes(self) -> bool:
-        self._gathering = False
+        self._has_writes = False
         if self.state >= CLOSED:
             return True
         if self.batcher.count:
@@ -454,14 +453,14 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.output.frames.extend(replies)
         else:
             self.output.frames.extend(replies[from_position:to_position])
-        self.answered_to += to_position - from_position
+        self.last_answered += to_position - from_position
         if not self._dirty:
             self._dirty = True
             self.service.schedule_flush(self)
 
     def _queue_overridden_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
         for position in range(from_position, to_position):
-            reply = self._reply_overrides.pop(self.answered_to + 1 + position - from_position, replies[position])
+            reply = self._reply_overrides.pop(self.last_answered + 1 + position - from_position, replies[position])
             if reply:
                 self.output.frames.append(reply)
 
@@ -470,7 +469,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._queue_overridden_replies([reply], 0, 1)
         else:
             self.output.frames.append(reply)
-        self.answered_to += 1
+        self.last_answered += 1
         if not self._dirty:
             self._dirty = True
             self.service.schedule_flush(self)
@@ -481,7 +480,7 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def _batch_applied(self, count: int) -> None:
         last, size, when_s = self.batcher.in_flight.popleft()
-        assert last == self.answered_to, (last, self.answered_to)
+        assert last == self.last_answered, (last, self.last_answered)
         self._pending_bytes -= size
         self.stats.record_latency(when_s, count)
         if self._waiting:
@@ -492,7 +491,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._resume(PIPELINE)
 
     def _is_half_answered(self) -> bool:
-        unanswered = self.sequence - self.answered_to
+        unanswered = self.sequence - self.last_answered
         return unanswered <= CLIENT_PIPELINE_MAX // 2 and self._pending_bytes <= CLIENT_PIPELINE_BYTES_MAX // 2
 
     # --- the memory budget ------------------------------------------------------------------------------------------------------
@@ -517,22 +516,22 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- output ------------------------------------------------------------------------------------------------------------
 
     def notify(self, event: int, path: bytes, index: int) -> None:
-        """Queue a watch event. `index` is the zxid of the change, or -1 if there is no single change."""
+        """Queue a watch event. `index` is the zxid of the change, or -1 if the client missed it while disconnected."""
         if self.state in (LIVE, ENDING):
             self.counters.events_sent += 1
             self.queue_event(encode_event(event, path, index))
 
     def queue_event(self, frame: bytes) -> None:
-        """Queue an event after all replies so far, which include the reply that registered its watch."""
+        """Queue a watch event behind all replies so far, so that it follows the reply to the read that set the watch."""
         self.queue(frame)
 
     def queue(self, frame: bytes) -> None:
-        """Queue a frame, to be sent at the end of the batch."""
+        """Queue a frame for the client. At the latest, it is sent once the current batch of log commands has been applied."""
         self.output.add(frame)
         self.mark_dirty()
 
     def mark_dirty(self) -> None:
-        """Ask the service to flush this connection at the end of the batch."""
+        """Arrange for this connection's queued output to be sent once the current batch of log commands has been applied."""
         if not self._dirty:
             self._dirty = True
             self.service.schedule_flush(self)
@@ -553,7 +552,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.close("the session ended", event=NO_EVENT)
 
     def close_after_flush(self, reason: str, event: str = DISCONNECTED) -> None:
-        """Accept no more requests, and close the connection after this loop turn's output has been sent."""
+        """Accept no more requests. In the next event loop iteration, send the queued output, close, and log `event`."""
         if self.state < CLOSED:
             self.state = ENDING
             self.server.loop_soon(lambda: self.close(reason, event=event))
@@ -593,4 +592,4 @@ class ZooKeeperConnection(asyncio.Protocol):
     @property
     def outstanding(self) -> int:
         """The number of requests that were accepted and not answered yet."""
-        return self.sequence - self.answered_to + len(self._waiting)
+        return self.sequence - self.last_answered + len(self._waiting)

@@ -1,10 +1,9 @@
-"""The block manager: the part of the state machine that tracks blocks, replicas and data nodes. It is independent of the
-namespace.
+"""The block manager: the part of the state machine that tracks blocks, replicas and data nodes, apart from the namespace.
 
 Invariants:
 
-- A node becomes a holder of a block by acknowledging every byte (`CommitBlock`), or by making a verified copy of a sealed block
-  (`ReplicaCopied`).
+- A node becomes a holder of a block (it has a replica) by acknowledging every byte (`CommitBlock`), or by making a verified copy
+  of a sealed (finalized) block (`ReplicaCopied`).
 - A file refers only to committed bytes. A block is removed when no file uses it and its writer's lease has ended. Nodes delete
   the replicas that the log does not list.
 - A replica is dropped only if enough others are in service when that log entry is applied.
@@ -37,9 +36,9 @@ def _without(nodes: tuple[int, ...], *gone: int) -> tuple[int, ...]:
 
 
 class BlockManager:
-    """Holds the tables of blocks and data nodes, and applies the changes to them.
+    """Holds the replicated tables of blocks and data nodes, and applies the log's changes to them.
 
-    A handler raises FilesError to reject a change.
+    The methods that apply a change raise FilesError to reject it.
     """
 
     def __init__(self) -> None:
@@ -48,7 +47,7 @@ class BlockManager:
         self.handlers: ChangeHandlers = {
             CommitBlock: self.commit,
             SealBlock: self.seal,
-            ReportCorrupt: self.damaged,
+            ReportCorrupt: self.mark_corrupt,
             ReplicaCopied: self.add_replica,
             TrimReplicas: self.trim,
             MoveReplica: self.move,
@@ -59,35 +58,39 @@ class BlockManager:
     # --- reference counting -----------------------------------------------------------------------------------------------------
 
     def committed_length(self, content: bytes) -> int:
-        """Return the total length of the extents. Raises FilesError if any of their bytes is not committed."""
+        """Return the total bytes of the encoded block ranges in `content`.
+
+        Raises FilesError if a range extends beyond the length that the log records as durable for its block.
+        """
         total = 0
-        for number, offset, size in extents.unpack(content):
-            if offset + size > self._block(number).length:
-                raise _block_closed(number)
+        for block_id, offset, size in extents.unpack(content):
+            if offset + size > self._block(block_id).length:
+                raise _block_closed(block_id)
             total += size
         return total
 
-    def count_use(self, content: bytes, replication: int, times: int) -> None:
-        """Count a reference to the extents: `times` is 1 to add one and -1 to remove one.
+    def update_references(self, content: bytes, replication: int, sign: int) -> None:
+        """Record that a file with this replication factor starts (`sign` 1) or stops (-1) using the block ranges in `content`.
 
-        When one file replaces another, add before removing, or a block that both use would be dropped in between.
+        A block that no file uses and no writer holds is dropped. So when one file replaces another, add before removing, or a
+        block that both use would be dropped in between.
         """
-        for number, _, size in extents.unpack(content):
-            block = self.all[number]
+        for block_id, _, size in extents.unpack(content):
+            block = self.all[block_id]
             # the fast path for nearly every small file
-            if times > 0 and len(block.uses) == 1 and block.uses[0][0] == replication:
+            if sign > 0 and len(block.uses) == 1 and block.uses[0][0] == replication:
                 self.all.put(replace(block, uses=((replication, block.uses[0][1] + size),)))
                 continue
             uses = dict(block.uses)
-            left = uses.pop(replication, 0) + times * size
+            left = uses.pop(replication, 0) + sign * size
             assert left >= 0, block
             if left:
                 uses[replication] = left
             self._put_or_drop(replace(block, uses=tuple(sorted(uses.items()))))
 
-    def unpin(self, number: int) -> None:
-        """Seal a block whose writer's lease has ended, and drop it if no file uses it."""
-        self._put_or_drop(replace(self.all[number], lease=0, is_sealed=True))
+    def lease_ended(self, block_id: int) -> None:
+        """Close a block to further writes because its writer's lease has ended, and drop the block if no file uses it."""
+        self._put_or_drop(replace(self.all[block_id], lease=0, is_sealed=True))
 
     def _put_or_drop(self, block: Block) -> None:
         if block.uses or block.lease:
@@ -95,16 +98,19 @@ class BlockManager:
         else:
             self.all.drop(block.id)
 
-    def _block(self, number: int) -> Block:
-        block = self.all.get(number)
+    def _block(self, block_id: int) -> Block:
+        block = self.all.get(block_id)
         if block is None:
-            raise _block_closed(number)
+            raise _block_closed(block_id)
         return block
 
     # --- replicas --------------------------------------------------------------------------------------------------------------
 
     def commit(self, change: CommitBlock, origin: ChangeOrigin) -> int:
-        """Record a block's durable length and its holders. A sealed block and a holder that was dropped earlier are rejected."""
+        """Record how many bytes of a block are durable, and on which nodes.
+
+        Raises FilesError if the block is closed to writes, or if one of the nodes has been removed from its replicas.
+        """
         block = self._block(change.block)
         if block.is_sealed or not change.holders or _without(change.holders, *block.holders):
             raise _block_closed(block.id)
@@ -117,8 +123,8 @@ class BlockManager:
         self.all.put(replace(self._block(change.block), is_sealed=True))
         return 0
 
-    def damaged(self, change: ReportCorrupt, origin: ChangeOrigin) -> int:
-        """Mark a replica as corrupt and seal its block.
+    def mark_corrupt(self, change: ReportCorrupt, origin: ChangeOrigin) -> int:
+        """Mark a replica as corrupt, and close its block to further writes.
 
         Returns 1 if the replica counted as intact until then, and 0 otherwise.
         """
@@ -131,7 +137,7 @@ class BlockManager:
         return 1
 
     def add_replica(self, change: ReplicaCopied, origin: ChangeOrigin) -> int:
-        """Make the sending node a holder of the block."""
+        """Record that the node that sent this change has an intact replica of the block."""
         block = self._block(change.block)
         node = origin.node
         self.all.put(replace(block, holders=(*_without(block.holders, node), node), damaged=_without(block.damaged, node)))
@@ -140,9 +146,9 @@ class BlockManager:
     def trim(self, change: TrimReplicas, origin: ChangeOrigin) -> int:
         """Drop the block's excess replicas, if it still has any."""
         block = self._block(change.block)
-        if gone := placement.excess_replicas(block, self.stores):
-            holders = _without(block.holders, *gone)
-            damaged = _without(block.damaged, *gone)
+        if excess := placement.excess_replicas(block, self.stores):
+            holders = _without(block.holders, *excess)
+            damaged = _without(block.damaged, *excess)
             self.all.put(replace(block, holders=holders, damaged=damaged, move=None, is_sealed=True))
         return 0
 

@@ -26,7 +26,7 @@ _DEFAULT: Final = "default:"
 
 
 def _parse(texts: Iterable[str]) -> tuple[AclEntries, AclEntries]:
-    """Return the access entries and the default entries."""
+    """Parse ACL entries such as "user:bob:rw-", and return the access entries and the default entries."""
     found: tuple[AclEntries, AclEntries] = {}, {}
     for text in texts:
         kind, name, letters = text.removeprefix(_DEFAULT).split(":")
@@ -68,8 +68,9 @@ def allows(node: Inode, by: Caller, wanted: int) -> bool:
 
 
 def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bool) -> StoredAcl:
-    """Return the mode and ACL of an inode that is created in `parent`: the parent's default ACL, limited by the
-    requested mode.
+    """Return the mode and ACL of an inode that is created in `parent`: the parent's default ACL, limited by the requested mode.
+
+    `unmasked` is the requested mode before the client's umask. If given, it replaces `mode` when there is a default ACL.
     """
     default = _parse(parent.acl)[1] if parent.acl else None
     if not default:
@@ -83,24 +84,25 @@ def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bo
 
 def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) -> StoredAcl:
     """Return the inode's mode and ACL after the edit. Raises FilesError if the result is not a valid ACL."""
-    (access, default), given = _full_acl(node), _parse(texts)
-    if len(given[0]) + len(given[1]) < len(texts):
+    access, default = _full_acl(node)
+    given_access, given_default = _parse(texts)
+    if len(given_access) + len(given_default) < len(texts):
         raise _invalid("multiple entries with same scope, type and name.", path)
     if edit is AclEdit.REMOVE_ALL:
         access = {principal: access[principal] for principal in _BASE}
     if edit in (AclEdit.REMOVE_ALL, AclEdit.REMOVE_DEFAULT):
         default = {}
-    access = _edit_scope(access, edit, given[0], {}, path)
+    access = _edit_scope(access, edit, given_access, {}, path)
     if not all(principal in access for principal in _BASE):
         raise _invalid("the user, group and other entries are required.", path)
-    default = _edit_scope(default, edit, given[1], {principal: access[principal] for principal in _BASE}, path)
+    default = _edit_scope(default, edit, given_default, {principal: access[principal] for principal in _BASE}, path)
     if default and not isinstance(node, Directory):
         raise _invalid(f"only directories may have a default ACL. Path: {path}", path)
     return _to_stored(access, default, node.mode & STICKY)
 
 
 def _edit_scope(old: AclEntries, edit: AclEdit, given: AclEntries, base: AclEntries, path: str) -> AclEntries:
-    """Edit either the access entries or the default entries. `base` supplies the required entries that are missing.
+    """Apply an ACL edit to either the access or the default entries. `base` supplies required entries that are missing.
 
     If no mask is given, it becomes the union of the permissions of the groups and the named users.
     """

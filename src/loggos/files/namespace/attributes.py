@@ -1,4 +1,4 @@
-"""The change handlers for inode attributes: owner, permissions, times, quotas, ACLs and extended attributes."""
+"""Applies the replicated log's changes to inode attributes: owner, permissions, times, quotas, ACLs and extended attributes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def check_xattr(by: Caller, xattr: str) -> None:
 
 
 class AttributeOps:
-    """Applies attribute changes. Each handler returns 0, or raises FilesError."""
+    """Applies changes to the attributes of inodes, such as owner or ACL. Each method returns 0, or raises FilesError."""
 
     def __init__(self, tree: InodeTree) -> None:
         self._tree = tree
@@ -54,13 +54,14 @@ class AttributeOps:
         return resolved, node
 
     def set_permission(self, change: SetPermission, origin: ChangeOrigin) -> int:
-        """Set the mode, which requires ownership."""
+        """Set an inode's permission bits. The caller must be its owner or the superuser."""
         self._tree.update(self._resolve_owned(change)[0], mode=change.mode)
         return 0
 
     def set_owner(self, change: SetOwner, origin: ChangeOrigin) -> int:
         """Set the owner and the group. Only the superuser may give an inode to another user."""
-        (resolved, node), by = self._resolve_owned(change), change.by
+        resolved, node = self._resolve_owned(change)
+        by = change.by
         if not by.is_super and change.owner not in ("", by.user):
             raise FilesError(ErrorKind.ACCESS_DENIED, f"User {by.user} is not a super user (non-super user cannot change owner).")
         if not by.is_super and change.group not in ("", *by.groups):
@@ -83,7 +84,7 @@ class AttributeOps:
         return 0
 
     def edit_acl(self, change: EditAcl, origin: ChangeOrigin) -> int:
-        """Edit the ACL, which requires ownership."""
+        """Edit an inode's ACL. The caller must be its owner or the superuser."""
         resolved, node = self._resolve_owned(change)
         mode, acl = acls.apply_edit(node, change.path, change.edit, change.entries)
         self._tree.update(resolved, mode=mode, acl=acl)
@@ -98,7 +99,8 @@ class AttributeOps:
 
     def set_xattr(self, change: SetXattr, origin: ChangeOrigin) -> int:
         """Create or replace an extended attribute, as the change's flags allow."""
-        (resolved, xattrs), short = self._xattrs(change), change.name.partition(".")[2]
+        resolved, xattrs = self._xattrs(change)
+        short = change.name.partition(".")[2]
         if change.name in xattrs and not change.may_replace:
             raise FilesError(ErrorKind.IO, f"XAttr: {short} already exists. The REPLACE flag must be specified.")
         if change.name not in xattrs and not change.may_create:

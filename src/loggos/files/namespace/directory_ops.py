@@ -1,4 +1,4 @@
-"""The change handlers for directory entries: mkdirs, rename and delete. A handler returns 1 where WebHDFS responds with true."""
+"""Applies mkdirs, rename and delete to the namespace. Each returns 1 where WebHDFS responds with true, and 0 for false."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _OWNER_WRITE_EXECUTE = 0o300
 
 
 class DirectoryOps:
-    """Applies changes to directory entries. A handler raises FilesError to reject a change."""
+    """Applies mkdirs, rename and delete to the namespace. Its methods raise FilesError to reject a change."""
 
     def __init__(self, ids: IdAllocator, tree: InodeTree, leases: LeaseManager, snapshots: SnapshotManager) -> None:
         self._ids = ids
@@ -65,7 +65,7 @@ class DirectoryOps:
         self._tree.put(resolved, directory, now_ms)
 
     def delete(self, change: Delete, origin: ChangeOrigin) -> int:
-        """Delete a file or directory. Returns 0 if it does not exist or is the root.
+        """Delete a file or directory. Returns 1, or 0 if the path does not exist or is the root.
 
         The WebHDFS server checks the permissions inside the subtree beforehand, because that takes time in proportion to its
         size.
@@ -97,7 +97,11 @@ class DirectoryOps:
             self._leases.path_changed(old, new)
 
     def rename(self, change: Rename, origin: ChangeOrigin) -> int:
-        """Rename a file or directory atomically. Leases and snapshottable directories follow it."""
+        """Rename a file or directory atomically. Write leases and snapshottable directories below it move with it.
+
+        Returns 1. An impossible rename returns 0 in the mode MOVE_INTO, as HDFS's plain rename does, and otherwise raises
+        FilesError.
+        """
         tree = self._tree
         by = change.by
         is_lenient = change.onto is RenameMode.MOVE_INTO
@@ -108,10 +112,10 @@ class DirectoryOps:
         if is_lenient and source.node is not None and source.names and source.names == target.names:
             checks.check_parent_write(by, source)
             return 1
-        if (obstacle := _rename_error(source, target, change.onto is RenameMode.OVERWRITE)) is not None:
+        if (error := _rename_error(source, target, change.onto is RenameMode.OVERWRITE)) is not None:
             if is_lenient:
                 return 0
-            raise obstacle
+            raise error
         node = checks.require_inode(source)
         self._check_move(by, source, target)
         if target.node is not None:
@@ -127,16 +131,15 @@ class DirectoryOps:
         for resolved in (source, target):
             checks.check_parent_write(by, resolved)
             if isinstance(resolved.node, Directory):
-                self._snapshots.check_no_snapshots(
-                    resolved.path
-                )  # As in HDFS. Snapshots therefore never reach the trash, which could not expire them.
+                # As in HDFS. Snapshots therefore never reach the trash, which could not expire them.
+                self._snapshots.check_no_snapshots(resolved.path)
         checks.check_new_names(target)
         if target.node is None and source.directories[-1] is not target.directories[-1]:
             checks.check_child_limit(target)
         common = sum([one is other for one, other in zip(source.directories, target.directories, strict=False)])
-        comes = usage(source.node)
-        goes = usage(target.node)
-        checks.check_quotas(target, comes.names - goes.names, comes.space - goes.space, common)
+        added = usage(source.node)
+        removed = usage(target.node)
+        checks.check_quotas(target, added.names - removed.names, added.space - removed.space, common)
 
 
 def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) -> FilesError | None:
@@ -151,7 +154,7 @@ def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) 
         return FilesError(ErrorKind.EXISTS, f"The source {old} and destination {new} are the same")
     if paths.is_within(new, old):
         return FilesError(ErrorKind.IO, f"Rename destination {new} is a directory or file under source {old}")
-    if target.is_blocked:
+    if target.has_file_ancestor:
         return FilesError(ErrorKind.PARENT_NOT_DIRECTORY, f"rename destination parent {paths.parent(new)} is a file.")
     if target.parents_missing:
         return FilesError(ErrorKind.NOT_FOUND, f"rename destination parent {paths.parent(new)} not found.")

@@ -1,6 +1,6 @@
-"""The change handlers for file contents: create, append, truncate, concat and replication.
+"""Applies create, append, truncate, concat and setReplication to the namespace.
 
-No handler reads or writes data. Each one changes a file's extents in a single log entry.
+No method reads or writes file data. Each one changes a file's extents (its list of block ranges) in a single log entry.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ _RESERVED_PREFIXES: Final = {name_prefix(name) for name in ("", paths.SNAPSHOTS,
 
 
 def batching_key(change: object) -> object:
-    """Return a key that is equal for file creations that differ only in name and content, or None if the change cannot be
-    batched.
+    """Return a key that is equal for file creations in one directory that differ only in name and content.
+
+    Such creations can be applied together. Returns None for a change that cannot be batched.
     """
     if type(change) is not WriteFile or change.creation is None or change.by.token:
         return None
@@ -48,9 +49,10 @@ def batching_key(change: object) -> object:
 
 def _quota_needed(resolved: ResolvedPath, creation: CreateOptions | None, size: int) -> int:
     """Return the space quota that an upload needs. As in HDFS, its last block counts as full."""
-    shape = creation or checks.require_file(resolved.node, resolved.path)
-    length = size + (shape.length if isinstance(shape, File) else 0)
-    return (length + -length % shape.block_size) * shape.replication - usage(resolved.node).space if size else 0
+    layout = creation or checks.require_file(resolved.node, resolved.path)
+    length = size + (layout.length if isinstance(layout, File) else 0)
+    whole_blocks_bytes = length + -length % layout.block_size
+    return whole_blocks_bytes * layout.replication - usage(resolved.node).space if size else 0
 
 
 def _check_extent_limit(count: int, path: str) -> None:
@@ -60,7 +62,10 @@ def _check_extent_limit(count: int, path: str) -> None:
 
 
 class FileOps:
-    """Applies changes to file contents. A handler raises FilesError to reject a change."""
+    """Applies create, append, truncate, concat and setReplication to the namespace.
+
+    Its methods raise FilesError to reject a change.
+    """
 
     def __init__(
         self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree, leases: LeaseManager, names: DirectoryOps
@@ -83,7 +88,7 @@ class FileOps:
     # --- uploads ---------------------------------------------------------------------------------------------------------------
 
     def write(self, change: WriteFile, origin: ChangeOrigin) -> int:
-        """Create a file from committed extents, or append them to one."""
+        """Create a file from data that is already durable in blocks, or append such data to a file."""
         size = self._blocks.committed_length(change.extents)
         resolved = self.check_upload(change.by, change.path, change.creation, size)
         if change.creation is None:
@@ -93,7 +98,7 @@ class FileOps:
         return 0
 
     def write_batch(self, changes: Sequence[WriteFile], origin: ChangeOrigin) -> bool:
-        """Create several files that have the same `batching_key`, with one path lookup, one check and one usage update.
+        """Create several files in one directory with the same owner and options, resolving and checking the path only once.
 
         The resulting state equals that of calling `write` for each. Returns False without changing anything unless every change
         simply creates a file that does not exist.
@@ -111,10 +116,10 @@ class FileOps:
             return False
         parent = resolved.directories[-1]
         mode, acl = acls.inherit(parent, options.mode, options.unmasked, is_directory=False)
-        shape = by.user, parent.group, mode, now_ms, now_ms, options.replication, options.block_size
-        files = (File(self._ids.next(), *shape, size, each.extents, acl) for each, size in zip(changes, sizes, strict=True))
+        attributes = by.user, parent.group, mode, now_ms, now_ms, options.replication, options.block_size
+        files = (File(self._ids.next(), *attributes, size, each.extents, acl) for each, size in zip(changes, sizes, strict=True))
         self._tree.put_siblings(resolved, zip(prefixes, files, strict=True), now_ms)
-        self._blocks.count_use(b"".join([change.extents for change in changes]), options.replication, 1)
+        self._blocks.update_references(b"".join([change.extents for change in changes]), options.replication, 1)
         return True
 
     def _can_create_all(self, resolved: ResolvedPath, prefixes: list[bytes]) -> bool:
@@ -124,7 +129,7 @@ class FileOps:
         if len({*prefixes} - _RESERVED_PREFIXES) < len(prefixes) or max(map(len, prefixes)) > NAME_BYTES_MAX:
             return False
         has_quota = any(each.name_quota is not None or each.space_quota is not None for each in resolved.directories)
-        return not has_quota and not any(self._tree.has(parent, begin) for begin in prefixes)
+        return not has_quota and not any(self._tree.has(parent, prefix) for prefix in prefixes)
 
     def begin(self, change: BeginUpload, origin: ChangeOrigin) -> int:
         """Start an upload and return its lease id. If the file does not exist, an empty placeholder is created."""
@@ -136,7 +141,7 @@ class FileOps:
         return self._leases.grant(origin.node, file.id, change.path, resolved.node is None, change.by.token)
 
     def close(self, change: CompleteUpload, origin: ChangeOrigin) -> int:
-        """Give an upload's extents to its file, and end the lease."""
+        """Complete an upload: make the data that it has written to blocks part of its file, and end its lease."""
         lease = self.lease(change.lease, change.path)
         size = self._blocks.committed_length(change.extents)
         resolved = self.check_capacity(lease, change.creation, size, extents.count(change.extents))
@@ -147,14 +152,17 @@ class FileOps:
         self._leases.end(lease)
         return 0
 
-    def lease(self, number: int, path: str) -> WriteLease:
+    def lease(self, lease_id: int, path: str) -> WriteLease:
         """Return an upload's lease. Raises FilesError if the lease has ended or the file was deleted."""
-        if number not in self._leases.all and self._tree.resolve(paths.split(path)).node is None:
+        if lease_id not in self._leases.all and self._tree.resolve(paths.split(path)).node is None:
             raise file_not_found(f"{path} (it was deleted while it was being written)")
-        return self._leases.require(number)
+        return self._leases.require(lease_id)
 
     def check_capacity(self, lease: WriteLease, creation: CreateOptions | None, size: int, count: int) -> ResolvedPath:
-        """Check that the leased file can take `size` bytes in `count` extents, and return its resolved path."""
+        """Check that the file being uploaded can take `size` bytes in `count` block ranges, and return its resolved path.
+
+        Raises FilesError if that would exceed a quota or the maximum number of block ranges per file.
+        """
         resolved = self._tree.resolve(paths.split(lease.path))
         assert isinstance(resolved.node, File) and resolved.node.id == lease.file, lease
         _check_extent_limit(count + (0 if creation else extents.count(resolved.node.extents)), lease.path)
@@ -168,7 +176,7 @@ class FileOps:
             appending = f"Cannot append to directory {path}; already exists as a directory."
             raise FilesError(ErrorKind.EXISTS, f"{path} already exists as a directory" if creation else appending)
         if resolved.node is None and creation is not None:
-            if resolved.parents_missing and not creation.parents and not resolved.is_blocked:
+            if resolved.parents_missing and not creation.parents and not resolved.has_file_ancestor:
                 raise FilesError(ErrorKind.NOT_FOUND, f"Parent directory doesn't exist: {paths.parent(path)}")
             self._names.check_new(by, resolved, (size + -size % creation.block_size) * creation.replication)
             return resolved
@@ -198,7 +206,7 @@ class FileOps:
         whole = file.extents + content
         _check_extent_limit(extents.count(whole), resolved.path)
         self._tree.update(resolved, extents=whole, length=file.length + size, modified_ms=now_ms)
-        self._blocks.count_use(content, file.replication, 1)
+        self._blocks.update_references(content, file.replication, 1)
 
     def _replace(self, resolved: ResolvedPath, file: File, now_ms: int | None = None) -> None:
         self._tree.put(resolved, file, now_ms)
@@ -230,7 +238,7 @@ class FileOps:
         return 1
 
     def concat(self, change: Concat, origin: ChangeOrigin) -> int:
-        """Append the extents of the source files to the target, and delete the sources."""
+        """Append the source files to the target by moving their block references, and delete the sources."""
         resolved, file = self._resolve_writable(change.by, change.path, "CONCAT")
         sources = [self._source(change, path) for path in change.sources]
         if len(set(change.sources)) < len(sources):
@@ -268,20 +276,21 @@ class FileOps:
         return 1
 
     def relocate(self, change: RelocateExtents, origin: ChangeOrigin) -> int:
-        """Replace extents by others that hold the same bytes. Returns 1, or 0 if the file has changed or has left the leaf.
+        """Point a file at another copy of some of its bytes, after compaction has rewritten them to other blocks.
 
-        The file's id is not compared, because equal extents hold equal bytes whichever file refers to them.
+        Returns 1, or 0 if the file has changed or its directory entry has moved meanwhile. The file's id is not compared, because
+        equal block ranges hold equal bytes whichever file refers to them.
         """
         size = self._blocks.committed_length(change.new)
         assert size == extents.length(change.old), change
         leaf = self._tree.leaves.get(change.leaf)
-        begin = name_prefix(change.name)
+        prefix = name_prefix(change.name)
         start = change.first * extents.SIZE
-        file = None if leaf is None else self._tree.find_in_leaf(leaf, begin)
+        file = None if leaf is None else self._tree.find_in_leaf(leaf, prefix)
         if leaf is None or not isinstance(file, File) or not file.extents.startswith(change.old, start):
             return 0
         content = file.extents[:start] + change.new + file.extents[start + len(change.old) :]
-        self._tree.replace_entry(leaf, begin, replace(file, extents=content))
-        self._blocks.count_use(change.new, file.replication, 1)
-        self._blocks.count_use(change.old, file.replication, -1)
+        self._tree.replace_entry(leaf, prefix, replace(file, extents=content))
+        self._blocks.update_references(change.new, file.replication, 1)
+        self._blocks.update_references(change.old, file.replication, -1)
         return 1

@@ -1,4 +1,4 @@
-"""Write leases. A lease gives one data process the exclusive right to write a file, and protects blocks that no file uses yet.
+"""Write leases. A lease gives one node the exclusive right to write a file, and keeps blocks that no file uses yet.
 
 A lease ends when its upload ends, its node is fenced, its file is deleted, or the lock that it depends on is lost. An upload adds
 nothing to the file before it completes, so there is no lease recovery: the upload's blocks are dropped, and so is its empty
@@ -23,7 +23,10 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class WriteLease(Record, frozen=True):
-    """A lease. `file` and `path` are empty if it only protects blocks. `made_file` is true if the upload created the file."""
+    """A node's exclusive right to write a file, which also keeps the blocks being written from being deleted.
+
+    `file` and `path` are empty if the lease only keeps blocks. `made_file` is true if the upload created the file.
+    """
 
     id: int
     node: int
@@ -43,7 +46,7 @@ class LeaseManager:
         self._tree = tree
         self.all: Table[int, WriteLease] = Table(WriteLease, lambda lease: lease.id)
         self._by_file = self.all.group(lambda lease: lease.file)
-        self.handlers: ChangeHandlers = {AcquireLease: self.reserve, ReleaseLease: self.release, AllocateBlock: self.allocate}
+        self.handlers: ChangeHandlers = {AcquireLease: self.acquire, ReleaseLease: self.release, AllocateBlock: self.allocate}
 
     def lease_on(self, file: File) -> WriteLease | None:
         """Return the lease on the file, or None."""
@@ -55,11 +58,11 @@ class LeaseManager:
             reason = f"this file lease is currently owned by an upload through node {lease.node}: wait for its end"
             raise FilesError(ErrorKind.BEING_WRITTEN, f"Failed to {action} {path} because {reason}")
 
-    def require(self, number: int) -> WriteLease:
+    def require(self, lease_id: int) -> WriteLease:
         """Return the lease with this id. Raises FilesError if it has ended."""
-        if number not in self.all:
+        if lease_id not in self.all:
             raise FilesError(ErrorKind.RETRY, "The upload has lost its lease, and nothing of it is kept: write again")
-        return self.all[number]
+        return self.all[lease_id]
 
     def grant(self, node: int, file: int = 0, path: str = "", made_file: bool = False, token: int = 0) -> int:
         """Create a lease and return its id."""
@@ -68,19 +71,19 @@ class LeaseManager:
         return number
 
     def end(self, lease: WriteLease) -> None:
-        """Remove a lease, and stop protecting its blocks."""
+        """Remove a lease, close the blocks written under it to further writes, and drop those that no file uses."""
         for block in self.all.drop(lease.id).blocks:
-            self._blocks.unpin(block)
+            self._blocks.lease_ended(block)
 
     def abandon(self, lease: WriteLease, now_ms: int) -> None:
-        """End the lease of a failed upload, and delete its placeholder file."""
+        """End the lease of a failed upload. If the upload had created its file, delete that file, which is still empty."""
         self.end(lease)
         if lease.made_file:
             self._tree.put(self._tree.resolve(paths.split(lease.path)), None, now_ms)
 
-    def abandon_all(self, which: Callable[[WriteLease], bool], now_ms: int) -> None:
-        """Abandon every lease for which `which` returns true."""
-        for lease in list(filter(which, self.all)):
+    def abandon_all(self, predicate: Callable[[WriteLease], bool], now_ms: int) -> None:
+        """End every lease for which `predicate` returns true, and discard the unfinished uploads that held them."""
+        for lease in list(filter(predicate, self.all)):
             self.abandon(lease, now_ms)
 
     def path_changed(self, old: str, new: str | None) -> None:
@@ -93,12 +96,15 @@ class LeaseManager:
 
     # --- change handlers --------------------------------------------------------------------------------------------------------
 
-    def reserve(self, change: AcquireLease, origin: ChangeOrigin) -> int:
-        """Grant a lease that belongs to no file, and return its id."""
+    def acquire(self, change: AcquireLease, origin: ChangeOrigin) -> int:
+        """Grant a lease that belongs to no file, and return its id.
+
+        It keeps newly written blocks from being deleted until files refer to them.
+        """
         return self.grant(origin.node)
 
     def release(self, change: ReleaseLease, origin: ChangeOrigin) -> int:
-        """Abandon a lease, unless it has already ended."""
+        """End a lease, unless it has already ended, and discard what was written under it that no file uses."""
         if change.lease in self.all:
             self.abandon(self.all[change.lease], origin.now_ms)
         return 0

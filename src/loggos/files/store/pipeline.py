@@ -1,9 +1,11 @@
-"""Writes one block to its replicas. The node that receives the upload sends each packet to all holders in parallel, and each
-holder acknowledges when the packet is durable.
+"""Writes one block to its replicas.
 
-A holder that fails once is dropped from the block, and the block is sealed at its current length. The next block uses another
-node, and re-replication restores the missing replica. No replica is therefore ever rewound or recovered. This follows the sealing
-of extents in "Windows Azure Storage" (SOSP 2011).
+The node that receives the upload sends each packet in parallel to all nodes that hold a replica, and each of them acknowledges
+when the packet is durable.
+
+A node that fails once is dropped from the block, and the block is sealed (finalized) at its current length. The next block uses
+another node, and re-replication restores the missing replica. No replica is therefore ever rewound or recovered. This follows the
+sealing of extents in "Windows Azure Storage" (SOSP 2011).
 """
 
 from __future__ import annotations
@@ -27,7 +29,11 @@ from loggos.files.store.transfer_protocol import DISK_FULL, BlockRequest, BlockR
 
 
 class WritePipeline:
-    """Writes one block. `holders` lists the nodes that have not failed. `packet_slots` limits the process's packets in flight."""
+    """Writes one block to all its replicas in parallel.
+
+    `holders` lists the nodes with a replica that have not failed. The semaphore `packet_slots` limits the unacknowledged packets
+    of all uploads in this process.
+    """
 
     def __init__(
         self, peers: BlockPeers, packet_slots: asyncio.Semaphore, block: int, piece: int, holders: Sequence[int]
@@ -44,7 +50,10 @@ class WritePipeline:
         self._progress = asyncio.Event()
 
     async def write(self, chunks: Sequence[Buffer], size: int, bypasses_cache: bool = False) -> int:
-        """Send data, starting at the next piece boundary, and return its offset in the block. It is durable after `flush`."""
+        """Send `size` bytes to all replicas, and return their offset in the block. They are durable after `flush`.
+
+        The data starts at the next boundary of a checksum chunk.
+        """
         await self.flush(PIPELINE_PACKETS - 1)
         first = block_format.count(self.length, self._piece)
         start = first * (self._piece - block_format.SUM_BYTES)
@@ -55,15 +64,15 @@ class WritePipeline:
         )
         return start
 
-    async def call(self, call: BlockRequest) -> None:
-        """Send a request to all holders, without waiting for their responses."""
+    async def call(self, request: BlockRequest) -> None:
+        """Send a request to every node that has a replica of this block, without waiting for the responses."""
         await self._packet_slots.acquire()
         if not (waiting := list(self.holders)):
             self._packet_slots.release()
             return
         self._in_flight += 1
         for node in tuple(waiting):
-            self._peers.call(node, call, partial(self._answered, waiting, node))
+            self._peers.call(node, request, partial(self._answered, waiting, node))
 
     def _answered(self, waiting: list[int], node: int, answer: BlockResponse) -> None:
         if isinstance(answer, BlockRequestError) and node in self.holders:
@@ -86,7 +95,10 @@ class WritePipeline:
             await self._progress.wait()
 
     def commit(self, is_last: bool) -> CommitBlock:
-        """Return the change that commits what was written. Call `flush` first."""
+        """Return the change for the replicated log that records the block's durable length and replicas. Call `flush` first.
+
+        `is_last` also closes the block to further writes.
+        """
         return CommitBlock(self.block, self.length, tuple(self.holders), is_last)
 
 
@@ -113,11 +125,22 @@ class PipelineFactory:
         return max(min(MIN_REPLICATION, replication, node_count), 1)
 
     def _joining(self) -> list[int]:
-        """Return the nodes that are about to join. During the first writes, that includes every voter that has never joined."""
+        """Return the nodes that are starting and will soon accept replicas.
+
+        Shortly after this process's first write, that includes every voting cluster member that has never joined as a data node.
+        """
         context = self._context
         stores = self._stores
-        parts = [part for part in context.members.registrations if not part.is_fenced and address_of(context, part.node, BLOCKS)]
-        found = [part.node for part in parts if part.node not in stores or stores[part.node].epoch != part.epoch]
+        registrations = [
+            registration
+            for registration in context.members.registrations
+            if not registration.is_fenced and address_of(context, registration.node, BLOCKS)
+        ]
+        found = [
+            registration.node
+            for registration in registrations
+            if registration.node not in stores or stores[registration.node].epoch != registration.epoch
+        ]
         now_s = context.env.loop.time()
         self._first_write_s = self._first_write_s or now_s
         if now_s - self._first_write_s < JOIN_WAIT_MS / 1000:
@@ -125,20 +148,21 @@ class PipelineFactory:
         return found
 
     async def begin(self, lease: int, piece: int, replication: int) -> WritePipeline:
-        """Allocate a block, create its file on every holder, and return its pipeline. Raises FilesError if too few nodes are
-        available.
+        """Allocate a block under `lease`, create its file on the nodes chosen for it, and return its write pipeline.
+
+        `piece` is the size of its checksum chunks in bytes. Raises FilesError if too few nodes are available.
         """
         loop = self._context.env.loop
         began_s = loop.time()
         while True:
             waited_ms = (loop.time() - began_s) * 1000
-            able = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
+            available = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
             # Waiting briefly for a starting node is cheaper than re-replicating the block afterwards.
-            awaits_join = len(able) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
-            has_enough_nodes = len(able) >= self.min_replicas(replication)
+            awaits_join = len(available) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
+            has_enough_nodes = len(available) >= self.min_replicas(replication)
             if has_enough_nodes and not awaits_join and waited_ms < 4 * PLACEMENT_TIMEOUT_MS:
                 holders = placement.choose_nodes(
-                    able, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
+                    available, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
                 )
                 block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
                 pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
@@ -152,7 +176,10 @@ class PipelineFactory:
                 await asyncio.sleep(RETRY_MS / 1000)
 
     async def begin_in_reserve(self, lease: int, piece: int, replication: int, holders: Sequence[int]) -> WritePipeline:
-        """Begin a block on exactly these nodes, even if they are full. The caller checks `is_intact`. Raises FilesError."""
+        """Allocate a block for compaction on exactly the nodes `holders`, in the space that full disks keep in reserve.
+
+        Returns its write pipeline, whose `is_intact` is false if a node has failed. Raises FilesError if the allocation fails.
+        """
         block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
         pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
         pipeline.uses_reserve = True
@@ -161,8 +188,8 @@ class PipelineFactory:
         return pipeline
 
     def _is_out_of_space(self, replication: int) -> bool:
-        reason = self._unavailable_reasons()
-        full = [reason.get(store.node) == DISK_FULL for store in self._stores if store.mode is AdminState.SERVICE]
+        reasons = self._unavailable_reasons()
+        full = [reasons.get(store.node) == DISK_FULL for store in self._stores if store.mode is AdminState.SERVICE]
         return True in full and full.count(False) < self.min_replicas(replication)
 
     def _unavailable_reasons(self) -> dict[int, str]:

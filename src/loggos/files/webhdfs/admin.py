@@ -60,13 +60,18 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
     found = []
     for node in sorted(call.machine.blocks.stores.keys()):
         store = call.machine.blocks.stores[node]
-        who = {"node": node, "webhdfs": address_of(call.files.context, node, WEBHDFS), "rack": store.rack, "live": store.is_live}
-        holds = {"blocks": counts.blocks[node], "used": counts.used[node], "needed": counts.needed[node]}
+        identity = {
+            "node": node,
+            "webhdfs": address_of(call.files.context, node, WEBHDFS),
+            "rack": store.rack,
+            "live": store.is_live,
+        }
+        block_counts = {"blocks": counts.blocks[node], "used": counts.used[node], "needed": counts.needed[node]}
         found.append(
             {
-                **who,
+                **identity,
                 "mode": store.mode.name.lower(),
-                **holds,
+                **block_counts,
                 **msgspec.to_builtins(statuses.get(node, transfer_protocol.DataNodeStatus())),
             }
         )
@@ -74,14 +79,14 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
 
 
 async def fsck(call: WebHdfsCall) -> HttpResponse:
-    """FSCK: report the missing and under-replicated blocks of a subtree. A block is missing if no live node has an intact
-    replica.
+    """FSCK: report the under-replicated blocks of a subtree, and the missing ones, of which no live node has an intact replica.
 
-    This reads only the metadata on the log, which the scrubber and readers keep accurate.
+    This reads only the metadata on the log, which the block scanner and readers keep accurate by reporting corrupt replicas.
     """
     top = await call.require_inode()
     blocks = call.machine.blocks
-    live, under_replicated = dict[int, int](), set[int]()  # live replicas by block; the blocks that have too few for these files
+    live: dict[int, int] = {}  # the number of live replicas, by block id
+    under_replicated: set[int] = set()  # the blocks that have too few replicas for a file in this subtree
     counts = {"damagedReplicas": 0, "missingFiles": 0}
     missing: list[dict[str, object]] = []
     async for path, node in paced(traversal.descendants(call.machine.tree, call.path, top)):
@@ -114,7 +119,7 @@ async def set_node(call: WebHdfsCall) -> HttpResponse:
 
 
 async def scrub(call: WebHdfsCall) -> HttpResponse:
-    """SCRUB: start a scrub pass on every live data node."""
+    """SCRUB: make every live data node verify the checksums of all its replicas, like HDFS's block scanner."""
     checks.check_superuser(call.by, "scrub")
     await call.files.read_barrier()
     for node in [store.node for store in call.machine.blocks.stores if store.is_live]:
@@ -133,7 +138,7 @@ def _threshold(call: WebHdfsCall) -> float:
 
 
 async def balance(call: WebHdfsCall) -> HttpResponse:
-    """BALANCE: start a round of balancer moves, unless the previous round is still in progress."""
+    """BALANCE: start a batch of replica moves that even out disk usage, unless earlier moves are still in progress."""
     checks.check_superuser(call.by, "balance")
     threshold = _threshold(call)
     stores = call.machine.blocks.stores

@@ -52,7 +52,7 @@ def _times(call: WebHdfsCall) -> UserChange:
 
 
 def _quota(call: WebHdfsCall) -> UserChange:
-    """Parse SETQUOTA. As in HDFS, the largest Java long leaves a quota unchanged."""
+    """Parse the parameters of SETQUOTA. As in HDFS, the value Long.MAX_VALUE leaves a quota unchanged."""
     names, space = (call.number(name, LONG_MAX, -1) for name in ("namespacequota", "storagespacequota"))
     if not names:
         raise invalid_parameter("namespacequota", "A directory counts itself: give 1 or more, or -1 for no quota.")
@@ -77,8 +77,8 @@ def _acl(edit: AclEdit, call: WebHdfsCall) -> UserChange:
 async def acl_status(call: WebHdfsCall) -> HttpResponse:
     """GETACLSTATUS: return the inode's ACL."""
     node = await call.require_inode()
-    shape = {"entries": node.acl, "group": node.group, "owner": node.owner, "permission": f"{node.mode:o}"}
-    return json({"AclStatus": shape | {"stickyBit": bool(node.mode & STICKY)}})
+    fields = {"entries": node.acl, "group": node.group, "owner": node.owner, "permission": f"{node.mode:o}"}
+    return json({"AclStatus": fields | {"stickyBit": bool(node.mode & STICKY)}})
 
 
 def _xattr_name(text: str) -> str:

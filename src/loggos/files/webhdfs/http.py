@@ -52,10 +52,13 @@ class HttpResponse(NamedTuple):
 
 
 class HttpRequest:
-    """A request's head, and its body as an `UploadSource`. Header names are in lower case. Raises FrameError for invalid HTTP."""
+    """An HTTP request: its method, target and headers, and a body that is read on demand.
+
+    Header names are in lower case. The constructor raises FrameError for invalid HTTP.
+    """
 
     __slots__ = (
-        "_held", "_held_bytes", "_left", "announced", "awaits_continue", "closes", "connection", "has_ended", "headers",
+        "_held", "_held_bytes", "_left", "content_length", "awaits_continue", "closes", "connection", "has_ended", "headers",
         "is_http_10", "method", "target", "_is_after_chunk", "_is_in_trailer",
     )  # fmt: skip
 
@@ -66,20 +69,20 @@ class HttpRequest:
         self.method = match[1]
         self.target = match[2]
         self.is_http_10 = match[3] == "0"
-        self.headers, self.announced, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
-        self.has_ended = self.announced == 0
-        self._left = self.announced or 0  # of the body, or of its chunk
+        self.headers, self.content_length, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
+        self.has_ended = self.content_length == 0
+        self._left = self.content_length or 0  # of the body, or of its chunk
         self._is_after_chunk = self._is_in_trailer = False
         self._held: list[Buffer] = []
         self._held_bytes = 0
 
     def has_arrived(self, size: int) -> bool:
-        """Return whether `ends_within` can answer without waiting."""
-        return (self.announced is not None and self.announced >= size) or self._gather(size)
+        """Return whether the body has either arrived completely or is known to have at least `size` bytes. Does not wait."""
+        return (self.content_length is not None and self.content_length >= size) or self._gather(size)
 
     async def ends_within(self, size: int, timeout_s: float) -> bool:
         """Return whether the body is shorter than `size` bytes and arrives completely within the timeout."""
-        if self.announced is not None and self.announced >= size:
+        if self.content_length is not None and self.content_length >= size:
             return False
         if not self._gather(size):
             with suppress(TimeoutError):
@@ -113,7 +116,10 @@ class HttpRequest:
             await self.connection.wait_for_data()
 
     def _gather(self, size: int) -> bool:
-        """Consume received data without waiting. Returns whether `size` bytes or the rest of the body are held."""
+        """Move received body data into the request's buffer without waiting.
+
+        Returns whether the buffer has `size` bytes or the rest of the body.
+        """
         if self.awaits_continue:
             self.awaits_continue = False
             self.connection.write([b"HTTP/1.1 100 Continue\r\n\r\n"])
@@ -126,7 +132,7 @@ class HttpRequest:
                 self._held.append(part)
                 self._held_bytes += len(part)
                 self._left -= len(part)
-                self.has_ended = not self._left and self.announced is not None
+                self.has_ended = not self._left and self.content_length is not None
                 if len(self._held) > HTTP_CHUNKS_MAX:
                     self._held = [b"".join(self._held)]
             else:
@@ -158,10 +164,10 @@ def _headers(text: str, is_http_10: bool) -> tuple[Mapping[str, str], int | None
         value = value.strip(" \t")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     closes = is_http_10 or "close" in headers.get("connection", "").lower()
-    return headers, _announced(headers), closes, not is_http_10 and headers.get("expect", "").lower() == "100-continue"
+    return headers, _content_length(headers), closes, not is_http_10 and headers.get("expect", "").lower() == "100-continue"
 
 
-def _announced(headers: dict[str, str]) -> int | None:
+def _content_length(headers: dict[str, str]) -> int | None:
     length = headers.get("content-length")
     coding = headers.get("transfer-encoding")
     if coding is None and (length is None or _LENGTH.fullmatch(length)):
@@ -180,25 +186,26 @@ class HttpTraffic:
 
 
 class HttpConnection(asyncio.Protocol):
-    """One client connection.
+    """One HTTP client connection.
 
-    `answer` is called for each request, and `reject` for invalid HTTP. `all` holds the open connections. `waits_since_s` is when
-    the connection began to wait for its client, or None while the server is working. `is_idle` is true between two requests.
+    `handle` is called for each request, and `reject` for invalid HTTP. `connections` holds all open connections. `waits_since_s`
+    is when the connection began to wait for its client, or None while the server is working. `is_idle` is true between two
+    requests.
     """
 
     def __init__(
         self,
         env: Environment,
-        answer: Callable[[HttpRequest], Awaitable[HttpResponse]],
+        handle: Callable[[HttpRequest], Awaitable[HttpResponse]],
         reject: Callable[[str], HttpResponse],
-        all: dict[HttpConnection, None],
+        connections: dict[HttpConnection, None],
         traffic: HttpTraffic | None = None,
     ) -> None:
         self._env = env
         self._loop = env.loop
-        self._handle = answer
+        self._handle = handle
         self._reject = reject
-        self._all = all
+        self._connections = connections
         self._traffic = traffic or HttpTraffic()
         self.waits_since_s: float | None = None
         self.is_idle = True
@@ -210,12 +217,14 @@ class HttpConnection(asyncio.Protocol):
     # --- the transport ---------------------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register the connection, and start the task that serves its requests."""
         self.transport = cast(asyncio.Transport, transport)
         self.peer: str = (transport.get_extra_info("peername") or ("",))[0]
-        self._all[self] = None
+        self._connections[self] = None
         self._env.spawner.spawn(self._serve(), "webhdfs")
 
     def data_received(self, data: bytes) -> None:
+        """Buffer received data, and pause reading if too much of it is unconsumed."""
         self._received.append(data)
         self._received_bytes += len(data)
         self._traffic.received_bytes += len(data)
@@ -225,20 +234,24 @@ class HttpConnection(asyncio.Protocol):
         self._wake()
 
     def eof_received(self) -> bool:
+        """Record that the client has finished sending, and keep the connection open for the response."""
         self._has_eof = True
         self._wake()
         return True  # A client that has half-closed may still be waiting for its response.
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Unregister the connection, and wake its task so that it ends."""
         self._has_eof = True
         self._is_write_paused = False
-        self._all.pop(self, None)
+        self._connections.pop(self, None)
         self._wake()
 
     def pause_writing(self) -> None:
+        """Pause sending response data, because the client is not reading it fast enough."""
         self._is_write_paused = True
 
     def resume_writing(self) -> None:
+        """Continue sending response data, because the client has caught up."""
         self._is_write_paused = False
         self._wake()
 
@@ -247,7 +260,8 @@ class HttpConnection(asyncio.Protocol):
             resolve_future(self._waiter, None)
 
     async def _wait(self) -> None:
-        self._waiter, self.waits_since_s = self._loop.create_future(), self._loop.time()
+        self._waiter = self._loop.create_future()
+        self.waits_since_s = self._loop.time()
         try:
             await self._waiter
         finally:
@@ -256,7 +270,7 @@ class HttpConnection(asyncio.Protocol):
     # --- reading and writing ----------------------------------------------------------------------------------------------------
 
     async def wait_for_data(self) -> None:
-        """Wait for the next event on the connection. Raises ClientDisconnected if no more data can arrive."""
+        """Wait until data arrives or the connection's state changes. Raises ClientDisconnected if no more data can arrive."""
         if self._has_eof or self.transport.is_closing():
             raise ClientDisconnected
         if self._is_paused:
@@ -273,7 +287,7 @@ class HttpConnection(asyncio.Protocol):
         return part
 
     def peek(self, size: int) -> bytes:
-        """Return up to `size` bytes of the first buffer without consuming them."""
+        """Return up to `size` of the next received bytes without consuming them. Only the oldest receive buffer is used."""
         return self._received[0][self._at : self._at + size] if self._received else b""
 
     def read_until(self, end: bytes) -> bytes | None:
@@ -289,7 +303,8 @@ class HttpConnection(asyncio.Protocol):
             if len(self._received) == 1:
                 break
             self._received.popleft()
-            self._received[0], self._at = first[at:] + self._received[0], 0
+            self._received[0] = first[at:] + self._received[0]
+            self._at = 0
         return None
 
     def _consume(self, size: int) -> None:
@@ -337,11 +352,11 @@ class HttpConnection(asyncio.Protocol):
         self.is_idle = False
         request = HttpRequest(self, head)
         reply = await self._handle(request)
-        holds_back = request.awaits_continue and not request.has_ended
-        await self._send(request, reply, request.closes or holds_back)
-        if not request.has_ended and not holds_back:
+        withholds_body = request.awaits_continue and not request.has_ended
+        await self._send(request, reply, request.closes or withholds_body)
+        if not request.has_ended and not withholds_body:
             await request.skip()
-        return not (request.closes or holds_back)
+        return not (request.closes or withholds_body)
 
     async def _send(self, request: HttpRequest, reply: HttpResponse, closes: bool) -> None:
         is_chunked = reply.rest is not None and reply.size is None and not request.is_http_10

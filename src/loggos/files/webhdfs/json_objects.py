@@ -19,7 +19,7 @@ JsonObject = dict[str, Any]
 def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObject:
     """Return the FileStatus object of an inode."""
     file = node if isinstance(node, File) else None
-    shape = {
+    fields = {
         "accessTime": node.accessed_ms,
         "aclBit": True,
         "blockSize": file.block_size if file else 0,
@@ -37,14 +37,14 @@ def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObje
         "type": "FILE" if file else "DIRECTORY",
     }
     if not node.acl:
-        del shape["aclBit"]
+        del fields["aclBit"]
     if not has_snapshots and node.id != ROOT:
-        del shape["snapshotEnabled"]
-    return shape
+        del fields["snapshotEnabled"]
+    return fields
 
 
 def blocks_of(files: FileService, file: File, start: int, end: int) -> Iterator[tuple[Block, int, int]]:
-    """Yield each block that overlaps a byte range of the file, with the file offset and the length of its extent."""
+    """Yield each block that overlaps a byte range of the file, with the file offset and length of the data in that block."""
     offset = 0
     for number, _, size in extents.unpack(file.extents):
         if offset + size > start and offset < max(end, start + 1):
@@ -57,15 +57,16 @@ def _datanodes(files: FileService, block: Block) -> list[JsonObject]:
     found = []
     for node in placement.live_holders(block, stores):
         name = address_of(files.context, node, BLOCKS)
-        (host, port), web = parse_address(name), parse_address(address_of(files.context, node, WEBHDFS))[1]
+        host, port = parse_address(name)
+        _, web_port = parse_address(address_of(files.context, node, WEBHDFS))
         where = {"hostName": host, "ipAddr": host, "name": name, "networkLocation": f"/{stores[node].rack or 'default-rack'}"}
-        ports = {"infoPort": web, "infoSecurePort": 0, "ipcPort": port, "xferPort": port}
+        ports = {"infoPort": web_port, "infoSecurePort": 0, "ipcPort": port, "xferPort": port}
         found.append({"adminState": "NORMAL", "storageID": f"node-{node}", **where, **ports})
     return found
 
 
 def location(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
-    """Return the BlockLocation object of one extent."""
+    """Return WebHDFS's BlockLocation object for the `size` bytes at `offset` of a file, which are stored in `block`."""
     nodes = _datanodes(files, block)
     return {
         "topologyPaths": [f"{node['networkLocation']}/{node['name']}" for node in nodes],
@@ -80,7 +81,10 @@ def location(files: FileService, block: Block, offset: int, size: int) -> JsonOb
 
 
 def located_block(files: FileService, block: Block, offset: int, size: int) -> JsonObject:
-    """Return the LocatedBlock object of one extent. Hadoop's Java clients before 3.4 request this private form."""
+    """Return Hadoop's LocatedBlock object for the `size` bytes at `offset` of a file, which are stored in `block`.
+
+    Hadoop's Java clients before 3.4 request this private form.
+    """
     nodes = _datanodes(files, block)
     return {
         "block": {"blockId": block.id, "blockPoolId": files.context.config.cluster, "generationStamp": 1, "numBytes": size},

@@ -43,8 +43,10 @@ class ClassicGroupState(Enum):
 class ClassicGroup(BaseGroup):
     """A group that uses the classic protocol. `first_delay_ms` is how long a previously empty group waits for more members."""
 
-    def __init__(self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, first_delay_ms: int = 0) -> None:
-        super().__init__(name, log, propose, now_ms)
+    def __init__(
+        self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int, first_delay_ms: int = 0
+    ) -> None:
+        super().__init__(name, tables, propose, now_ms)
         self._first_delay_ms = first_delay_ms
         self.members: dict[str, ClassicMember] = {}
         self._pending_ids: dict[str, int] = {}  # member ids that were issued, with their deadlines for joining
@@ -77,14 +79,16 @@ class ClassicGroup(BaseGroup):
 
     @property
     def state(self) -> str:
+        """The group's state, by the name that Apache Kafka reports."""
         return self.phase.value
 
     @property
     def has_members(self) -> bool:
+        """Whether the group has members, has issued member ids that are still unused, or is rebalancing."""
         return bool(self.members or self._pending_ids) or self.phase is not ClassicGroupState.EMPTY
 
     def rows(self) -> list[Member]:
-        """Return the members as rows of the state machine."""
+        """Return the members in the form in which the replicated state machine stores them."""
         members = list(self.members.values())
         if self.phase is ClassicGroupState.STABLE:
             return [replace(member.row(self.name, self._stored.protocol), assignment=member.assignment) for member in members]
@@ -94,15 +98,14 @@ class ClassicGroup(BaseGroup):
 
     def _load_members(self) -> None:
         row = self._stored
-        rows = self._log.members_in(self.name)
+        rows = self._tables.members_in(self.name)
         self.members = {each.id: ClassicMember.from_row(each, row.protocol_type, row.protocol) for each in rows}
-        self._enter_phase(
-            ClassicGroupState.EMPTY
-            if not rows
-            else ClassicGroupState.STABLE
-            if row.is_assigned
-            else ClassicGroupState.COMPLETING_REBALANCE
-        )
+        if not rows:
+            self._enter_phase(ClassicGroupState.EMPTY)
+        elif row.is_assigned:
+            self._enter_phase(ClassicGroupState.STABLE)
+        else:
+            self._enter_phase(ClassicGroupState.COMPLETING_REBALANCE)
         for member in self.members.values():
             self._renew_session(member)
 
@@ -113,7 +116,7 @@ class ClassicGroup(BaseGroup):
     # --- deadlines --------------------------------------------------------------------------------------------------------------
 
     def _enter_phase(self, phase: ClassicGroupState) -> None:
-        """Enter a phase. Each phase of a rebalance is limited by the members' longest rebalance timeout."""
+        """Move the group to another state. Both rebalancing states time out after the members' longest rebalance timeout."""
         self.phase = phase
         self._initial_delay_ends_ms = 0
         is_bounded = phase in (ClassicGroupState.PREPARING_REBALANCE, ClassicGroupState.COMPLETING_REBALANCE)
@@ -224,7 +227,7 @@ class ClassicGroup(BaseGroup):
             is_leader = old == leader
             joined = (
                 joined._replace(skip_assignment=True)
-                if join.may_skip and is_leader
+                if join.supports_skip_assignment and is_leader
                 else joined._replace(leader=leader, members=())
             )
             member.answer_join(joined)
@@ -260,7 +263,7 @@ class ClassicGroup(BaseGroup):
         self._try_complete_join()
 
     def _try_complete_join(self) -> None:
-        """Start the next generation if all members have joined or the wait is over."""
+        """Start the next generation if all members have joined or the rebalance timeout has passed."""
         if self.phase is not ClassicGroupState.PREPARING_REBALANCE or self._on_applied is not None:
             return
         away = [member for member in self.members.values() if member.on_join is None]
@@ -330,7 +333,7 @@ class ClassicGroup(BaseGroup):
     # --- heartbeats and leaving -------------------------------------------------------------------------------------------------
 
     def _member_error(self, identity: MemberIdentity) -> Code:
-        """Return NONE for a member of the current generation, or else the error code."""
+        """Return Code.NONE if `identity` is a member of the current generation, or else the Kafka error code."""
         member = self.members.get(identity.member)
         if identity.instance is not None and (member is None or member.instance != identity.instance):
             return Code.FENCED_INSTANCE_ID if self._static_member(identity.instance) is not None else Code.UNKNOWN_MEMBER_ID

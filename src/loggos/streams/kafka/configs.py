@@ -1,6 +1,6 @@
 """Handles the requests that read and change the settings of topics and brokers.
 
-Topic settings and dynamic broker settings are stored in the state machine. Static broker settings come from the node's
+Topic settings and dynamic broker settings are stored in the replicated metadata. Static broker settings come from the node's
 configuration file, and are read-only here.
 """
 
@@ -21,7 +21,7 @@ from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_SETTINGS, 
 from loggos.streams.topics.changes import ChangeBrokerSettings, ChangeSettings
 from loggos.streams.topics.records import Setting, Topic
 from loggos.streams.topics.rules import topic_name_error
-from loggos.streams.topics.settings import KNOWN, InvalidSettingError, SettingDefinition, check_topic_settings
+from loggos.streams.topics.settings import TOPIC_SETTINGS, InvalidSettingError, SettingDefinition, check_topic_settings
 
 # (current settings, requested changes, definitions) → the resulting settings
 Change = Callable[[tuple[Setting, ...], Iterable[Any], Mapping[str, SettingDefinition]], Iterable[tuple[str, str | None]]]
@@ -81,7 +81,10 @@ def _topic(broker: Broker, name: str) -> Topic:
 
 
 def _node(broker: Broker, name: str) -> int:
-    """Return this broker's id, or ALL_BROKERS for an empty name. Raises KafkaError for any other broker."""
+    """Return the broker id that a config resource's `name` refers to, or ALL_BROKERS if it is empty.
+
+    Raises KafkaError for another broker.
+    """
     if name not in ("", str(broker.node)):
         raise KafkaError(Code.INVALID_REQUEST, f"this is broker {broker.node}: send the request to broker {name}")
     return int(name or ALL_BROKERS)
@@ -133,9 +136,9 @@ def _apply_operations(
         else:
             had = (values.get(each.name) or known.default).split(",")
             named = [word.strip() for word in (each.value or "").split(",")]
-            is_more = each.config_operation == ConfigOperation.APPEND
-            kept = [word for word in had if word and (is_more or word not in named)]
-            values[each.name] = ",".join(dict.fromkeys([*kept, *(named if is_more else ())]))
+            is_append = each.config_operation == ConfigOperation.APPEND
+            kept = [word for word in had if word and (is_append or word not in named)]
+            values[each.name] = ",".join(dict.fromkeys([*kept, *(named if is_append else ())]))
     return values.items()
 
 
@@ -164,7 +167,7 @@ async def _alter(broker: Broker, request: Request, change: Change) -> list[dict[
 
 def _topic_command(broker: Broker, name: str, entry: Iterable[Any], change: Change) -> ChangeSettings:
     topic = _topic(broker, name)
-    return ChangeSettings(topic.id, topic.settings, check_topic_settings(change(topic.settings, entry, KNOWN)))
+    return ChangeSettings(topic.id, topic.settings, check_topic_settings(change(topic.settings, entry, TOPIC_SETTINGS)))
 
 
 def _broker_command(broker: Broker, node: int, entry: Iterable[Any], change: Change) -> ChangeBrokerSettings:
@@ -174,7 +177,7 @@ def _broker_command(broker: Broker, node: int, entry: Iterable[Any], change: Cha
 
 
 def _reject_static(broker: Broker, names: Iterable[str]) -> None:
-    fixed = {fact.name for fact in static_configs(broker)}
+    fixed = {config.name for config in static_configs(broker)}
     for name in names:
         if name in fixed:
             reason = f"{name} cannot be changed while a broker runs: set it in the node's configuration"
@@ -195,13 +198,16 @@ def _reject_null(configs: Iterable[Any], *, is_incremental: bool) -> None:
 
 
 async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeBrokerSettings], *, validate_only: bool) -> None:
-    """Build the command and propose it. If another client has changed the settings meanwhile, build it again."""
+    """Change a topic's or broker's settings, with the metadata command that `propose()` builds from the current settings.
+
+    If another client has changed them meanwhile, the command is built again and retried.
+    """
     for left in reversed(range(SETTINGS_TRIES)):
         try:
             command = propose()
         except InvalidSettingError as error:
             raise KafkaError(Code.INVALID_CONFIG, str(error)) from None
-        if validate_only or command.settings == command.was:
+        if validate_only or command.settings == command.expected:
             return
         try:
             await broker.execute([command], Code.INVALID_CONFIG)

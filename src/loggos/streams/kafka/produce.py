@@ -19,13 +19,13 @@ from loggos.streams.transactions.admission import is_transactional
 
 ACKS = (-1, 0, 1)
 ABORTABLE_FROM = 11  # the first version whose clients know TRANSACTION_ABORTABLE
-JOINS_FROM = 12  # the first version in which a batch implicitly adds its partition to the transaction (KIP-890)
+IMPLICIT_ADD_FROM = 12  # the first version in which a batch implicitly adds its partition to the transaction (KIP-890)
 ZSTD, ZSTD_FROM = CODECS.index("zstd"), 7  # the first version that allows zstd (KIP-110)
 FIRST_LEADER_EPOCH = 1  # the leader epoch of a new partition
 
 
 class ProduceState:
-    """What a broker keeps between Produce requests."""
+    """What a broker keeps between Produce requests: its CPU budget for validating batches, and the last rejected sequences."""
 
     def __init__(self, broker: Broker) -> None:
         self.validator = Validator(broker.clock)
@@ -36,7 +36,7 @@ _STATES: WeakKeyDictionary[Broker, ProduceState] = WeakKeyDictionary()
 
 
 def _header(records: memoryview | None) -> BatchHeader | None:
-    """Return None for records without a valid header; the partition reports what is wrong with them."""
+    """Return the header of a produced batch, or None if it is missing or invalid. The append reports that error later."""
     try:
         return None if records is None else header(records)
     except CorruptRecordsError:
@@ -44,16 +44,16 @@ def _header(records: memoryview | None) -> BatchHeader | None:
 
 
 class PendingProduce(DeferredResponse):
-    """One Produce request in progress. `_left` counts the batches that have no result yet."""
+    """One Produce request in progress. It responds once every batch has been appended and acknowledged, or has failed."""
 
-    __slots__ = ("_request", "_left", "_state", "_topics", "_wants_answer")
+    __slots__ = ("_request", "_left", "_state", "_topics", "_wants_response")
 
     def __init__(self, broker: Broker, request: Request, state: ProduceState) -> None:
         super().__init__()
         message = request.message
         self._request = request
         self._state = state
-        self._wants_answer = message.acks != 0
+        self._wants_response = message.acks != 0
         self._left = batches = sum([len(topic.partition_data) for topic in message.topic_data])
         self._topics: list[dict[str, Any]] = []
         for entry in message.topic_data:
@@ -81,14 +81,19 @@ class PendingProduce(DeferredResponse):
         elif is_transactional(data.records):
             name = message.transactional_id or ""
             append = partial(self._append_transactional, topic, partition, data.records, on_done)
-            broker.transactions.produce(partition, data.records, append, on_done, name, self._request.version >= JOINS_FROM)
+            broker.transactions.produce(
+                partition, data.records, append, on_done, name, self._request.version >= IMPLICIT_ADD_FROM
+            )
         else:
             partition.produce(data.records, message.acks, on_done)
 
     def _rejection(
         self, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader
     ) -> AppendResult | None:
-        """Run the checks that depend on the request, the connection, or earlier requests."""
+        """Return the error with which a batch is rejected before it reaches its partition, or None.
+
+        These are the checks that depend on the request's version, the connection, or earlier requests.
+        """
         if partition.leader_state is None:
             return AppendResult(Code.NOT_LEADER_OR_FOLLOWER)
         if batch.codec == ZSTD and self._request.version < ZSTD_FROM:
@@ -100,7 +105,7 @@ class PendingProduce(DeferredResponse):
         return None if batch.is_transactional else self._check_first_batch(topic, partition, batch)
 
     def _check_first_batch(self, topic: str | bytes, partition: LocalReplica, batch: BatchHeader) -> AppendResult | None:
-        """Return a retriable error for a producer's first batch if an earlier one may be missing."""
+        """Return a retriable error if an unknown producer starts above sequence 0 and an earlier batch may be missing."""
         if batch.sequence <= 0 or partition.leader_state is None or not partition.log.producers.is_new(batch.producer):
             return None
         had_other_leader = partition.leader_state.epoch > FIRST_LEADER_EPOCH
@@ -112,11 +117,14 @@ class PendingProduce(DeferredResponse):
     def _append_transactional(
         self, topic: str | bytes, partition: LocalReplica, records: memoryview, on_done: AppendCallback
     ) -> None:
-        """Append an admitted batch; the producer's earlier batches are appended or rejected by now. Before KIP-890, sequence
-        numbers continue from one transaction to the next, and so also on a topic that was created again."""
+        """Append a transactional batch whose partition has been verified to be in the transaction.
+
+        Before KIP-890, sequence numbers continue from one transaction to the next, even on a topic that was deleted and created
+        again. So for those clients, an unknown producer may start above 0 if no earlier batch can be missing.
+        """
         acks = self._request.message.acks
         batch = _header(records)
-        if batch is None or self._request.version >= JOINS_FROM:
+        if batch is None or self._request.version >= IMPLICIT_ADD_FROM:
             partition.produce(records, acks, on_done)
         elif rejection := self._check_first_batch(topic, partition, batch):
             on_done(rejection)
@@ -141,7 +149,7 @@ class PendingProduce(DeferredResponse):
             answer["log_start_offset"] = partition.log.start
         if result.error and batch is not None and batch.producer >= 0:
             self._state.first_batches.rejected(topic, index, batch)
-        if not self._wants_answer and result.error != Code.NONE:
+        if not self._wants_response and result.error != Code.NONE:
             self._request.connection.close()  # the only way to make the client refresh its metadata
         done.append(answer)
         self._left -= 1
@@ -149,7 +157,7 @@ class PendingProduce(DeferredResponse):
             self._finish()
 
     def _finish(self) -> None:
-        self.complete({"responses": self._topics} if self._wants_answer else None)
+        self.complete({"responses": self._topics} if self._wants_response else None)
 
 
 def produce(broker: Broker, request: Request) -> DeferredResponse:

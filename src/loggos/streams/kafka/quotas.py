@@ -38,7 +38,10 @@ def describe_quotas(broker: Broker, request: Request) -> Response:
 
 
 def _filter(components: Iterable[Any]) -> dict[str, str | None]:
-    """Return the required name for each entity type, with None for any. Raises KafkaError for an invalid filter."""
+    """Convert a DescribeClientQuotas filter to the required name by entity type, with None for any.
+
+    Raises KafkaError if it is invalid.
+    """
     wanted: dict[str, str | None] = {}
     for each in components:
         if each.entity_type not in list(EntityType):
@@ -47,9 +50,8 @@ def _filter(components: Iterable[Any]) -> dict[str, str | None]:
             raise KafkaError(Code.INVALID_REQUEST, f"the filter names {each.entity_type} twice")
         if each.match_type not in list(QuotaMatch) or (each.match_type == QuotaMatch.EXACT) != (each.match is not None):
             raise KafkaError(Code.INVALID_REQUEST, f"match type {each.match_type} with {each.match!r} is not a valid filter")
-        wanted[each.entity_type] = (
-            each.match if each.match_type == QuotaMatch.EXACT else (DEFAULT_ENTITY, None)[each.match_type - 1]
-        )
+        # `match` is a name for EXACT, and None for ANY
+        wanted[each.entity_type] = DEFAULT_ENTITY if each.match_type == QuotaMatch.DEFAULT else each.match
     if EntityType.ADDRESS in wanted and len(wanted) > 1:
         raise KafkaError(Code.INVALID_REQUEST, "ip cannot be combined with other entity types")
     return wanted
@@ -90,7 +92,7 @@ async def alter_quotas(broker: Broker, request: Request) -> Response:
 
 
 def _change(entry: Any) -> ChangeQuota:
-    """Return the command for one entry of the request. Raises KafkaError if the entry is invalid."""
+    """Return the metadata command for one entry of an AlterClientQuotas request. Raises KafkaError if the entry is invalid."""
     named: dict[str, str] = {}
     for each in entry.entity:
         if each.entity_type not in list(EntityType) or each.entity_type in named:

@@ -71,7 +71,7 @@ MODULES = (
 
 
 class ServedApi:
-    """An API with the schemas of its request and response."""
+    """A Kafka API that the server supports: its handler, and the schemas of its request and response."""
 
     __slots__ = ("api", "is_async", "request", "response")
 
@@ -102,13 +102,16 @@ class KafkaServer:
         self._pipelined = {each.request.key for each in served if each.api.is_pipelined}
         self.connections: OrderedDict[KafkaConnection, None] = OrderedDict()  # ordered by last request, oldest first
         self._connections_max = connections_max
-        self.displaced = 0
+        self.evicted_connections = 0
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by API
         self._numbers = count(1)
         self.budget = budget or MemoryBudget()
 
     def connection(self) -> KafkaConnection:
-        """Return the protocol object for an accepted connection, evicting the idlest one at the limit."""
+        """Return the asyncio protocol for an accepted connection.
+
+        At the connection limit, close the one that has been idle longest.
+        """
         connection = KafkaConnection(self.dispatch, self._on_closed, next(self._numbers), self.budget, self._pipelined)
         self.connections[connection] = None
         if len(self.connections) > self._connections_max:
@@ -117,9 +120,9 @@ class KafkaServer:
 
     def _evict_idlest(self) -> None:
         oldest, _ = self.connections.popitem(last=False)
-        if not self.displaced:
+        if not self.evicted_connections:
             logger.warning("more than %d Kafka connections: closing the one that has been idle longest", self._connections_max)
-        self.displaced += 1
+        self.evicted_connections += 1
         oldest.evict()
 
     def _on_closed(self, connection: KafkaConnection) -> None:

@@ -14,7 +14,7 @@ from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
 
 FENCED_FROM = 2  # the first version whose clients know PRODUCER_FENCED, except for InitProducerId
-FENCED_AT_START_FROM = 4
+INIT_FENCED_FROM = 4  # the same for InitProducerId
 ABORTABLE_FROM = 4  # the first TxnOffsetCommit version whose clients know TRANSACTION_ABORTABLE
 OWN_EPOCH_FROM = 5  # the first EndTxn and TxnOffsetCommit version with one epoch per transaction (KIP-890)
 
@@ -24,7 +24,7 @@ def _connection_id(broker: Broker, request: Request, name: str) -> ConnectionId:
 
 
 def _code_for_version(code: Code, version: int, fenced_from: int = FENCED_FROM) -> Code:
-    """Replace PRODUCER_FENCED with the older code for clients that do not know it."""
+    """Replace PRODUCER_FENCED with INVALID_PRODUCER_EPOCH if the request's `version` is below `fenced_from`."""
     return Code.INVALID_PRODUCER_EPOCH if code == Code.PRODUCER_FENCED and version < fenced_from else code
 
 
@@ -53,7 +53,7 @@ async def init_producer_id(broker: Broker, request: Request) -> Response:
     except (NotReadyError, OverloadedError):
         answer = Code.COORDINATOR_LOAD_IN_PROGRESS
     return _identity_response(
-        answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version, FENCED_AT_START_FROM)
+        answer if isinstance(answer, ProducerIdentity) else _code_for_version(answer, request.version, INIT_FENCED_FROM)
     )
 
 
@@ -64,7 +64,10 @@ def _identity_response(answer: ProducerIdentity | Code) -> Response:
 
 
 def _lock_token(client: str) -> int:
-    """Return the fencing token of a lock, which is the number at the end of the client id, or 0."""
+    """Return the number at the end of a client id, or 0 if there is none.
+
+    A producer whose transactional id is tied to a ZooKeeper-style lock passes the lock's fencing token this way.
+    """
     digits = client[len(client.rstrip("0123456789")) :]
     return int(digits[-18:] or 0)
 
@@ -99,7 +102,7 @@ async def _add(
     error = Code.OPERATION_NOT_ATTEMPTED
     if verify_only and not errors:
         error = await broker.transactions.barrier()
-        if error == Code.NONE and not all(broker.transactions.log.may_write(*key, identity) for key in keys):
+        if error == Code.NONE and not all(broker.transactions.tables.may_write(*key, identity) for key in keys):
             error = Code.TRANSACTION_ABORTABLE
     elif not errors:
         error = _code_for_version(
@@ -144,8 +147,8 @@ async def txn_offset_commit(broker: Broker, request: Request) -> Response:
                 positions.append(position)
     member = message.generation_id, message.member_id, message.group_instance_id
     commit = OffsetCommit(message.group_id, tuple(positions), *member)
-    joins = request.version >= OWN_EPOCH_FROM
-    error = await broker.transactions.commit_offsets(message.transactional_id, _identity(message), commit, joins)
+    adds_group = request.version >= OWN_EPOCH_FROM
+    error = await broker.transactions.commit_offsets(message.transactional_id, _identity(message), commit, adds_group)
     if error == Code.PRODUCER_FENCED:  # no version of this response has that code
         error = Code.INVALID_PRODUCER_EPOCH
     elif error == Code.INVALID_TXN_STATE and request.version >= ABORTABLE_FROM:

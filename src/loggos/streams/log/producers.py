@@ -8,9 +8,9 @@
 - A transaction is open from its first batch to its marker. The last stable offset is the first offset of the oldest transaction
   that is open, or whose marker is above the high watermark. Aborted transactions are listed for consumers, which skip their
   records.
-- The state of an idle producer expires. The first batch of an unknown producer is accepted whatever its sequence is, also after a
-  marker; kafka/first_batches.py holds back one that may have overtaken another. A transaction of a new producer must start at 0,
-  unless the caller has ruled out reordering in the same way.
+- The state of an idle producer expires. The first batch of an unknown producer is accepted with any sequence number, and so is
+  its first batch after a marker. kafka/first_batches.py rejects such a batch if an earlier one may be missing. A transaction of a
+  new producer must start at 0, unless the caller has made that same check.
 
 Source: ProducerAppendInfo of Apache Kafka 4.
 """
@@ -36,7 +36,7 @@ _MAX_PRODUCER_ID: Final = (1 << 63) - 1
 
 
 class SequenceError(Exception):
-    """A batch cannot be its producer's next one. `code` is the protocol's error code."""
+    """A batch has the wrong sequence number, epoch or transactional flag for its producer. `code` is the Kafka error code."""
 
     def __init__(self, code: Code, reason: str) -> None:
         super().__init__(reason)
@@ -52,29 +52,29 @@ class BatchMetadata(NamedTuple):
     end: int
 
 
-# Stands for the batches that were deleted or expired before a marker was seen: their sequence numbers are unknown.
+# Stands for a producer's batches that were deleted or expired before its marker was seen: their sequence numbers are unknown.
 _LOST: Final = (BatchMetadata(-1, -1, -1, -1),)
 
 
 class ProducerState(NamedTuple):
-    """The state of one producer.
+    """What one partition knows about one idempotent or transactional producer.
 
-    - `kept` has its last batches, oldest first, and `last_ms` is the max timestamp of its latest batch.
-    - `turn` counts the calls of `expire_idle` before its latest batch.
-    - `first` is the first offset of its open transaction, or -1.
-    - `marked` is the number of its last completed transaction and the offset after that marker.
+    - `recent_batches` are its last batches, oldest first, and `last_ms` is the max timestamp of the latest one.
+    - `expiry_period` is how many checks for idle producers had run before its latest batch.
+    - `transaction_start` is the first offset of its open transaction, or -1.
+    - `last_marker` is the number of its last completed transaction, and the offset after that transaction's marker.
     """
 
     epoch: int
-    kept: tuple[BatchMetadata, ...]
+    recent_batches: tuple[BatchMetadata, ...]
     last_ms: int
-    turn: int
-    first: int = -1
-    marked: tuple[int, int] = (-1, -1)
+    expiry_period: int
+    transaction_start: int = -1
+    last_marker: tuple[int, int] = (-1, -1)
 
 
 class CompletedTransaction(NamedTuple):
-    """The offset range of a transaction that has its marker."""
+    """The offset range of a transaction whose commit or abort marker is in the log."""
 
     first: int  # offset
     end: int  # the offset after the marker
@@ -86,7 +86,7 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True):
     known: dict[int, ProducerState]
     aborted: list[Aborted]
     ended: list[CompletedTransaction]
-    turn: int
+    expiry_period: int
     forgotten: int
 
 
@@ -103,7 +103,7 @@ class Producers:
         self._undo_floor = 0  # batches up to this offset cannot be undone
         self.truncations = 0
         self.is_complete = True  # False after a truncation that was too deep to undo, until producer_recovery.py has run
-        self._turn = 0
+        self._expiry_period = 0
         self._forgotten = -1  # the highest expired producer id; ids are issued in ascending order
 
     @property
@@ -113,21 +113,23 @@ class Producers:
 
     @aborted.setter
     def aborted(self, entries: list[Aborted]) -> None:
+        """Replace the list of aborted transactions, and index it."""
         self.aborted_index = AbortedIndex(entries)
 
     def find_duplicate(self, batch: BatchHeader, *, is_oldest: bool = False) -> BatchMetadata | None:
-        """Return the appended batch that this one duplicates, or None if it is the producer's next batch.
+        """Return the earlier batch of which `batch` is a retry, or None if it is the producer's next batch.
 
-        Raises SequenceError if it is neither. `is_oldest` means that the producer has no earlier batch outstanding.
+        Raises SequenceError if it is neither. `is_oldest` means that the caller knows that no earlier batch of the producer is
+        missing, so a new transactional producer may start at a sequence above 0.
         """
         known = self.known.get(batch.producer)
         if (  # the fast path, which most batches take
             known is not None
             and self.is_complete
             and known.epoch == batch.producer_epoch
-            and known.kept
-            and known.kept[-1].last + 1 == batch.sequence
-            and (known.first < 0 or batch.attributes & TRANSACTIONAL)
+            and known.recent_batches
+            and known.recent_batches[-1].last + 1 == batch.sequence
+            and (known.transaction_start < 0 or batch.attributes & TRANSACTIONAL)
         ):
             return None
         return self._check_sequence(batch, known, is_oldest)
@@ -150,19 +152,19 @@ class Producers:
             reason = f"{label} is in epoch {known.epoch}, but the batch has epoch {batch.producer_epoch}"
             raise SequenceError(Code.INVALID_PRODUCER_EPOCH, reason)
         expected = 0
-        if batch.producer_epoch == known.epoch and known.kept:
-            for kept in known.kept:
+        if batch.producer_epoch == known.epoch and known.recent_batches:
+            for kept in known.recent_batches:
                 if (kept.first, kept.last) == (first, last):
                     return kept
-            expected = first if known.kept == _LOST else (known.kept[-1].last + 1) % SEQUENCES
-        if known.first >= 0 and not batch.is_transactional:
+            expected = first if known.recent_batches == _LOST else (known.recent_batches[-1].last + 1) % SEQUENCES
+        if known.transaction_start >= 0 and not batch.is_transactional:
             raise SequenceError(Code.INVALID_TXN_STATE, f"{label} has an open transaction, and sent a batch outside of it")
         if first != expected:
             raise SequenceError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, f"{label} sent sequence {first}; expected {expected}")
         return None
 
     def appended(self, batch: BatchHeader, records: Buffer, at: int = 0) -> None:
-        """Update the state for an appended batch, which is at position `at` of `records`."""
+        """Update the producer state for an appended batch, which is at position `at` of `records`."""
         producer = batch.producer
         attributes = batch.attributes
         end = batch.base + batch.last_delta + 1
@@ -172,9 +174,14 @@ class Producers:
         self._undo_log.append((end, producer, known))
         if len(self._undo_log) > PRODUCER_CHANGES_MAX:
             self._undo_floor = self._undo_log.popleft()[0]
-        kept, first, marked = (known.kept, known.first, known.marked) if known is not None else ((), -1, (-1, -1))
-        if known is not None and known.epoch != batch.producer_epoch:
-            kept = ()
+        kept: tuple[BatchMetadata, ...] = ()
+        first = -1
+        last_marker = (-1, -1)
+        if known is not None:
+            first = known.transaction_start
+            last_marker = known.last_marker
+            if known.epoch == batch.producer_epoch:
+                kept = known.recent_batches
         if attributes & CONTROL:
             if known is None and not self.is_new(producer):
                 kept = _LOST
@@ -182,13 +189,13 @@ class Producers:
             if marker is not None:
                 self._end(batch, first, marker.is_commit)
                 first = -1
-                marked = (marker.number, end)
+                last_marker = (marker.number, end)
         else:
             last = (batch.sequence + batch.last_delta) % SEQUENCES
             kept = (*kept[1 - BATCHES_KEPT :], BatchMetadata(batch.sequence, last, batch.base, end))
             if first < 0 and attributes & TRANSACTIONAL:
                 first = self.open[producer] = batch.base
-        self.known[producer] = ProducerState(batch.producer_epoch, kept, batch.last_ms, self._turn, first, marked)
+        self.known[producer] = ProducerState(batch.producer_epoch, kept, batch.last_ms, self._expiry_period, first, last_marker)
 
     def _end(self, marker: BatchHeader, first: int, is_commit: bool) -> None:
         if self.open.pop(marker.producer, None) is None:
@@ -216,7 +223,10 @@ class Producers:
         self.aborted_index.drop_before(offset)
 
     def truncate(self, end: int) -> None:
-        """Undo the batches after this offset. If the undo log does not reach that far, `is_complete` becomes False."""
+        """Undo the effect of the batches from the offset `end` on.
+
+        If too many are affected, mark the state as needing a rebuild.
+        """
         self.truncations += 1
         self.is_complete = self.is_complete and end >= self._undo_floor
         while self._undo_log and self._undo_log[-1][0] > end:
@@ -226,14 +236,17 @@ class Producers:
                 self.known.pop(producer, None)
             else:
                 self.known[producer] = known
-                if known.first >= 0:
-                    self.open[producer] = known.first
+                if known.transaction_start >= 0:
+                    self.open[producer] = known.transaction_start
         self.aborted_index.drop_from(end)
         while self._ended and self._ended[-1].end > end:
             self._ended.pop()
 
     def reset(self) -> None:
-        """Clear the state for a log that restarts at an arbitrary offset. Any producer may have written before that."""
+        """Clear the producer state, because the log restarts at an arbitrary offset.
+
+        Any producer may have written before that offset.
+        """
         for each in (self.known, self.open, self._ended, self._undo_log):
             each.clear()
         self.aborted = []
@@ -241,16 +254,23 @@ class Producers:
         self.is_complete = True
 
     def expire_idle(self, start: int = 0) -> None:
-        """Expire the producers that have appended nothing since the last call, and the aborted transactions before `start`."""
+        """Forget producers that have appended nothing since the last call, and aborted transactions before offset `start`."""
         self.forget_aborted(start)
-        idle = [producer for producer, known in self.known.items() if known.turn < self._turn and known.first < 0]
+        idle = [
+            producer
+            for producer, known in self.known.items()
+            if known.expiry_period < self._expiry_period and known.transaction_start < 0
+        ]
         for producer in idle:
             del self.known[producer]
         self._forgotten = max([self._forgotten, *idle])
-        self._turn += 1
+        self._expiry_period += 1
 
     def packed(self, end: int) -> bytes | None:
-        """Serialise the state as it was at this log end offset, for `unpack`. Return None if it cannot be reconstructed."""
+        """Serialise the producer state as it was at the log end offset `end`.
+
+        Return None if that state cannot be reconstructed.
+        """
         if end < self._undo_floor or not self.is_complete:
             return None
         known = dict(self.known)
@@ -263,16 +283,19 @@ class Producers:
                 known[producer] = before
         ended = [each for each in self._ended if each.end <= end]
         aborted = self.aborted_index.unspilled(end)
-        return msgspec.msgpack.encode(_Packed(known, aborted, ended, self._turn, self._forgotten))
+        return msgspec.msgpack.encode(_Packed(known, aborted, ended, self._expiry_period, self._forgotten))
 
     def unpack(self, packed: bytes, end: int) -> None:
-        """Restore the state at that end of the log. Aborted transactions that were spilled must be loaded first."""
+        """Restore the producer state that `packed` serialised at the log end offset `end`.
+
+        The older aborted transactions, which are stored in a file of their own, must have been loaded first.
+        """
         found = msgspec.msgpack.decode(packed, type=_Packed)
         self.known = found.known
         self._ended = deque(found.ended)
         for aborted in found.aborted:
             self.aborted_index.add(aborted)
-        self.open = {producer: known.first for producer, known in found.known.items() if known.first >= 0}
-        self._turn = found.turn
+        self.open = {producer: known.transaction_start for producer, known in found.known.items() if known.transaction_start >= 0}
+        self._expiry_period = found.expiry_period
         self._forgotten = found.forgotten
         self._undo_floor = end

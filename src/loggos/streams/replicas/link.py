@@ -1,7 +1,7 @@
 """The leader's end of the replication connection to one other broker.
 
-The link opens partitions on the follower, sends the batches that it lacks, and receives its acknowledgements. It reconnects
-whenever the connection breaks.
+The link starts the replication of each partition with a handshake, sends the batches that the follower lacks, and receives its
+acknowledgements. It reconnects whenever the connection breaks.
 
 The frames of one loop iteration are sent together. A send window limits the unacknowledged bytes, and the rest waits in the
 partitions' logs.
@@ -49,7 +49,7 @@ logger = logging.getLogger(__name__)
 
 
 class _Sent(NamedTuple):
-    """A RECORDS frame that is not acknowledged yet."""
+    """A message with record batches that was sent to a follower, and is not acknowledged yet."""
 
     remote: RemoteReplica
     generation: int  # the replica's generation when the frame was sent
@@ -58,12 +58,12 @@ class _Sent(NamedTuple):
 
 
 class ReplicaLink(asyncio.Protocol):
-    """The replication link to `node`.
+    """The connection on which this broker pushes the records of all partitions that it leads to the follower `node`.
 
     - `address()` returns the node's replication address, or None if its broker is not live.
-    - `hello()` returns this broker's greeting.
-    - `reached(replica, remote, end)` is called when the follower acknowledges an offset.
-    - `welcomed(link)` is called when `is_full` may have changed.
+    - `hello()` returns this broker's handshake message.
+    - `on_ack(replica, remote, end)` is called when the follower acknowledges an offset.
+    - `on_status(link)` is called when the follower's ability to write (`is_full`) may have changed.
     - `throttle(node, remote, size)` charges `size` bytes of catch-up traffic, and returns the seconds to wait.
     """
 
@@ -73,8 +73,8 @@ class ReplicaLink(asyncio.Protocol):
         node: int,
         address: Callable[[], tuple[str, int] | None],
         hello: Callable[[], BrokerHello],
-        reached: Callable[[Replica, RemoteReplica, int], None],
-        welcomed: Callable[[ReplicaLink], None],
+        on_ack: Callable[[Replica, RemoteReplica, int], None],
+        on_status: Callable[[ReplicaLink], None],
         throttle: Callable[[int, RemoteReplica, int], float] = lambda node, remote, size: 0.0,
     ) -> None:
         self.node = node
@@ -89,8 +89,8 @@ class ReplicaLink(asyncio.Protocol):
         self._env = env
         self._address = address
         self._hello = hello
-        self._reached = reached
-        self._on_welcome = welcomed
+        self._on_ack = on_ack
+        self._on_status = on_status
         self._throttle = throttle
         self._catching_up = asyncio.Semaphore(REPLICA_CATCH_UP_PARTITIONS)
         self._progress = asyncio.Event()  # set when an acknowledgement arrives or the connection breaks
@@ -98,7 +98,7 @@ class ReplicaLink(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._is_up = False
         self.lost_s: float | None = None  # the monotonic time at which the connection was lost; None once it is back
-        # the follower's identity for synced topics and for in-memory topics
+        # the follower's ISR entry, for topics with loggos.durability=synced and for those with loggos.durability=replicated
         self._replicas: tuple[Replica, Replica] | None = None
         self._sent: deque[_Sent] = deque()
         self._sent_bytes = self._sent_count = self._flushed_count = 0
@@ -116,7 +116,7 @@ class ReplicaLink(asyncio.Protocol):
             await asyncio.sleep(REPLICA_RECONNECT_MS / 1000)
 
     async def _connect(self, host: str, port: int) -> None:
-        """Connect, and return when the connection has failed or ended."""
+        """Connect to the follower, and return when the connection has failed or ended."""
         self._broken.clear()
         deadline = self._env.loop.call_later(REPLICA_CONNECT_MS / 1000, self._disconnect_if_silent)
         try:
@@ -130,16 +130,21 @@ class ReplicaLink(asyncio.Protocol):
         deadline.cancel()
 
     def _disconnect_if_silent(self) -> None:
-        """A proxy may accept a connection and forward nothing."""
+        """Close the connection if the follower has not completed the handshake.
+
+        A proxy may accept a connection and forward nothing.
+        """
         if not self._is_up:
             self._disconnect()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start the handshake with the follower."""
         self._transport = cast(asyncio.Transport, transport)
         self._reader = FrameReader(self._received, ReplicaFrame)
         self._send_frame(ReplicaFrame.HELLO, msgspec.json.encode(self._hello()))
 
     def data_received(self, data: bytes) -> None:
+        """Handle the follower's messages. An invalid one closes the connection."""
         try:
             self._reader.feed(data)
         except PeerError as error:
@@ -147,6 +152,7 @@ class ReplicaLink(asyncio.Protocol):
             self._disconnect()
 
     def connection_lost(self, error: Exception | None) -> None:
+        """Forget the unacknowledged records, so that each partition resumes from the follower's position after reconnecting."""
         if self._is_up:
             self.lost_s = self._env.clock.monotonic()
         self._transport = None
@@ -181,7 +187,7 @@ class ReplicaLink(asyncio.Protocol):
 
     @property
     def problem(self) -> str:
-        """Why the follower takes no records; empty if there is no known reason."""
+        """A message for operators that says why the follower accepts no records, or "" if there is no known reason."""
         if self.unreachable:
             return f"its replica port is unreachable ({self.unreachable}); check streams.replica_port and firewalls"
         if self._reports_full and self._is_up:
@@ -191,12 +197,12 @@ class ReplicaLink(asyncio.Protocol):
     def tick(self) -> None:
         """Check that the follower makes progress. Call this every PARTITION_REVIEW_MS.
 
-        Checks are counted instead of timed, so that a paused leader blames no follower.
+        Checks are counted instead of measuring time, so that a pause of the leader does not count against the follower.
         """
         was_full = self.is_full
         is_expected = bool(self.remotes) and self._address() is not None
-        waits = not self._is_up or bool(self._sent) or any(remote.sent is None for remote in self.remotes.values())
-        if is_expected and waits and not self._has_progressed:
+        is_waiting = not self._is_up or bool(self._sent) or any(remote.sent is None for remote in self.remotes.values())
+        if is_expected and is_waiting and not self._has_progressed:
             self._on_idle()
         else:
             self._idle_checks = 0
@@ -204,7 +210,7 @@ class ReplicaLink(asyncio.Protocol):
             self._error = self.unreachable = ""
         self._has_progressed = False
         if self.is_full != was_full:
-            self._on_welcome(self)
+            self._on_status(self)
 
     def _on_idle(self) -> None:
         self._idle_checks += 1
@@ -229,7 +235,7 @@ class ReplicaLink(asyncio.Protocol):
             if kind is ReplicaFrame.REFUSED:
                 remote.open()
             else:
-                self._reached(self._replica_of(remote), remote, decode_end(rest))
+                self._on_ack(self._replica_of(remote), remote, decode_end(rest))
                 remote.on_opened(decode_end(rest))
         else:
             raise PeerError(f"a follower sent {kind.name}")
@@ -238,15 +244,15 @@ class ReplicaLink(asyncio.Protocol):
         welcome = decode_hello(body) if kind is ReplicaFrame.WELCOME else None
         if welcome is None or welcome.node != self.node or welcome.protocol != PROTOCOL:
             raise PeerError("the peer is not the expected broker")
-        was = self._replicas
+        previous = self._replicas
         self._is_up = True
         self.lost_s = None
-        self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.part)
+        self._replicas = Replica(self.node, welcome.directory), Replica(self.node, welcome.directory, welcome.broker_epoch)
         self._needs_aligned_start = not welcome.starts_inside_batches
-        for remote in list(self.remotes.values()) if self._replicas != was else ():
+        for remote in list(self.remotes.values()) if self._replicas != previous else ():
             remote.open()
         self._reports_full = welcome.is_full
-        self._on_welcome(self)
+        self._on_status(self)
 
     def _replica_of(self, remote: RemoteReplica) -> Replica:
         assert self._replicas is not None
@@ -267,7 +273,7 @@ class ReplicaLink(asyncio.Protocol):
         self._progress.set()
         for remote, end in reached.items():
             if remote.sent is not None and self.remotes.get(remote.partition_id.key) is remote:
-                self._reached(self._replica_of(remote), remote, end)
+                self._on_ack(self._replica_of(remote), remote, end)
         if self.has_capacity() and not had_capacity:  # replicas wait only while the window is full
             for remote in list(self.remotes.values()):
                 remote.feed()
@@ -275,49 +281,56 @@ class ReplicaLink(asyncio.Protocol):
     # --- remote replicas (ReplicaChannel) ---------------------------------------------------------------------------------------
 
     def add(self, remote: RemoteReplica) -> None:
-        """Start replicating to this replica, in place of any earlier one of its partition."""
+        """Start replicating a partition to this follower.
+
+        `remote` replaces any earlier replication state of the same partition.
+        """
         self.remotes[remote.partition_id.key] = remote
         remote.open()
 
     def drop(self, remote: RemoteReplica) -> None:
-        """Stop replicating to this replica."""
+        """Stop replicating the partition of `remote` to this follower."""
         remote.sent = None
         if self.remotes.get(remote.partition_id.key) is remote:
             del self.remotes[remote.partition_id.key]
 
     def open(self, remote: RemoteReplica) -> None:
+        """If connected, ask the follower to truncate its replica to match the leader's log, and to report its end offset."""
         if self._is_up:
             log = remote.log
-            remote.announced = log.start, log.safe_end()
+            remote.announced = log.start, log.high_watermark()
             remote.needs_aligned_start = self._needs_aligned_start
             self._send_frame(
                 ReplicaFrame.OPEN,
                 remote.partition_id.packed(),
-                encode_leader_log(remote.start, log.end, log.safe_end(), log.epochs),
+                encode_leader_log(remote.start, log.end, log.high_watermark(), log.epochs),
             )
 
     def has_capacity(self) -> bool:
+        """Return whether few enough bytes are unacknowledged to send more records."""
         return self._sent_bytes < REPLICA_WINDOW_BYTES
 
     def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
+        """Send the follower the batches between the offsets `follows` and `end`."""
         size = sum(map(len, chunks))
         self._sent.append(_Sent(remote, remote.generation, end, size))
         self._sent_bytes += size
         self._sent_count += 1
         self._send_frame(
-            ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.safe_end()), *chunks
+            ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.high_watermark()), *chunks
         )
 
     def read_later(self, remote: RemoteReplica) -> None:
+        """Start a task that sends the follower the batches that it lacks from disk, unless one is running."""
         remote.is_reading = True
         if remote not in self._reading:
             self._reading[remote] = None
             self._env.spawner.spawn(self._read(remote), "read-for-replica")
 
     async def _read(self, remote: RemoteReplica) -> None:
-        """Serve a follower from disk until it has caught up, within the replication throttle.
+        """Send a follower the batches that it lacks from disk until it has caught up, within the replication throttle.
 
-        Only a few pieces are in flight at a time, so that batches that producers wait for do not queue behind them.
+        Only a few reads are in flight at a time, so that batches that producers wait for do not queue behind them.
         """
         while remote.is_reading:
             wait_s = self._throttle(self.node, remote, 0)
@@ -325,12 +338,15 @@ class ReplicaLink(asyncio.Protocol):
                 await asyncio.sleep(min(wait_s, 1.0))  # the rate may be reconfigured
                 continue
             async with self._catching_up:
-                await self._read_run(remote)
+                await self._send_consecutive_pieces(remote)
         del self._reading[remote]
 
-    async def _read_run(self, remote: RemoteReplica) -> None:
-        """Send consecutive pieces of one partition, reading each while the follower writes the one before. Taking turns piece by
-        piece would reopen a file on both brokers for every piece, once there are more partitions than open files."""
+    async def _send_consecutive_pieces(self, remote: RemoteReplica) -> None:
+        """Send a follower consecutive reads (about 1 MiB each) of one partition, reading each while it writes the one before.
+
+        Switching partitions after every read would reopen a file on both brokers each time, once there are more partitions than
+        cached open files.
+        """
         transport = self._transport
         until = 0
         for _ in range(REPLICA_CATCH_UP_RUN):
@@ -347,7 +363,7 @@ class ReplicaLink(asyncio.Protocol):
             await self._progress.wait()
 
     async def _read_piece(self, remote: RemoteReplica) -> int:
-        """Read and send the follower's next piece, and return its size in bytes.
+        """Read the next batches that the follower lacks (about 1 MiB) from disk, send them, and return their size in bytes.
 
         Damaged batches are never replicated. The follower then receives nothing more until the leader changes or those records
         are deleted.

@@ -12,7 +12,7 @@ from typing import Final
 from loggos.base.table import Table
 from loggos.protocols.kafka.topic_config import FOREVER
 from loggos.streams.topics.records import BrokerSettings, Setting
-from loggos.streams.topics.settings import KNOWN, InvalidSettingError, Range, SettingDefinition, check_settings
+from loggos.streams.topics.settings import TOPIC_SETTINGS, InvalidSettingError, Range, SettingDefinition, check_settings
 
 ALL_BROKERS: Final = 0  # in place of a node id
 TOPIC_NAMES: Final[Mapping[str, str]] = {
@@ -41,7 +41,7 @@ _THROTTLE_DESCRIPTION: Final = (
     "The maximum rate, in bytes per second, at which the replicas that their topics list as throttled catch up."
 )
 BROKER_SETTINGS: Final[Mapping[str, SettingDefinition]] = {
-    **{name: KNOWN[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
+    **{name: TOPIC_SETTINGS[topic]._replace(name=name) for name, topic in TOPIC_NAMES.items()},
     **{
         name: SettingDefinition(name, int, str(FOREVER), Range(0, FOREVER), _THROTTLE_DESCRIPTION)
         for name in ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
@@ -62,6 +62,9 @@ def check_broker_settings(node: int, settings: Iterable[tuple[str, str | None]])
 
 
 def topic_defaults(settings: Table[int, BrokerSettings], node: int) -> tuple[Setting, ...]:
-    """Return a broker's defaults under their topic names, for `settings_of`. Later entries override earlier ones."""
+    """Return a broker's dynamic settings under their topic-level names, as defaults for its topics.
+
+    Later entries override earlier ones.
+    """
     found = [setting for scope in (ALL_BROKERS, node) if scope in settings for setting in settings[scope].settings]
     return tuple([Setting(TOPIC_NAMES[each.name], each.value) for each in found if each.name in TOPIC_NAMES])

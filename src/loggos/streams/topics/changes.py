@@ -20,23 +20,26 @@ STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be prop
 
 
 class AddPartitions(Command, frozen=True, tag=6):
-    """Add partitions to a topic that has `had` of them. `assignment` lists the replicas of each added partition."""
+    """Add partitions to a topic, if it still has `previous_count` of them.
+
+    `assignment` lists the replicas of each added partition.
+    """
 
     topic: TopicId
-    had: int
+    previous_count: int
     assignment: tuple[tuple[int, ...], ...]
 
 
 class ChangeSettings(Command, frozen=True, tag=7):
-    """Replace a topic's settings, if they still equal `was`."""
+    """Replace a topic's settings, if they still equal `expected`."""
 
     topic: TopicId
-    was: tuple[Setting, ...]
+    expected: tuple[Setting, ...]
     settings: tuple[Setting, ...]
 
 
 class ReassignPartition(Command, frozen=True, tag=8):
-    """Move a partition's replicas to `nodes`, with the preferred leader first. No nodes cancels the reassignment in progress.
+    """Move a partition's replicas to `nodes`, with the preferred leader first. Empty `nodes` cancel the reassignment in progress.
 
     Adding a node starts a new leader epoch, even though the leader stays. The node may have had the partition before and deleted
     it since, so its earlier acknowledgements must not count.
@@ -49,7 +52,10 @@ class ReassignPartition(Command, frozen=True, tag=8):
 
 
 class ElectPreferred(Command, frozen=True, tag=9):
-    """Elect the preferred leader, where it is eligible, of each partition that still has this epoch. Returns how many changed."""
+    """Make the preferred replica the leader of each listed partition, where it is eligible. Returns how many leaders changed.
+
+    `partitions` are (topic id, number, partition epoch). A partition whose epoch has changed since is skipped.
+    """
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
@@ -63,7 +69,7 @@ class ElectUnclean(Command, frozen=True, tag=10):
 
 
 class DeleteBefore(Command, frozen=True, tag=11):
-    """Advance a partition's log start offset. The leader proposes this, because it knows that the offset is committed."""
+    """Advance a partition's log start offset for DeleteRecords. Its leader proposes this, after checking the high watermark."""
 
     topic: TopicId
     number: int
@@ -72,15 +78,15 @@ class DeleteBefore(Command, frozen=True, tag=11):
 
 
 class ChangeBrokerSettings(Command, frozen=True, tag=12):
-    """Replace the dynamic settings of one broker, or of all brokers if `node` is 0, if they still equal `was`."""
+    """Replace the dynamic settings of one broker, or of all brokers if `node` is 0, if they still equal `expected`."""
 
     node: int
-    was: tuple[Setting, ...]
+    expected: tuple[Setting, ...]
     settings: tuple[Setting, ...]
 
 
 class ReportStalls(Command, frozen=True, tag=19):
-    """The leader reports why followers make no progress. This only informs operators: no rule depends on it."""
+    """Store why followers of a partition make no progress, as its leader reports. This only informs operators."""
 
     topic: TopicId
     number: int
@@ -89,7 +95,7 @@ class ReportStalls(Command, frozen=True, tag=19):
 
 
 class TopicChanges:
-    """The handlers of the commands in this module."""
+    """The state machine's handlers for the commands that change existing topics: partitions, settings, replicas and leaders."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
@@ -118,7 +124,7 @@ class TopicChanges:
 
     def _add_partitions(self, command: AddPartitions, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
-        if topic.partitions != command.had:
+        if topic.partitions != command.previous_count:
             raise CommandRejectedError(f"topic {topic.name} has {topic.partitions} partitions already")
         self._topics.check_assignment(command.assignment)
         self._topics.topics.put(replace(topic, partitions=topic.partitions + len(command.assignment)))
@@ -127,7 +133,7 @@ class TopicChanges:
 
     def _change_settings(self, command: ChangeSettings, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
-        if topic.settings != command.was:
+        if topic.settings != command.expected:
             raise CommandRejectedError(f"the settings of topic {topic.name} were changed concurrently: retry")
         if (IN_MEMORY in topic.settings) != (IN_MEMORY in command.settings):
             raise CommandRejectedError(f"{IN_MEMORY.name} cannot be changed after a topic is created: create another topic")
@@ -136,7 +142,7 @@ class TopicChanges:
 
     def _change_broker_settings(self, command: ChangeBrokerSettings, index: Index, stamps: Stamps) -> int:
         found = self._topics.broker_settings.get(command.node)
-        if (found.settings if found is not None else ()) != command.was:
+        if (found.settings if found is not None else ()) != command.expected:
             raise CommandRejectedError("the broker settings were changed concurrently: retry")
         if command.settings:
             self._topics.broker_settings.put(BrokerSettings(command.node, command.settings))

@@ -61,7 +61,10 @@ class DropTopic(Command, frozen=True, tag=2):
 
 
 class ElectLeaders(Command, frozen=True, tag=3):
-    """Elect a leader, if any is eligible, for each partition that still has this epoch. Returns how many changed."""
+    """Elect a leader for each listed partition that needs one and has an eligible replica. Returns how many partitions changed.
+
+    `partitions` are (topic id, number, partition epoch). A partition whose epoch has changed since is skipped.
+    """
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
@@ -77,18 +80,18 @@ class ChangeIsr(Command, frozen=True, tag=4):
 
 
 class ReserveProducerIds(Command, frozen=True, tag=5):
-    """Reserve PRODUCER_ID_BLOCK unused producer ids. Returns the first one."""
+    """Reserve a block of PRODUCER_ID_BLOCK unused producer ids for a broker. Returns the first one."""
 
 
 class ReportLogEnd(Command, frozen=True, tag=13):
-    """Report the log end of an ISR member that has lost its unsynced records (see `ReportedLogEnd`)."""
+    """Report an ISR member's log end offset after a restart has lost its unsynced records. The longest log is then elected."""
 
     topic: TopicId
     number: int
     leader_epoch: int
     node: int
-    part: int
-    last: int
+    broker_epoch: int
+    last_epoch: int
     end: int
 
 
@@ -112,7 +115,7 @@ def _complete_reassignment(partition: PartitionRow) -> PartitionRow:
 
 
 class Topics:
-    """The tables and command handlers of brokers, topics and partitions."""
+    """The replicated tables and command handlers of brokers, topics and partitions."""
 
     def __init__(self) -> None:
         self.brokers: Table[int, BrokerRow] = Table(BrokerRow, lambda broker: broker.node)
@@ -139,17 +142,17 @@ class Topics:
         return self.topics[found[0]] if found else None
 
     def has_leader(self, partition: PartitionRow) -> bool:
-        """Return whether the partition's leader is live in the broker epoch in which it was elected."""
+        """Return whether the partition's leader is live, and has not restarted or registered again since its election."""
         broker = self.brokers.get(partition.leader)
-        return broker is not None and broker.epoch == partition.leader_part
+        return broker is not None and broker.epoch == partition.leader_broker_epoch
 
     def is_replica_live(self, replica: Replica) -> bool:
         """Return whether an ISR member's broker is live and still has the data that put it in the ISR."""
         broker = self.brokers.get(replica.node)
-        return broker is not None and broker.directory == replica.directory and replica.life in (0, broker.epoch)
+        return broker is not None and broker.directory == replica.directory and replica.broker_epoch in (0, broker.epoch)
 
     def live_replicas(self, topic: TopicId) -> dict[Replica, int]:
-        """Return the ISR entry that each live broker would have for this topic, mapped to its broker epoch."""
+        """Map the `Replica` record that would represent each live broker in this topic's ISRs to that broker's epoch."""
         found = self.topics.get(topic)
         if found is not None and IN_MEMORY in found.settings:
             return {Replica(broker.node, broker.directory, broker.epoch): broker.epoch for broker in self.brokers}
@@ -159,7 +162,10 @@ class Topics:
         return next(replica for replica in self.live_replicas(topic) if replica.node == node)
 
     def elect(self, partition: PartitionRow) -> PartitionRow | None:
-        """Return the partition after any due election and the completion of its reassignment, or None if nothing changes."""
+        """Return the partition's metadata after electing a leader, if it needs one, and completing a reassignment that is ready.
+
+        Returns None if nothing changes.
+        """
         for wanted in dict.fromkeys((_complete_reassignment(partition), partition)):
             found = self._with_clean_leader(wanted)
             if found is not None:
@@ -177,15 +183,18 @@ class Topics:
         return UNCLEAN in (own or (everywhere.settings if everywhere is not None else ()))
 
     def _longest_log(self, partition: PartitionRow) -> int:
-        """Return the ISR member with the longest reported log, or 0 until all have reported in their current broker epochs."""
-        offered = {each.node: each for each in partition.offered}
+        """Return the node id of the ISR member with the longest log, or 0 until every member has reported its log end offset.
+
+        Members report only in a topic that acknowledges from memory, after all of them have restarted and lost unsynced records.
+        """
+        reports = {each.node: each for each in partition.reported_ends}
         for replica in partition.isr:
             broker = self.brokers.get(replica.node)
-            offer = offered.get(replica.node)
-            if broker is None or offer is None or (broker.epoch, broker.directory) != (offer.part, replica.directory):
+            report = reports.get(replica.node)
+            if broker is None or report is None or (broker.epoch, broker.directory) != (report.broker_epoch, replica.directory):
                 return 0
-        members = [offered[replica.node] for replica in partition.isr]
-        return max(members, key=lambda each: (each.last, each.end)).node if members else 0
+        members = [reports[replica.node] for replica in partition.isr]
+        return max(members, key=lambda each: (each.last_epoch, each.end)).node if members else 0
 
     def _with_clean_leader(self, partition: PartitionRow) -> PartitionRow | None:
         """Return the partition with a leader from its ISR, or None if no member is eligible.
@@ -194,39 +203,45 @@ class Topics:
         """
         present = [replica for replica in partition.isr if self.is_replica_live(replica)]
         staying = [replica.node for replica in present if not self.brokers[replica.node].is_draining]
-        able = [node for node in partition.replicas if node in (staying or [replica.node for replica in present])]
-        if self.has_leader(partition) and partition.leader in able:
+        candidates = staying or [replica.node for replica in present]
+        eligible = [node for node in partition.replicas if node in candidates]  # in order of preference
+        if self.has_leader(partition) and partition.leader in eligible:
             return partition
-        return self.with_leader(partition, able[0], present) if able else None
+        return self.with_leader(partition, eligible[0], present) if eligible else None
 
     def with_leader(self, partition: PartitionRow, node: int, isr: Sequence[Replica]) -> PartitionRow:
-        """Return the partition led by `node` in the next leader epoch. An empty `isr` makes that node the only member."""
+        """Return the partition's metadata with `node` as leader in the next leader epoch.
+
+        An empty `isr` makes it the only ISR member.
+        """
         broker = self.brokers[node]
         return replace(
             partition,
             isr=tuple(isr) or (self._live_replica(partition.topic, node),),
             leader=node,
-            leader_part=broker.epoch,
+            leader_broker_epoch=broker.epoch,
             leader_epoch=partition.leader_epoch + 1,
             epoch=partition.epoch + 1,
-            offered=(),
+            reported_ends=(),
             stalls=(),
         )
 
     def can_elect_preferred(self, partition: PartitionRow) -> bool:
         """Return whether the preferred leader is eligible but does not lead."""
         first = partition.replicas[0]
-        is_able = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
+        is_eligible = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
         leads = partition.leader == first and self.has_leader(partition)
-        return is_able and not leads and not self.brokers[first].is_draining
+        return is_eligible and not leads and not self.brokers[first].is_draining
 
     # --- events from other state machines ---------------------------------------------------------------------------------------
 
     def handle_event(self, event: Event) -> bool:
-        """Track brokers as they register, drain and are fenced. Return whether the event was relevant.
+        """Update the list of live brokers when one registers, starts shutting down or is fenced.
 
-        A fenced broker's partitions have no leader from this index on. The controller then elects others, in commands of bounded
-        size.
+        Return whether the event was relevant.
+
+        A fenced broker's partitions immediately count as leaderless. The controller then elects other leaders, a limited number
+        per command.
         """
         if isinstance(event, RegistrationLive) and event.part == DATA:
             self.brokers.put(BrokerRow(event.node, event.epoch, event.directory))
@@ -256,7 +271,7 @@ class Topics:
         return len(command.assignment)
 
     def check_assignment(self, assignment: Sequence[tuple[int, ...]]) -> None:
-        """Reject the command unless every partition has distinct replicas, of which at least one is live."""
+        """Raise CommandRejectedError unless each partition of a replica assignment has distinct replicas, at least one live."""
         if not assignment or not all(nodes and len(set(nodes)) == len(nodes) for nodes in assignment):
             raise CommandRejectedError("a topic needs partitions, each with replicas on different brokers")
         if not all(any(node in self.brokers for node in nodes) for nodes in assignment):
@@ -282,9 +297,9 @@ class Topics:
         changed = 0
         for topic, number, epoch in command.partitions:
             partition = self.partitions.get((topic, number))
-            elect = self.elect(partition) if partition is not None and partition.epoch == epoch else None
-            if elect is not None:
-                self.partitions.put(elect)
+            elected = self.elect(partition) if partition is not None and partition.epoch == epoch else None
+            if elected is not None:
+                self.partitions.put(elected)
                 changed += 1
         return changed
 
@@ -304,11 +319,12 @@ class Topics:
                 )
             else:
                 members.append(self._live_replica(command.topic, node))
-        leads_on = partition.leader in [replica.node for replica in members]
-        if not leads_on and not any(map(self.is_replica_live, members)):
+        leader_stays = partition.leader in [replica.node for replica in members]
+        if not leader_stays and not any(map(self.is_replica_live, members)):
             raise CommandRejectedError("the leader can leave the ISR only if another member can lead")
         changed = replace(partition, isr=tuple(members), epoch=partition.epoch + 1)
-        changed = (self.elect(changed) if changed.is_reassigning or not leads_on else None) or changed
+        if changed.is_reassigning or not leader_stays:
+            changed = self.elect(changed) or changed
         self.partitions.put(changed)
         return changed.epoch
 
@@ -316,9 +332,9 @@ class Topics:
         partition = self.partitions.get((command.topic, command.number))
         if partition is None or partition.leader_epoch != command.leader_epoch or self.has_leader(partition):
             raise CommandRejectedError("the partition already has a leader")
-        others = [each for each in partition.offered if each.node != command.node]
-        reported = ReportedLogEnd(command.node, command.part, command.last, command.end)
-        changed = replace(partition, offered=(*others, reported))
+        others = [each for each in partition.reported_ends if each.node != command.node]
+        reported = ReportedLogEnd(command.node, command.broker_epoch, command.last_epoch, command.end)
+        changed = replace(partition, reported_ends=(*others, reported))
         self.partitions.put(self.elect(changed) or changed)
         return 0
 

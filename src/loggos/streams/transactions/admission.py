@@ -1,7 +1,7 @@
 """Verifies that a transactional batch belongs to an open transaction before it is appended.
 
-If the local state does not show the partition in the producer's transaction, that state may be stale. The batch then waits for a
-read barrier and is checked again. Each producer's batches keep their order.
+If this broker's metadata does not show the partition in the producer's transaction, it may be stale. The batch then waits until
+the broker has caught up with the metadata log, and is checked again. Each producer's batches keep their order.
 
 From Produce version 12, clients do not send AddPartitionsToTxn, and the first batch adds the partition instead.
 """
@@ -21,7 +21,7 @@ from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ProducerIdentity
 from loggos.streams.transactions.rules import Transactions
 
-_ATTRIBUTES_AT: Final = 22  # the low byte
+_ATTRIBUTES_AT: Final = 22  # the position of the low byte of a batch header's attributes
 _PRODUCER: Final = struct.Struct(">qh")
 _PRODUCER_AT: Final = 43
 
@@ -43,28 +43,36 @@ def is_transactional(records: memoryview) -> bool:
 class TransactionVerifier:
     """Holds transactional batches back until their partition is known to be in the transaction.
 
-    `barrier()` waits for a read barrier. `join(name, identity, partition)` adds the partition to the transaction.
+    `barrier()` waits until this broker's metadata is up to date. `join(name, identity, partition)` adds the partition to the
+    transaction.
     """
 
     def __init__(
         self,
         env: Environment,
-        log: Transactions,
+        tables: Transactions,
         barrier: Callable[[], Awaitable[Code]],
         join: Callable[[str, ProducerIdentity, PartitionKey], Awaitable[Code]],
     ) -> None:
         self._env = env
-        self._log = log
+        self._tables = tables
         self._barrier = barrier
         self._join = join
         self._waiting: dict[tuple[PartitionKey, ProducerIdentity], Waiting] = {}
 
     def produce(
-        self, partition: LocalReplica, records: memoryview, append: Append, on_done: AppendCallback, name: str, joins: bool
+        self,
+        partition: LocalReplica,
+        records: memoryview,
+        append: Append,
+        on_done: AppendCallback,
+        name: str,
+        adds_partition: bool,
     ) -> None:
-        """Call `append` once the batch is verified, or else `on_done` with the error.
+        """Call `append` once the partition is known to be in the batch's open transaction, or else call `on_done` with the error.
 
-        `name` is the transactional id. `joins` means that the client does not send AddPartitionsToTxn.
+        `name` is the transactional id. `adds_partition` means that the client does not send AddPartitionsToTxn (KIP-890), so the
+        broker adds the partition itself.
         """
         if not name:
             reason = "the request has a transactional batch, but no transactional id"
@@ -75,17 +83,17 @@ class TransactionVerifier:
         waiting = self._waiting.get((key, identity))
         if waiting is not None:
             waiting.append((append, on_done))
-        elif partition.leader_state is None or self._log.may_write(*key, identity):
+        elif partition.leader_state is None or self._tables.may_write(*key, identity):
             append()
         else:
             self._waiting[key, identity] = deque([(append, on_done)])
-            self._env.spawner.spawn(self._verify_later(partition, identity, name, joins), "admit-transaction")
+            self._env.spawner.spawn(self._verify_later(partition, identity, name, adds_partition), "admit-transaction")
 
-    async def _verify_later(self, partition: LocalReplica, identity: ProducerIdentity, name: str, joins: bool) -> None:
+    async def _verify_later(self, partition: LocalReplica, identity: ProducerIdentity, name: str, adds_partition: bool) -> None:
         key = partition.row.key
-        error = await (self._join(name, identity, key) if joins else self._barrier())
-        if error == Code.NONE and not self._log.may_write(*key, identity):
-            error = self._log.error(name, identity) or Code.TRANSACTION_ABORTABLE
+        error = await (self._join(name, identity, key) if adds_partition else self._barrier())
+        if error == Code.NONE and not self._tables.may_write(*key, identity):
+            error = self._tables.error(name, identity) or Code.TRANSACTION_ABORTABLE
         for append, on_done in self._waiting.pop((key, identity)):
             if error == Code.NONE:
                 append()

@@ -9,10 +9,10 @@ These invariants implement safety rule 27:
   producer, and aborts that producer's open transaction.
 - One log entry decides a transaction and commits its offsets. The transaction is complete once every partition has its marker on
   the disks of its ISR. The next one cannot begin before that.
-- A deleted partition is removed from its transactions at the same index.
+- A deleted partition is removed from its transactions by the same log entry.
 - Clients that keep their epoch across transactions (EndTxn below version 5) are served only on their latest connection. A late
   request on an older one was meant for an earlier transaction, and its result is STALE_CONNECTION.
-- An id that is bound to a lock is fenced at the index at which the lock is lost.
+- An id of the form "lock:PATH" is tied to that ZooKeeper-style lock, and the log entry that releases the lock also fences the id.
 
 A command's result is passed on to the client. It is at least 0 on success. Otherwise it is a negated error code, and nothing has
 changed.
@@ -58,16 +58,17 @@ ABORTED_FIRST: Final = 0  # InitProducer had to abort a transaction; retry once 
 
 
 class InitProducer(Command, frozen=True, tag=40):
-    """Start a producer for a transactional id. The result is its packed identity, or ABORTED_FIRST.
+    """The command for InitProducerId: fence a transactional id's previous producer, and issue the next producer id and epoch.
 
-    `fresh` is an unused producer id, in case one is needed. `expected` is the client's current identity, if it has one.
+    The result is that pair as `pack_identity` encodes it, or ABORTED_FIRST if an open transaction had to be aborted first.
+    `spare_producer_id` is an unused producer id, in case one is needed. `expected` is the client's current id and epoch, if any.
     """
 
     name: str
     timeout_ms: int
-    fresh: int
+    spare_producer_id: int
     expected: ProducerIdentity | None = None
-    speaker: ConnectionId | None = None
+    connection: ConnectionId | None = None
     token: int = 0
 
 
@@ -78,62 +79,71 @@ class AddToTxn(Command, frozen=True, tag=41):
     identity: ProducerIdentity
     partitions: tuple[tuple[TopicId, int], ...] = ()
     groups: tuple[str, ...] = ()
-    speaker: ConnectionId | None = None
+    connection: ConnectionId | None = None
 
 
 class TxnOffsetCommit(Command, frozen=True, tag=42):
-    """Add offsets that take effect if the transaction commits. With `joins`, this also adds the group to the transaction."""
+    """Add consumer offsets that take effect if the transaction commits.
+
+    With `adds_group`, also add their group to the transaction.
+    """
 
     name: str
     identity: ProducerIdentity
     commit: OffsetCommit
-    joins: bool = False
+    adds_group: bool = False
 
 
 class EndTxn(Command, frozen=True, tag=43):
     """Commit or abort a transaction at its producer's request.
 
-    `fresh` is an unused producer id if the client wants a new identity for its next transaction, and -1 otherwise. In the first
-    case the result is that identity, packed.
+    For a client that gets a new epoch with each transaction (KIP-890), `spare_producer_id` is an unused producer id in case the
+    epochs run out, and the result is the next producer id and epoch (see `pack_identity`). For other clients it is -1.
     """
 
     name: str
     identity: ProducerIdentity
     is_commit: bool
-    fresh: int = -1
-    speaker: ConnectionId | None = None
+    spare_producer_id: int = -1
+    connection: ConnectionId | None = None
 
 
 class AbortTimedOut(Command, frozen=True, tag=44):
-    """Abort the transactions (transactional id, number) that have exceeded their timeout."""
+    """Abort the listed transactions, which have exceeded their timeout.
+
+    Each is a transactional id and its transaction's number.
+    """
 
     transactions: tuple[tuple[str, int], ...]
 
 
 class MarkersWritten(Command, frozen=True, tag=45):
-    """Record the markers (topic, partition, producer, transaction number) that are replicated."""
+    """Record that commit or abort markers are replicated, which completes a transaction once all its partitions have theirs.
+
+    Each marker is given as (topic id, partition, producer id, transaction number).
+    """
 
     partitions: tuple[tuple[TopicId, int, int, int], ...]
 
 
 class ExpireTransactionalIds(Command, frozen=True, tag=46):
-    """Delete the transactional ids (name, changed_ms) that have been idle since that time."""
+    """Delete expired transactional ids, given as (name, time of last change). An id that has been used since then stays."""
 
     names: tuple[tuple[str, int], ...]
 
 
 def pack_identity(identity: ProducerIdentity) -> int:
-    """Encode an identity as a command result, which is at least 1."""
+    """Encode a producer id and epoch as one positive integer, so that a state machine command can return them as its result."""
     return ((identity.producer + 1) << 16) + identity.epoch
 
 
-def unpack_identity(mark: int) -> ProducerIdentity:
-    """Decode the result of `pack_identity`."""
-    return ProducerIdentity((mark >> 16) - 1, mark & 0xFFFF)
+def unpack_identity(result: int) -> ProducerIdentity:
+    """Decode the producer id and epoch from the integer that `pack_identity` has made of them."""
+    return ProducerIdentity((result >> 16) - 1, result & 0xFFFF)
 
 
 class Transactions:
-    """The tables and command handlers of transactions."""
+    """The replicated tables and command handlers of Kafka transactions."""
 
     def __init__(self, topics: Topics, groups: Groups) -> None:
         self._topics = topics
@@ -169,29 +179,29 @@ class Transactions:
 
     @property
     def first_live_producer(self) -> int:
-        """Producer ids below this were issued before the last `loggos recover`; 0 if there was none."""
+        """The first producer id that was issued after the last disaster recovery (`loggos recover`), or 0 if there was none."""
         counter = self._topics.counters.get(RECOVERED_PRODUCERS)
         return 0 if counter is None else counter.value
 
     def error(self, name: str, identity: ProducerIdentity) -> Code:
-        """Return NONE if this is the id's current producer, or else the error code."""
+        """Return Code.NONE if `identity` is the current producer of the transactional id `name`, or else the error code."""
         row = self.ids.get(name)
         if row is None or row.identity.producer != identity.producer:
             return Code.INVALID_PRODUCER_ID_MAPPING
         return Code.NONE if row.identity == identity else Code.PRODUCER_FENCED
 
-    def _is_stale_connection(self, row: TransactionRow, speaker: ConnectionId | None) -> bool:
-        """Return whether a later connection has used the id, or this connection's broker has been fenced.
+    def _is_stale_connection(self, row: TransactionRow, connection: ConnectionId | None) -> bool:
+        """Return whether a request's connection is outdated: a later one has used the transactional id, or its broker is fenced.
 
-        Connections to different brokers cannot be ordered by number. One that has used the id before is then the older one,
-        because another has used it since.
+        Connections to the same broker are ordered by their numbers. One to another broker is outdated if it has used the id
+        before, because the connection in `row` has used the id since.
         """
-        newest = row.speaker
-        if speaker is None or newest is None:
+        newest = row.connection
+        if connection is None or newest is None:
             return False
-        if speaker.part == newest.part:
-            return speaker.number < newest.number
-        return speaker.is_known or all(broker.epoch != speaker.part for broker in self._topics.brokers)
+        if connection.broker_epoch == newest.broker_epoch:
+            return connection.number < newest.number
+        return connection.is_known or all(broker.epoch != connection.broker_epoch for broker in self._topics.brokers)
 
     # --- initialising producers -------------------------------------------------------------------------------------------------
 
@@ -200,9 +210,9 @@ class Transactions:
             return -Code.PRODUCER_FENCED
         row = self.ids.get(command.name)
         if row is None:
-            row = TransactionRow(command.name, ProducerIdentity(command.fresh, -1), command.timeout_ms)
+            row = TransactionRow(command.name, ProducerIdentity(command.spare_producer_id, -1), command.timeout_ms)
             command = replace(command, expected=None)
-        elif command.expected is not None and command.expected not in (row.identity, row.was):
+        elif command.expected is not None and command.expected not in (row.identity, row.previous_identity):
             return -Code.PRODUCER_FENCED
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
@@ -210,13 +220,15 @@ class Transactions:
             self._decide(_fenced(row, command.expected), TransactionState.ABORTING, stamps)
             return ABORTED_FIRST
         if command.expected is None or command.expected == row.identity or row.identity.epoch > EPOCH_LAST:
-            row = replace(row, identity=_next_identity(row.identity, command.fresh), was=command.expected)
+            row = replace(
+                row, identity=_next_identity(row.identity, command.spare_producer_id), previous_identity=command.expected
+            )
         row = replace(row, timeout_ms=command.timeout_ms, token=command.token, changed_ms=stamps.cluster_ms)
-        self.ids.put(replace(row, state=TransactionState.EMPTY, speaker=command.speaker))
+        self.ids.put(replace(row, state=TransactionState.EMPTY, connection=command.connection))
         return pack_identity(row.identity)
 
     def _holds_lock(self, command: InitProducer) -> bool:
-        """Return whether the command holds the lock that its id is bound to, or needs no lock."""
+        """Return whether a producer's transactional id is tied to no lock, or that lock is held with the producer's token."""
         bound = self.bound.get(command.token)
         return not command.name.startswith(LOCK_PREFIX) or (bound is not None and LOCK_PREFIX + bound.path == command.name)
 
@@ -227,14 +239,14 @@ class Transactions:
         if error != Code.NONE:
             return -error
         row = self.ids[command.name]
-        if self._is_stale_connection(row, command.speaker):
+        if self._is_stale_connection(row, command.connection):
             return STALE_CONNECTION
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
         if row.state is not TransactionState.ONGOING:
             row = self._begin(row, stamps)
         groups = tuple(dict.fromkeys((*row.groups, *command.groups)))
-        row = replace(row, groups=groups, speaker=command.speaker or row.speaker)
+        row = replace(row, groups=groups, connection=command.connection or row.connection)
         if row != self.ids[command.name]:
             self.ids.put(row)
         for key in command.partitions:
@@ -243,7 +255,9 @@ class Transactions:
         return 0
 
     def _begin(self, row: TransactionRow, stamps: Stamps) -> TransactionRow:
-        began = replace(row, state=TransactionState.ONGOING, number=row.number + 1, was=None, marker=None, groups=())
+        began = replace(
+            row, state=TransactionState.ONGOING, number=row.number + 1, previous_identity=None, marker=None, groups=()
+        )
         return replace(began, changed_ms=stamps.cluster_ms, began_wall_ms=stamps.wall_ms)
 
     def _txn_offset_commit(self, command: TxnOffsetCommit, index: Index, stamps: Stamps) -> int:
@@ -254,7 +268,7 @@ class Transactions:
         group = command.commit.group
         if row.state.is_decided:
             return -Code.CONCURRENT_TRANSACTIONS
-        if not command.joins and (row.state is not TransactionState.ONGOING or group not in row.groups):
+        if not command.adds_group and (row.state is not TransactionState.ONGOING or group not in row.groups):
             return -Code.INVALID_TXN_STATE
         producer = row.identity.producer
         more = sum([(producer, group, one.topic, one.partition) not in self.pending for one in command.commit.positions])
@@ -265,14 +279,17 @@ class Transactions:
             return -Code.ILLEGAL_GENERATION  # producers abort on this code, but treat an unexpected one as fatal
         if error != Code.NONE:
             return -error
-        if command.joins:
+        if command.adds_group:
             self._add_to_txn(AddToTxn(row.name, row.identity, groups=(group,)), index, stamps)
         for one in command.commit.positions:
             self.pending.put(PendingOffset(producer, group, one.topic, one.partition, one.offset, one.leader_epoch, one.metadata))
         return 0
 
     def _supersede(self, commit: OffsetCommit, stamps: Stamps) -> None:
-        """As in Kafka, the offset that was sent last counts, however an open transaction ends. It stays unstable until then."""
+        """Overwrite the pending offsets of open transactions with a later plain offset commit for the same partitions.
+
+        As in Kafka, the offset that was sent last then counts, whether the transaction commits or aborts.
+        """
         if not len(self.pending) or stamps.level < ORDERED_FROM_LEVEL:
             return
         for one in commit.positions:
@@ -284,16 +301,16 @@ class Transactions:
 
     def _end_txn(self, command: EndTxn, index: Index, stamps: Stamps) -> int:
         row = self.ids.get(command.name)
-        wants_next = command.fresh >= 0
+        wants_new_epoch = command.spare_producer_id >= 0
         if command.is_commit:
             decided = (TransactionState.COMMITTING, TransactionState.COMMITTED)
         else:
             decided = (TransactionState.ABORTING, TransactionState.ABORTED)
         # Ending a transaction raises such a client's epoch, so a retry carries the previous identity.
-        has_previous_identity = row is not None and wants_next and row.was == command.identity
+        has_previous_identity = row is not None and wants_new_epoch and row.previous_identity == command.identity
         if row is not None and has_previous_identity and row.state in decided:
             if row.identity.epoch > EPOCH_LAST and stamps.level >= RESUMES_FROM_LEVEL:  # the abort used up the last epoch
-                row = replace(row, identity=ProducerIdentity(command.fresh, 0))
+                row = replace(row, identity=ProducerIdentity(command.spare_producer_id, 0))
                 self.ids.put(row)
             return pack_identity(row.identity)  # the producer has missed the response, or its transaction timed out
         is_retry = row is not None and has_previous_identity and row.state is not TransactionState.EMPTY
@@ -302,22 +319,27 @@ class Transactions:
         error = self.error(command.name, command.identity)
         if row is None or error != Code.NONE:
             return -error
-        if self._is_stale_connection(row, command.speaker):
+        if self._is_stale_connection(row, command.connection):
             return STALE_CONNECTION
-        if not wants_next and row.state in decided:
+        if not wants_new_epoch and row.state in decided:
             return 0
         if row.state.is_decided:
-            return -(Code.CONCURRENT_TRANSACTIONS if wants_next else Code.INVALID_TXN_STATE)
-        if row.state is not TransactionState.ONGOING and (command.is_commit or not wants_next):
+            return -(Code.CONCURRENT_TRANSACTIONS if wants_new_epoch else Code.INVALID_TXN_STATE)
+        if row.state is not TransactionState.ONGOING and (command.is_commit or not wants_new_epoch):
             return -Code.INVALID_TXN_STATE
-        if wants_next:
+        if wants_new_epoch:
             marker = ProducerIdentity(row.identity.producer, row.identity.epoch + 1)
-            row = replace(row, identity=_next_identity(row.identity, command.fresh), was=row.identity, marker=marker)
-        self._decide(replace(row, speaker=command.speaker or row.speaker), decided[0], stamps)
-        return pack_identity(row.identity) if wants_next else 0
+            row = replace(
+                row,
+                identity=_next_identity(row.identity, command.spare_producer_id),
+                previous_identity=row.identity,
+                marker=marker,
+            )
+        self._decide(replace(row, connection=command.connection or row.connection), decided[0], stamps)
+        return pack_identity(row.identity) if wants_new_epoch else 0
 
     def _decide(self, row: TransactionRow, state: TransactionState, stamps: Stamps) -> None:
-        """Decide a transaction, and commit or discard its pending offsets."""
+        """Move a transaction to `state`, which is COMMITTING or ABORTING, and commit or discard its pending consumer offsets."""
         marker = row.marker or row.identity
         by_group: dict[str, list[PartitionOffset]] = {}
         for key in self.offsets_of.of(marker.producer):
@@ -381,7 +403,10 @@ class Transactions:
             self._complete_if_marked(name, stamps)
 
     def handle_event(self, event: Event, stamps: Stamps) -> bool:
-        """Track bound locks, and fence the producer of a lock that is lost. Return whether the event was relevant."""
+        """Track the ZooKeeper-style locks that transactional ids are tied to, and fence the producer when its lock is released.
+
+        Returns whether the event was relevant.
+        """
         if isinstance(event, LockBound) and event.holder == LOCK_HOLDER:
             self.bound.put(BoundLock(event.czxid, event.path.decode()))
             return True
@@ -396,11 +421,20 @@ class Transactions:
         return True
 
 
-def _next_identity(identity: ProducerIdentity, fresh: int) -> ProducerIdentity:
-    return ProducerIdentity(identity.producer, identity.epoch + 1) if identity.epoch < EPOCH_LAST else ProducerIdentity(fresh, 0)
+def _next_identity(identity: ProducerIdentity, spare_producer_id: int) -> ProducerIdentity:
+    return (
+        ProducerIdentity(identity.producer, identity.epoch + 1)
+        if identity.epoch < EPOCH_LAST
+        else ProducerIdentity(spare_producer_id, 0)
+    )
 
 
-def _fenced(row: TransactionRow, by: ProducerIdentity | None = None) -> TransactionRow:
-    """Return the row with its epoch raised. `by` is the identity that may retry and learn the new one."""
+def _fenced(row: TransactionRow, may_retry: ProducerIdentity | None = None) -> TransactionRow:
+    """Return a transactional id's state with its producer epoch raised, which fences the current producer.
+
+    `may_retry` is the old producer id and epoch, if that producer may retry its request and so learn the new epoch.
+    """
     fenced = ProducerIdentity(row.identity.producer, min(row.identity.epoch + 1, EPOCH_LAST + 1))
-    return replace(row, identity=fenced, was=by, marker=None if row.state is TransactionState.ONGOING else row.marker)
+    return replace(
+        row, identity=fenced, previous_identity=may_retry, marker=None if row.state is TransactionState.ONGOING else row.marker
+    )

@@ -3,8 +3,8 @@
 Each heartbeat reports a member's subscription and owned partitions, and each response carries its assignment. No member waits for
 the others.
 
-All member state is in the state machine, apart from deadlines. A member is removed when its session expires, or when it does not
-revoke partitions in time.
+All member state is in the replicated state machine, apart from timeouts. A member is removed when its session expires, or when it
+does not revoke partitions in time.
 """
 
 from __future__ import annotations
@@ -35,8 +35,9 @@ STATIC_LEAVE_EPOCH: Final = -2
 class ConsumerHeartbeat(NamedTuple):
     """A ConsumerGroupHeartbeat request.
 
-    None (or -1 for `rebalance_ms`) means unchanged. `topics` are the subscribed topic names, and `pattern` is a regular
-    expression for further ones, or "" for none. `owned` are the partitions that the member reads.
+    A field that is None (or -1 for `rebalance_ms`) is unchanged since the last heartbeat. `topics` are the subscribed topic
+    names, and `pattern` is a regular expression for further ones, or "" for none. `owned` are the partitions that the member
+    reads.
     """
 
     member: str
@@ -53,7 +54,7 @@ class ConsumerHeartbeat(NamedTuple):
 
     @property
     def is_full(self) -> bool:
-        """Whether this is a full heartbeat, whose response must carry the whole assignment."""
+        """Whether the member is joining or has sent all its fields, so that the response must carry the whole assignment."""
         has_topics = self.topics is not None or self.pattern is not None
         return self.epoch == JOIN_EPOCH or (self.rebalance_ms != -1 and has_topics and self.owned is not None)
 
@@ -69,15 +70,15 @@ class HeartbeatResult(NamedTuple):
 
 
 class ConsumerGroup(BaseGroup):
-    """A group that uses the consumer protocol."""
+    """The coordinator's state of one group that uses the consumer protocol (KIP-848)."""
 
     def __init__(
-        self, name: str, log: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
+        self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
     ) -> None:
-        super().__init__(name, log, propose, now_ms)
+        super().__init__(name, tables, propose, now_ms)
         self._topics = topics
         self._patterns = patterns
-        self._rows = log.consumers
+        self._rows = tables.consumers
         self._session_deadlines: dict[str, int] = {}  # by member id
         self._revoke_deadlines: dict[str, int] = {}  # for members that must revoke partitions
         self._answer: Callable[[HeartbeatResult], None] | None = None  # of the heartbeat that waits for a command
@@ -106,6 +107,7 @@ class ConsumerGroup(BaseGroup):
 
     @property
     def has_members(self) -> bool:
+        """Whether the group has members."""
         return bool(self._rows.members_of.count(self.name))
 
     # --- stored state -----------------------------------------------------------------------------------------------------------
@@ -117,7 +119,10 @@ class ConsumerGroup(BaseGroup):
             self._renew_session(member.id)
 
     def _reload(self) -> None:
-        """Reload the group and check its topics. Members retry failed requests, but nothing else repeats a topic change."""
+        """Reload the group from the replicated metadata, and recompute the target assignment if its topics have changed.
+
+        Members retry failed requests, but nothing else would retry a failed reaction to a topic change.
+        """
         super()._reload()
         self.topics_changed(self._now_ms)
 
@@ -233,10 +238,10 @@ class ConsumerGroup(BaseGroup):
         rows = {each.id: each for each in (*self._rows.members_in(self.name), *members) if each.id not in gone}
         votes = Counter(row.assignor for row in rows.values() if row.assignor)
         assignor = max(votes, key=lambda name: votes[name], default="uniform")
-        wants = {name: self._subscribed_topics(row) for name, row in sorted(rows.items())}
-        partitions = {topic: self._topics.topics[topic].partitions for topics in wants.values() for topic in topics}
-        has = {key: name for name, row in rows.items() for key in partition_keys(row.target)}
-        given = ASSIGNORS[assignor or ""](wants, partitions, has)
+        subscriptions = {name: self._subscribed_topics(row) for name, row in sorted(rows.items())}
+        partitions = {topic: self._topics.topics[topic].partitions for topics in subscriptions.values() for topic in topics}
+        owners = {key: name for name, row in rows.items() for key in partition_keys(row.target)}
+        given = ASSIGNORS[assignor or ""](subscriptions, partitions, owners)
         targets = tuple([(name, group_by_topic(given[name])) for name in rows])
         command = BumpGroupEpoch(self.name, self._stored.generation, reason, assignor or "", members, tuple(gone), targets)
         if len(command.encoded()) > COMMAND_BYTES_MAX:
@@ -261,8 +266,8 @@ class ConsumerGroup(BaseGroup):
         rows = self._rows.members_in(self.name)
         wanted = {topic for row in rows for topic in self._subscribed_topics(row)}
         counts = {topic: self._topics.topics[topic].partitions for topic in wanted}
-        there: set[PartitionKey] = {(topic, number) for topic, count in counts.items() for number in range(count)}
-        if there != {key for row in rows for key in partition_keys(row.target)}:
+        existing: set[PartitionKey] = {(topic, number) for topic, count in counts.items() for number in range(count)}
+        if existing != {key for row in rows for key in partition_keys(row.target)}:
             self._bump_epoch("its subscribed topics have changed", (), (), lambda: None)
 
     # --- deadlines --------------------------------------------------------------------------------------------------------------
@@ -279,12 +284,14 @@ class ConsumerGroup(BaseGroup):
         if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was paused, which is not the members' fault
             self._load_members()
         silent = [name for name, until_ms in self._session_deadlines.items() if until_ms <= self._now_ms]
-        holding = [name for name, until_ms in self._revoke_deadlines.items() if until_ms <= self._now_ms and name not in silent]
+        late_to_revoke = [
+            name for name, until_ms in self._revoke_deadlines.items() if until_ms <= self._now_ms and name not in silent
+        ]
         self.due_ms = NEVER_MS
-        if silent or holding:
+        if silent or late_to_revoke:
             reasons = [f"{name} sent no heartbeat for {CONSUMER_SESSION_MS} ms" for name in silent]
-            reasons += [f"{name} did not revoke its partitions in time" for name in holding]
-            self._bump_epoch("; ".join(reasons), (), (*silent, *holding), lambda: None)
+            reasons += [f"{name} did not revoke its partitions in time" for name in late_to_revoke]
+            self._bump_epoch("; ".join(reasons), (), (*silent, *late_to_revoke), lambda: None)
         self.due_ms = min([NEVER_MS, *self._session_deadlines.values(), *self._revoke_deadlines.values()])
 
     @property
