@@ -4,6 +4,7 @@
         kafka.any().ask("Metadata", {"topics": None}).topics
 
 It sends one request at a time, in the newest version that both sides support. It is not a producer or a consumer.
+With a profile, it connects over TLS and signs in with SASL PLAIN. It never falls back to a plain or anonymous connection.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import struct
 import time
 from collections.abc import Callable, Collection, Mapping
 from types import TracebackType
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from loggos.base.errors import ClientError
 from loggos.base.interfaces import Buffer
@@ -22,6 +23,11 @@ from loggos.protocols.kafka.codec import after_tags, reader, writer
 from loggos.protocols.kafka.errors import Code
 from loggos.protocols.kafka.schema import messages
 
+if TYPE_CHECKING:
+    import ssl
+
+    from loggos.security.profile import Profile
+
 R = TypeVar("R")
 CLIENT: Final = b"loggos"
 RETRY_S: Final = 0.1
@@ -29,6 +35,8 @@ _HEAD: Final = struct.Struct(">hhih")
 _SIZE: Final = struct.Struct(">i")
 _NEWEST: Final = {"OffsetCommit": 9, "OffsetFetch": 9}  # later versions identify topics by id, not by name
 _GROUP: Final = 0  # FindCoordinator's key type for groups
+_TLS_ALERT: Final = b"\x15\x03"  # how a port that requires TLS answers a plain request
+_PLAIN: Final = "PLAIN"
 
 
 class KafkaFailure(ClientError):
@@ -39,6 +47,13 @@ class KafkaFailure(ClientError):
         self.code = code
 
 
+class KafkaSignInFailure(KafkaFailure):
+    """The client and the broker do not accept each other's certificate or credentials. Retrying does not help."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason, Code.SASL_AUTHENTICATION_FAILED)
+
+
 def raise_for_error(error: int, what: str, reason: str | None = None) -> None:
     """Raise KafkaFailure if `error` is not 0. The message is `what`, followed by `reason` or the code's name."""
     if error:
@@ -47,20 +62,55 @@ def raise_for_error(error: int, what: str, reason: str | None = None) -> None:
 
 
 class BrokerConnection:
-    """A connection to one broker. Raises KafkaFailure if the broker is unreachable or does not respond in time."""
+    """A connection to one broker, which is encrypted and signed in if there is a profile.
 
-    def __init__(self, address: tuple[str, int], timeout_s: float) -> None:
-        self._address = address
+    Raises KafkaFailure if the broker is unreachable or does not respond in time, and KafkaSignInFailure if it rejects the client.
+    """
+
+    def __init__(self, address: tuple[str, int], timeout_s: float, profile: Profile | None = None) -> None:
+        self._where = f"{address[0]}:{address[1]}"
         self._correlation_id = 0
         try:
             self._socket = socket.create_connection(address, timeout_s)
         except OSError as error:
-            raise KafkaFailure(
-                f"cannot connect to Kafka at {address[0]}:{address[1]}: {error.strerror or error}: is it running?"
-            ) from None
+            raise KafkaFailure(f"cannot connect to Kafka at {self._where}: {error.strerror or error}: is it running?") from None
         self._versions: dict[int, range] = {}
-        for api in self._call("ApiVersions", 0, {}).api_keys:
-            self._versions[api.api_key] = range(api.min_version, api.max_version + 1)
+        try:
+            if profile is not None:
+                self._start_tls(profile.ssl_context())
+            for api in self._call("ApiVersions", 0, {}).api_keys:
+                self._versions[api.api_key] = range(api.min_version, api.max_version + 1)
+            if profile is not None:
+                self._sign_in(profile)
+        except KafkaFailure:
+            self.close()
+            raise
+
+    def _start_tls(self, context: ssl.SSLContext) -> None:
+        import ssl  # imported late, so that commands without a profile start faster
+
+        from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+
+        try:
+            self._socket = context.wrap_socket(self._socket, server_hostname=CLUSTER_SERVER_NAME)
+        except ssl.SSLCertVerificationError as error:
+            cause = f"the certificate of the broker at {self._where} is not accepted ({error.verify_message})"
+            raise KafkaSignInFailure(f"{cause}: use a current profile of this cluster") from None
+        except TimeoutError:
+            raise KafkaFailure(f"the broker at {self._where} did not answer the TLS handshake: timed out") from None
+        except OSError:  # not a KafkaSignInFailure, because a broker that is just stopping does the same
+            cause = f"the broker at {self._where} ended the TLS handshake"
+            raise KafkaFailure(f"{cause}: check the port, and use a profile only with a secured cluster") from None
+
+    def _sign_in(self, profile: Profile) -> None:
+        """Sign in with SASL PLAIN (RFC 4616)."""
+        reason = f"it does not offer SASL {_PLAIN}"
+        if not self.ask("SaslHandshake", {"mechanism": _PLAIN}).error_code:
+            response = self.ask("SaslAuthenticate", {"auth_bytes": f"\0{profile.user}\0{profile.secret}".encode()})
+            if not response.error_code:
+                return
+            reason = response.error_message or "the user name or the secret is wrong"
+        raise KafkaSignInFailure(f"cannot sign in to Kafka at {self._where} as {profile.user}: {reason}")
 
     def ask(self, name: str, message: Mapping[str, Any]) -> Any:
         """Send a request of the API `name`, such as "Metadata", and return the decoded response.
@@ -71,7 +121,7 @@ class BrokerConnection:
         theirs = self._versions.get(request.key, range(0))
         known = range(max(theirs.start, request.versions.start), min(theirs.stop, request.versions.stop))
         if not known:
-            raise KafkaFailure(f"the broker at {self._address[0]}:{self._address[1]} does not support {name}")
+            raise KafkaFailure(f"the broker at {self._where} does not support {name}")
         return self._call(name, min(known[-1], _NEWEST.get(name, known[-1])), message)
 
     def _call(self, name: str, version: int, message: Mapping[str, Any]) -> Any:
@@ -84,13 +134,16 @@ class BrokerConnection:
         writer(name, "request", version)(out, message)
         try:
             self._socket.sendall(_SIZE.pack(len(out)) + out)
-            size = _SIZE.unpack(self._read(_SIZE.size))[0]
+            head = self._read(_SIZE.size)
+            if head.startswith(_TLS_ALERT):
+                hint = "name a profile with LOGGOS_PROFILE or --profile"
+                raise KafkaSignInFailure(f"the broker at {self._where} requires TLS and a user: {hint}")
+            size = _SIZE.unpack(head)[0]
             if not 4 <= size <= KAFKA_FRAME_BYTES_MAX:
-                raise KafkaFailure(f"the server at {self._address[0]}:{self._address[1]} does not speak Kafka's protocol")
+                raise KafkaFailure(f"the server at {self._where} does not speak Kafka's protocol")
             body: Buffer = self._read(size)[4:]
         except OSError as error:
-            where = f"{self._address[0]}:{self._address[1]}"
-            raise KafkaFailure(f"the broker at {where} did not answer {name}: {error.strerror or error}") from None
+            raise KafkaFailure(f"the broker at {self._where} did not answer {name}: {error.strerror or error}") from None
         if version >= response.flexible_from and name != "ApiVersions":
             body = after_tags(body)
         return reader(name, "response", version)(body)
@@ -111,9 +164,13 @@ class BrokerConnection:
 
 
 class Kafka:
-    """Connections to the brokers of a cluster. `servers` lists the bootstrap servers as "host:port,…"."""
+    """Connections to the brokers of a cluster. `servers` lists the bootstrap servers as "host:port,…".
 
-    def __init__(self, servers: str, timeout_s: float = 10.0) -> None:
+    A secured cluster needs a `profile`, of which the CA, the user and the secret are used.
+    """
+
+    def __init__(self, servers: str, timeout_s: float = 10.0, profile: Profile | None = None) -> None:
+        self.profile = profile
         self._servers = [_address(server) for server in servers.split(",") if server.strip()]
         self._timeout_s = timeout_s
         self._connections: dict[tuple[str, int], BrokerConnection] = {}
@@ -151,12 +208,13 @@ class Kafka:
             try:
                 return self._connect(address)
             except KafkaFailure as error:
-                failure = error
+                if not isinstance(failure, KafkaSignInFailure):  # a rejection explains more than a server that is down
+                    failure = error
         raise failure or KafkaFailure("no broker address is given: use host:port, such as 127.0.0.1:9092")
 
     def _connect(self, address: tuple[str, int]) -> BrokerConnection:
         if address not in self._connections:
-            self._connections[address] = BrokerConnection(address, self._timeout_s)
+            self._connections[address] = BrokerConnection(address, self._timeout_s, self.profile)
         return self._connections[address]
 
     def brokers(self) -> dict[int, tuple[str, int]]:
