@@ -43,10 +43,10 @@ def story() -> LockHistory:
     """All proofs hold."""
     stale_token = 125  # of a holding that was lost before it wrote
     faults = [
-        Fault(kind="kill", target="node 3", at=5.2, back=5.5, settled=9.0, leader_before=3, leader_after=1),
-        Fault(kind="pause holder", target="worker 4", at=PAUSED_FROM, back=PAUSED_UNTIL, settled=22.0),
-        Fault(kind="kill", target="node 1", at=25.2, back=25.5, settled=28.0, leader_before=1, leader_after=2),
-        Fault(kind="pause leader", target="node 2", at=32.2, back=32.9, settled=35.0, leader_before=2, leader_after=3),
+        Fault(kind="kill", target="node 3", at=5.2, back=5.5, workers_resumed_at=9.0, leader_before=3, leader_after=1),
+        Fault(kind="pause holder", target="worker 4", at=PAUSED_FROM, back=PAUSED_UNTIL, workers_resumed_at=22.0),
+        Fault(kind="kill", target="node 1", at=25.2, back=25.5, workers_resumed_at=28.0, leader_before=1, leader_after=2),
+        Fault(kind="pause leader", target="node 2", at=32.2, back=32.9, workers_resumed_at=35.0, leader_before=2, leader_after=3),
     ]
     answers = ("SessionExpiredError", "NoNodeError at the check of the lock")
     return LockHistory(

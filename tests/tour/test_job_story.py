@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from loggos.tour.job_checks import JobHistory, job_body, prove
+from loggos.tour.job_checks import JobHistory, job_body, run_checks
 
 WORDS = {b"<script>": b"2"}
 GOOD = JobHistory(counts=(WORDS, WORDS), index=(WORDS, WORDS), words=2, damage_found=1, is_repaired=True)
@@ -12,5 +12,5 @@ GOOD = JobHistory(counts=(WORDS, WORDS), index=(WORDS, WORDS), words=2, damage_f
 
 @pytest.mark.parametrize("spoiled", [{}, {"counts": ({}, WORDS)}, {"index": (WORDS, {})}, {"words": 3}, {"is_repaired": False}])
 def test_each_fault_fails_one_proof(spoiled):
-    proofs = prove(story := replace(GOOD, **spoiled))
+    proofs = run_checks(story := replace(GOOD, **spoiled))
     assert [proof.holds for proof in proofs].count(False) == len(spoiled) and "<script>" not in job_body(story, proofs)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from loggos.tour.lock_checks import prove
+from loggos.tour.lock_checks import run_checks
 from loggos.tour.lock_records import RESOLVED, LockHistory
 from tests.tour.stories import TOTAL, changed, story
 
@@ -16,7 +16,7 @@ Spoil = Callable[[LockHistory], None]
 
 
 def test_a_good_story_passes_every_proof() -> None:
-    proofs = prove(story())
+    proofs = run_checks(story())
     assert [proof.holds for proof in proofs] == [True] * 5
     assert all(proof.evidence and not proof.look_at for proof in proofs)
 
@@ -24,7 +24,7 @@ def test_a_good_story_passes_every_proof() -> None:
 def test_resolved_increments_count_as_made() -> None:
     spoiled = story()
     spoiled.increments[7] = changed(spoiled.increments[7], outcome=RESOLVED, mzxid=0)
-    proofs = prove(spoiled)
+    proofs = run_checks(spoiled)
     assert all(proof.holds for proof in proofs)
     assert "39 acknowledged + 1 resolved" in proofs[LOST].evidence
 
@@ -165,11 +165,11 @@ def the_leader_stays(s: LockHistory) -> None:
 def test_a_planted_wrong_is_found(spoil: Spoil, proof: int, says: str) -> None:
     spoiled = story()
     spoil(spoiled)
-    found = prove(spoiled)[proof]
+    found = run_checks(spoiled)[proof]
     assert not found.holds
     assert says in found.evidence
     assert found.look_at
 
 
 def test_an_empty_story_proves_nothing() -> None:
-    assert not any(proof.holds for proof in prove(LockHistory(total=10, workers=2)))
+    assert not any(proof.holds for proof in run_checks(LockHistory(total=10, workers=2)))

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from html.parser import HTMLParser
 
-from loggos.tour.lock_checks import prove
+from loggos.tour.lock_checks import run_checks
 from loggos.tour.lock_records import LockHistory
 from loggos.tour.main import EXIT_FAILED, EXIT_OK, ChapterResult
 from loggos.tour.report import ChapterSummary, lock_body, render, with_summary
 from loggos.tour.stream_checks import BrokerFault, StreamHistory
-from loggos.tour.stream_checks import prove as prove_streams
+from loggos.tour.stream_checks import run_checks as prove_streams
 from loggos.tour.stream_report import stream_body
 from tests.tour.stories import story
 
@@ -41,7 +41,7 @@ class Balance(HTMLParser):
 
 
 def page(told: LockHistory, facts: dict[str, str] | None = None) -> str:
-    return render([lock_body(told, prove(told))], facts or {"machine": "2 cores"}, ["loggos tour"])
+    return render([lock_body(told, run_checks(told))], facts or {"machine": "2 cores"}, ["loggos tour"])
 
 
 def test_it_is_one_balanced_page_with_three_plots() -> None:
@@ -63,7 +63,7 @@ def test_it_loads_nothing() -> None:
 
 def test_it_says_every_proof_and_fault() -> None:
     text = page(story())
-    for proof in prove(story()):
+    for proof in run_checks(story()):
         assert proof.title in text
     assert text.count('class="holds"') == 5 and 'class="fails"' not in text
     assert text.count('class="pin"') == 4
@@ -108,8 +108,8 @@ def test_the_report_opens_with_each_chapters_outcome_and_links_to_it() -> None:
     broken = story()
     del broken.increments[3]
     results = [
-        ChapterResult(EXIT_OK, "<h1>good</h1>", prove(story())),
-        ChapterResult(EXIT_FAILED, "<h1>bad</h1>", prove(broken)),
+        ChapterResult(EXIT_OK, "<h1>good</h1>", run_checks(story())),
+        ChapterResult(EXIT_FAILED, "<h1>bad</h1>", run_checks(broken)),
         ChapterResult(EXIT_OK, ""),
         ChapterResult(EXIT_FAILED, ""),
     ]

@@ -10,7 +10,7 @@ import pytest
 from kazoo.exceptions import BadVersionError, ConnectionLoss, NoNodeError, RolledBackError, RuntimeInconsistency
 
 from loggos.tour.lock_records import ACKNOWLEDGED, RESOLVED, Counter, Increment, Record, RejectedWrite
-from loggos.tour.lock_worker import Worker, Write, refused_by
+from loggos.tour.lock_worker import Worker, Write, rejection_reason
 
 GUARD = "/tour/lock/mine"
 
@@ -68,7 +68,7 @@ class Tried(Worker):
 
     def increment(self) -> bool:
         write = self.prepare(GUARD, 0, 50, self.server.counter, self.server.version)
-        return self.settle(write, self.send(write))
+        return self.report_outcome(write, self.send(write))
 
 
 @pytest.mark.parametrize(
@@ -111,9 +111,9 @@ def test_another_write_of_the_same_worker_does_not_settle_a_doubt() -> None:
 
 
 def test_the_struck_operation_is_named() -> None:
-    assert refused_by([True, SimpleNamespace()]) is None
-    assert refused_by([NoNodeError(), RuntimeInconsistency()]) == "NoNodeError at the check of the lock"
-    assert refused_by([RolledBackError(), BadVersionError()]) == "BadVersionError at the set of the counter"
+    assert rejection_reason([True, SimpleNamespace()]) is None
+    assert rejection_reason([NoNodeError(), RuntimeInconsistency()]) == "NoNodeError at the check of the lock"
+    assert rejection_reason([RolledBackError(), BadVersionError()]) == "BadVersionError at the set of the counter"
 
 
 def test_the_counter_keeps_every_workers_last_sequence() -> None:

@@ -131,7 +131,8 @@ def measure_failover(source: Path, directory: Path, seconds: float) -> Metrics:
     """Measure the gaps in znode writes and in acknowledged records after a node is killed."""
     nodes = Nodes(directory / "nodes", revive=True)
     nodes.source = source
-    measured, report = failover.FailoverResult(nodes), Report("failover")
+    measured = failover.FailoverResult(nodes)
+    report = Report("failover")
     failover.measure(measured, failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
     assert not report.problems, report.problems
     with running_brokers(source, directory / "brokers") as brokers:

@@ -32,7 +32,10 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[3]
 LENGTH = struct.Struct(">I")
 LEVEL = 3  # a feature level that both sides support
-THIS_NODE, NODES, SESSIONS, NAMES = 1, 3, 60, 2000
+THIS_NODE = 1
+NODES = 3
+SESSIONS = 60
+NAMES = 2000
 EPOCH = 0
 PASSES = 5
 
@@ -56,7 +59,8 @@ def record(path: Path, batches: int) -> None:
 
     def command(number: int, frames: list[bytes]) -> bytes:
         session, node = sessions[number]
-        sequence, sequences[number] = sequences[number], sequences[number] + len(frames)
+        sequence = sequences[number]
+        sequences[number] = sequences[number] + len(frames)
         return encode_run(MACHINE_ID, NodeId(node), EPOCH, encode_requests(session, 1, sequence, frames))
 
     with path.open("wb") as file:
@@ -145,7 +149,9 @@ def apply(path: Path) -> None:
 
     assert loggos.__file__.startswith(os.environ["PYTHONPATH"]), loggos.__file__
     machine_class, registry_class, subscribe = load_classes()
-    data, payloads, at = path.read_bytes(), [], 0
+    data = path.read_bytes()
+    payloads = []
+    at = 0
     while at < len(data):
         (length,) = LENGTH.unpack_from(data, at)
         payloads.append(data[at + LENGTH.size : at + LENGTH.size + length])
@@ -178,7 +184,8 @@ def time_apply(source: Path, log: Path) -> tuple[float, str]:
 def compare(against: str, pairs: int, batches: int) -> float:
     """Return by how many percent this checkout's median exceeds that of the commit `against`."""
     with tempfile.TemporaryDirectory(prefix="loggos-apply-") as directory:
-        other, log = Path(directory) / "other", Path(directory) / "log"
+        other = Path(directory) / "other"
+        log = Path(directory) / "log"
         other.mkdir()
         packed = subprocess.run(["git", "archive", against, "--", "src"], cwd=ROOT, capture_output=True, check=True).stdout
         subprocess.run(["tar", "-x"], cwd=other, input=packed, check=True)

@@ -175,7 +175,8 @@ class Result:
 def draw_requests(seed: int, rate_s: float, seconds: float, balancers: int, mean_s: float) -> list[Request]:
     """Draw the requests of one seed, which are the same for every policy."""
     rng = random.Random(seed)
-    drawn, now_s = [], 0.0
+    drawn = []
+    now_s = 0.0
     while now_s < seconds:
         now_s += rng.expovariate(rate_s)
         drawn.append(Request(now_s, rng.randrange(balancers), rng.expovariate(1 / mean_s)))

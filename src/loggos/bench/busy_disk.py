@@ -43,7 +43,9 @@ def busy_disk(directory: Path) -> Iterator[dict[str, float]]:
 
 def write_and_sync(path: str) -> dict[str, float]:
     """Write and sync blocks until stdin closes, and at least once. Returns the number of syncs and the slowest one's seconds."""
-    block, syncs, slowest_s = os.urandom(BLOCK_BYTES), 0, 0.0
+    block = os.urandom(BLOCK_BYTES)
+    syncs = 0
+    slowest_s = 0.0
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         while not syncs or not select.select([sys.stdin], [], [], 0)[0]:

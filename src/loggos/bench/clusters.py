@@ -107,7 +107,8 @@ class Cluster(ABC):
 
     def wait_serving(self, nodes: range) -> None:
         """Wait until each of `nodes` accepts a session. After the deadline, raises ClusterError with the last lines of output."""
-        waiting, deadline = list(nodes), time.monotonic() + BENCH_START_DEADLINE_S
+        waiting = list(nodes)
+        deadline = time.monotonic() + BENCH_START_DEADLINE_S
         while waiting:
             waiting = [node for node in waiting if not self.is_serving(node)]
             if not waiting:

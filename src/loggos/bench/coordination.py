@@ -105,9 +105,9 @@ def run(options: CoordinationOptions) -> Report:
     report = Report(f"coordination: three nodes, 100-byte values{title_suffix(options.size)}")
     with workspace.directory(systems) as home:
         measured = [CoordinationResult(cluster) for cluster in workspace.make_clusters(systems, home)]
-        if near := [scenario for scenario in chosen if not scenario.delay_ms]:
+        if undelayed := [scenario for scenario in chosen if not scenario.delay_ms]:
             try:
-                measure_loopback(measured, near, options, report, home)
+                measure_loopback(measured, undelayed, options, report, home)
             except (ClusterError, LoadError) as error:
                 report.problems.append(str(error))
         for scenario in chosen:
@@ -335,15 +335,16 @@ def node_rows(measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
     starts = [statistics.median(item.cold_start_s) if item.cold_start_s else None for item in measured]
     memory = [mean_mib(item.rss_bytes) for item in measured]
     grown = [mean_mib(item.rss_grown_bytes) for item in measured]
-    less_time, quick = compare(list(reversed(starts)), None)[0], cold_start_verdict(measured, starts)
-    less_memory, small = compare(list(reversed(memory)), MEMORY_GOAL) if len(measured) > 1 else ("", "")
+    start_ratio = compare(list(reversed(starts)), None)[0]
+    start_verdict = cold_start_verdict(measured, starts)
+    memory_ratio, memory_verdict = compare(list(reversed(memory)), MEMORY_GOAL) if len(measured) > 1 else ("", "")
     return [
-        ("cold start to three serving nodes, s", *(format_value(value, ".2f") for value in starts), less_time, quick),
+        ("cold start to three serving nodes, s", *(format_value(value, ".2f") for value in starts), start_ratio, start_verdict),
         (
             "resident memory per node, before any create, MiB",
             *(format_value(value, ".0f") for value in memory),
-            less_memory,
-            small,
+            memory_ratio,
+            memory_verdict,
         ),
         ("resident memory per node, with what was created, MiB", *(format_value(value, ".0f") for value in grown), "", ""),
         ("journal sync as the leader reports it", *(format_sync(item.fdatasync) for item in measured), "", ""),

@@ -266,7 +266,8 @@ def result_row(item: FailoverResult, options: FailoverOptions) -> tuple[str, ...
     counts = [str(item.tally.get(name, "")) for name in COUNTS]
     if not item.gaps_ms:
         return (item.cluster.label, "0", "not measured", "", "", *counts, "")
-    median, worst = statistics.median(item.gaps_ms), max(item.gaps_ms)
+    median = statistics.median(item.gaps_ms)
+    worst = max(item.gaps_ms)
     verdict = ""
     if item.cluster.name == "loggos":
         goal = GOALS_MS[options.fault]

@@ -54,7 +54,8 @@ class Tally:
     """The state that all writers share: the time of the latest acknowledgement, and the counts of successes and failures."""
 
     def __init__(self, spec: WritersSpec, emit: Callable[[dict[str, Any]], None]) -> None:
-        self.emit, self.gap_s = emit, spec.gap_ms / 1000
+        self.emit = emit
+        self.gap_s = spec.gap_ms / 1000
         self.last = time.monotonic()
         self.acknowledged = self.reconnects = self.expired = self.lost = self.repeated = 0
         self.errors: dict[str, int] = {}
@@ -104,7 +105,8 @@ class WriterConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         data = self.rest + data
         while len(data) >= 4 and len(data) >= (size := 4 + wire.FRAME_HEAD.unpack_from(data)[0]):
-            frame, data = data[:size], data[size:]
+            frame = data[:size]
+            data = data[size:]
             if self.has_session:
                 self.writer.on_reply(self, frame)
             else:
@@ -116,7 +118,9 @@ class Writer:
     """One writer, with its own session and znode, and the znode's last acknowledged version."""
 
     def __init__(self, spec: WritersSpec, number: int, tally: Tally) -> None:
-        self.spec, self.tally, self.server = spec, tally, number % len(spec.addresses)
+        self.spec = spec
+        self.tally = tally
+        self.server = number % len(spec.addresses)
         self.step = 1 if number // len(spec.addresses) % 2 == 0 else -1  # its direction through the server list
         path = f"{spec.root}/w{number:02d}".encode()
         setup_session = wire.Session(spec.addresses[self.server])
@@ -124,7 +128,9 @@ class Writer:
         setup_session.ensure(path)
         setup_session.close()
         self.body = wire.set_data(path, make_value(spec.value_bytes))
-        self.session, self.password, self.zxid = 0, wire.NO_PASSWORD, 0
+        self.session = 0
+        self.password = wire.NO_PASSWORD
+        self.zxid = 0
         self.xid = self.version = self.unacknowledged = 0  # unacknowledged: writes sent since the last acknowledgement
         self.last_sent_at = 0.0
 
@@ -133,10 +139,12 @@ class Writer:
         _, _, timeout_ms, session, _, password = wire.CONNECT_REPLY.unpack_from(frame)
         if timeout_ms <= 0:
             self.tally.expired += 1
-            self.session, self.password = 0, wire.NO_PASSWORD
+            self.session = 0
+            self.password = wire.NO_PASSWORD
             link.transport.close()
             return False
-        self.session, self.password = session, password
+        self.session = session
+        self.password = password
         self.write(link)
         return True
 
@@ -165,7 +173,8 @@ class Writer:
             self.tally.lost += 1
         elif version > self.version + self.unacknowledged:
             self.tally.repeated += 1
-        self.version, self.unacknowledged = version, 0
+        self.version = version
+        self.unacknowledged = 0
 
     async def run(self) -> None:
         """Write until cancelled, moving to the next server after each failure."""

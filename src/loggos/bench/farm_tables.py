@@ -44,7 +44,7 @@ EXPECTED_B: list[tuple[str, dict[str, object], str, str]] = [
 EXPECTED_D = {1: "13.4/7.4", 3: "19.1/12.2", 10: "32.5/25.5", 30: "65.7/55.5"}
 
 
-def streams(seed: object) -> RandomStreams:
+def random_streams(seed: object) -> RandomStreams:
     """Return independent random streams derived from a seed."""
     return lambda purpose: random.Random(f"{seed} {purpose}")
 
@@ -56,16 +56,16 @@ def policy(name: str, **options: object) -> ChooserFactory:
 
 def over_seeds(scenario: FarmScenario, factory: ChooserFactory, seeds: int) -> tuple[LatencySummary, list[FarmResult]]:
     """Run a scenario once per seed, and return the summary and the individual results."""
-    results = [run(scenario, factory, streams(seed)) for seed in range(1, seeds + 1)]
+    results = [run(scenario, factory, random_streams(seed)) for seed in range(1, seeds + 1)]
     return summary(results), results
 
 
-def cells(found: LatencySummary) -> str:
+def latency_cells(found: LatencySummary) -> str:
     """Format the latencies as table cells."""
     return f"{found.mean} | {found.p50} | {found.p99} | {found.p999}"
 
 
-def table_a(seeds: int, requests: int) -> Iterator[str]:
+def table_equal_servers(seeds: int, requests: int) -> Iterator[str]:
     """Yield the table for equal servers."""
     yield "## A. 100 equal servers, one balancer, load 0.90\n"
     yield "| policy | mean | p50 | p99 | p99.9 | expected mean |"
@@ -73,10 +73,10 @@ def table_a(seeds: int, requests: int) -> Iterator[str]:
     scenario = FarmScenario(equal_servers(100), load=0.9, requests=4 * requests, warm_up=requests)
     for name, expected in EXPECTED_A.items():
         found, _ = over_seeds(scenario, policy(name), seeds)
-        yield f"| {name} | {cells(found)} | {expected} |"
+        yield f"| {name} | {latency_cells(found)} | {expected} |"
 
 
-def table_b(seeds: int, requests: int) -> Iterator[str]:
+def table_unequal_servers(seeds: int, requests: int) -> Iterator[str]:
     """Yield the tables for unequal servers, at two loads."""
     for column, load in ((2, 0.7), (3, 0.9)):
         yield f"\n## B. 20 servers, 15 of speed 1.0 and 5 of 0.4, 10 balancers, load {load:.2f}\n"
@@ -86,27 +86,31 @@ def table_b(seeds: int, requests: int) -> Iterator[str]:
             name, options = row[:2]
             settings = " ".join(f"{option}={value}" for option, value in options.items())
             servers = unequal_servers(oracle_weights="weighted" in name)
-            yield row_b(
+            yield unequal_servers_row(
                 f"{name} {settings}", FarmScenario(servers, 10, load), policy(name, **options), seeds, requests, str(row[column])
             )
         one = FarmScenario(unequal_servers(), 1, load)
-        yield row_b("p2c, exact global counts", one, policy("p2c"), seeds, requests, "")
-        yield row_b("least_request, exact global counts", one, policy("least_request"), seeds, requests, "JSQ: " + JSQ[load])
+        yield unequal_servers_row("p2c, exact global counts", one, policy("p2c"), seeds, requests, "")
+        yield unequal_servers_row(
+            "least_request, exact global counts", one, policy("least_request"), seeds, requests, "JSQ: " + JSQ[load]
+        )
 
 
 JSQ = {0.7: "1.29/.82/7.4/13.7", 0.9: "1.83/1.23/9.8/17.3"}
 
 
-def row_b(title: str, scenario: FarmScenario, factory: ChooserFactory, seeds: int, requests: int, expected: str) -> str:
+def unequal_servers_row(
+    title: str, scenario: FarmScenario, factory: ChooserFactory, seeds: int, requests: int, expected: str
+) -> str:
     """Run one policy on the farm of unequal servers, and return its table row."""
     sized = FarmScenario(scenario.servers, scenario.balancers, scenario.load, requests=requests, warm_up=requests // 10)
     found, results = over_seeds(sized, factory, seeds)
     fast = mean([mean(result.utilisation[:15]) for result in results])
     slow = mean([mean(result.utilisation[15:]) for result in results])
-    return f"| {title} | {cells(found)} | {fast:.2f}/{slow:.2f} | {expected} |"
+    return f"| {title} | {latency_cells(found)} | {fast:.2f}/{slow:.2f} | {expected} |"
 
 
-def table_d(seeds: int, requests: int) -> Iterator[str]:
+def table_by_balancers(seeds: int, requests: int) -> Iterator[str]:
     """Yield the table of p99 latency by number of balancers."""
     yield "\n## D. The same servers behind more balancers, load 0.70: p99\n"
     yield "| balancers | p2c, local counts | least_request, local counts | prequal | expected p2c/least request |"
@@ -125,14 +129,15 @@ def table_supermarket(seeds: int, requests: int) -> Iterator[str]:
     for load in (0.5, 0.7, 0.8, 0.9, 0.95, 0.99):
         for d in (1, 2, 3):
             means = [supermarket_mean(load, d, seed, requests) for seed in range(seeds)]
-            found, expected = replication_estimate(means), theory(load, d)
+            found = replication_estimate(means)
+            expected = theory(load, d)
             yield f"| {load} | {d} | {found} | {expected:.4f} | {100.0 * (found.value / expected - 1.0):+.2f} % |"
     yield ""
 
 
 def supermarket_mean(load: float, d: int, seed: int, requests: int) -> float:
     """Return the mean response time of one simulated run of the supermarket model with `d` choices."""
-    factory = streams(f"{load} {d} {seed}")
+    factory = random_streams(f"{load} {d} {seed}")
     times = supermarket(
         make("p2c", factory("policy"), d=d),
         servers=4_000 if d == 1 else 20_000,
@@ -181,7 +186,7 @@ def bare_events(count: int = 1_000_000) -> int:
 
 def farm_events(scenario: FarmScenario, name: str) -> int:
     """Run a farm under the named policy, and return the number of events."""
-    return run(scenario, policy(name), streams(1)).events
+    return run(scenario, policy(name), random_streams(1)).events
 
 
 def queue_events(kind: type[FifoStation] | type[ProcessorSharingStation], jobs: int = 400_000) -> int:
@@ -193,7 +198,13 @@ def queue_events(kind: type[FifoStation] | type[ProcessorSharingStation], jobs: 
     return kernel.run()
 
 
-TABLES = {"supermarket": table_supermarket, "a": table_a, "b": table_b, "d": table_d, "kernel": table_kernel}
+TABLES = {
+    "supermarket": table_supermarket,
+    "a": table_equal_servers,
+    "b": table_unequal_servers,
+    "d": table_by_balancers,
+    "kernel": table_kernel,
+}
 
 
 def main() -> None:

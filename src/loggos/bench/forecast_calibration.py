@@ -94,7 +94,7 @@ def _part(series: Series, wanted: np.ndarray) -> Series:
     return Series(series.name, series.unit, series.times_s[kept], series.values[kept], series.labels, series.source)
 
 
-def on_steps(future: Series, times: Floats) -> Floats:
+def actual_per_step(future: Series, times: Floats) -> Floats:
     """Return the highest actual value in each step of a forecast, and NaN for a step without one."""
     step_s = float(times[1] - times[0])
     starts_steps = times[0] % step_s == 0  # a resampled history is labelled by the start of each step
@@ -119,7 +119,7 @@ def seasonal_naive(past: Series, times: Floats) -> Floats:
 def compare(cut: Cut, predicted: Forecast) -> Outcome:
     """Compare a forecast with the values after the cut."""
     times = predicted.median.times_s
-    actual = on_steps(cut.future, times)
+    actual = actual_per_step(cut.future, times)
     known = np.isfinite(actual)
     peak = float(cut.future.values.max())
     in_80, in_95 = (

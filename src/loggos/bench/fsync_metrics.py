@@ -22,7 +22,8 @@ def parse_openmetrics(text: str) -> dict[str, float] | None:
     """Return p50 and p99 (as upper bucket bounds in ms) and the count of the fdatasync histogram, or None if there is none."""
     buckets: dict[float, float] = {}
     for line in text.splitlines():
-        match, edge = BUCKET.match(line), EDGE.search(line)
+        match = BUCKET.match(line)
+        edge = EDGE.search(line)
         if match and edge:
             key = float(edge["edge"])
             buckets[key] = buckets.get(key, 0.0) + float(match["count"])

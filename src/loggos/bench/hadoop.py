@@ -68,8 +68,11 @@ class Hdfs:
     label = "Apache Hadoop"
 
     def __init__(self, hadoop: Hadoop, base_port: int, datanodes: int = 3) -> None:
-        self._hadoop, self._datanodes, self.base_port = hadoop, datanodes, base_port
-        self.webhdfs, self.rpc = [f"http://{HOST}:{base_port}"], f"hdfs://{HOST}:{base_port + 1}"
+        self._hadoop = hadoop
+        self._datanodes = datanodes
+        self.base_port = base_port
+        self.webhdfs = [f"http://{HOST}:{base_port}"]
+        self.rpc = f"hdfs://{HOST}:{base_port + 1}"
         self._log = hadoop.directory / "output.log"
         self._processes: list[subprocess.Popen[bytes]] = []
 
@@ -88,12 +91,14 @@ class Hdfs:
                 own[f"dfs.datanode.{name}"] = f"{HOST}:{port}"
             self._spawn(DATANODE, own)
         deadline_s = time.monotonic() + BENCH_START_DEADLINE_S * (1 + self._datanodes)
-        while self._jmx_bean("FSNamesystem").get("NumLiveDataNodes") != self._datanodes or self._jmx_bean("NameNodeInfo").get(
-            "Safemode"
-        ):
+        while not self._is_ready():
             if time.monotonic() > deadline_s or any(process.poll() is not None for process in self._processes):
                 raise self._failure("did not start")
             time.sleep(0.2)
+
+    def _is_ready(self) -> bool:
+        has_all_datanodes = self._jmx_bean("FSNamesystem").get("NumLiveDataNodes") == self._datanodes
+        return has_all_datanodes and not self._jmx_bean("NameNodeInfo").get("Safemode")
 
     def _spawn(self, main: str, own: dict[str, str], *arguments: str) -> None:
         settings = {"fs.defaultFS": self.rpc, "dfs.replication": min(3, self._datanodes), "fs.trash.interval": 1440, **own}

@@ -67,7 +67,8 @@ def first_line(*command: str) -> str:
 
 def warnings() -> list[str]:
     """Return a warning if the host is already busy, which makes results unreliable."""
-    load, cores = os.getloadavg()[0], os.cpu_count() or 1
+    load = os.getloadavg()[0]
+    cores = os.cpu_count() or 1
     if load <= BUSY_SHARE * cores:
         return []
     return [f"the machine was busy before the run (load {load:.1f} on {cores} cores): the results may be too low"]
@@ -76,7 +77,8 @@ def warnings() -> list[str]:
 def machine_facts(directory: Path) -> dict[str, str]:
     """Return the description of the host that is printed above the results."""
     sync = histogram.summary(fdatasync_us(directory))
-    load, memory = os.getloadavg(), psutil.virtual_memory().total / 2**30
+    load = os.getloadavg()
+    memory = psutil.virtual_memory().total / 2**30
     kernel = f"{platform.system()} {platform.release()} {platform.machine()}"
     return {
         "machine": f"{os.cpu_count()} cores, {memory:.0f} GiB RAM, {kernel}",

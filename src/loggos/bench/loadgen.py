@@ -72,7 +72,8 @@ class LoadState:
 
     def swap_histogram(self) -> list[int]:
         """Start a new histogram, and return the previous one."""
-        finished, self.counts = self.counts, [0] * histogram.BUCKETS
+        finished = self.counts
+        self.counts = [0] * histogram.BUCKETS
         return finished
 
 
@@ -82,7 +83,9 @@ class LoadClient(asyncio.Protocol, ABC):
     layout: struct.Struct
 
     def __init__(self, state: LoadState, spec: LoadSpec, path: bytes) -> None:
-        self.state, self.path, self.depth = state, path, spec.depth
+        self.state = state
+        self.path = path
+        self.depth = spec.depth
         self.value = make_value(spec.value_bytes)
         self.rest = b""
         self.position = 0  # the index of the next frame to send
@@ -151,7 +154,9 @@ class LoadClient(asyncio.Protocol, ABC):
 
     def count(self, count: int, now: float) -> None:
         """Record the latencies of `count` replies, and send the same number of new requests."""
-        state, sent, left = self.state, self.sent, count
+        state = self.state
+        sent = self.sent
+        left = count
         while left:
             if not sent:
                 state.fail(f"{self.name}: more replies than requests")
@@ -190,7 +195,8 @@ class RingClient(LoadClient):
         self.last_xid = 0
 
     def frames(self, count: int) -> bytes:
-        size, start = self.frame_bytes, self.position
+        size = self.frame_bytes
+        start = self.position
         end = start + count
         if end <= RING:
             self.position = end if end < RING else 0
@@ -216,14 +222,17 @@ class SetDataClient(RingClient):
         return wire.set_data(self.path, self.value)
 
     def verify(self, data: bytes) -> None:
-        last, version, wanted = self.last_xid, self.version, wire.SET_DATA_REPLY_BYTES - 4
+        last = self.last_xid
+        version = self.version
+        wanted = wire.SET_DATA_REPLY_BYTES - 4
         for length, xid, _, err, found in wire.SET_DATA_REPLY.iter_unpack(data):
             last = last + 1 if last < RING else 1
             version += 1
             if xid != last or err or found != version or length != wanted:
                 got = f"{length=} {xid=} {err=} version={found}"
                 raise LoadError(f"{self.name}: got {got}, expected {wanted}, {last}, 0, {version}")
-        self.last_xid, self.version = last, version
+        self.last_xid = last
+        self.version = version
 
 
 class GetDataClient(RingClient):
@@ -239,7 +248,9 @@ class GetDataClient(RingClient):
         return wire.get_data(self.path)
 
     def verify(self, data: bytes) -> None:
-        last, wanted, expected = self.last_xid, self.layout.size - 4, self.value
+        last = self.last_xid
+        wanted = self.layout.size - 4
+        expected = self.value
         for length, xid, _, err, _, value, _ in self.layout.iter_unpack(data):
             last = last + 1 if last < RING else 1
             if xid != last or err or value != expected or length != wanted:
@@ -261,7 +272,8 @@ class CreateClient(LoadClient):
         return b"%s/%010d" % (self.path, number)
 
     def frames(self, count: int) -> bytes:
-        start, tail = self.position, self.sample[4 + len(self.child(0)) :]
+        start = self.position
+        tail = self.sample[4 + len(self.child(0)) :]
         self.position += count
         bodies = (wire.buffer(self.child(number)) + tail for number in range(start, self.position))
         return b"".join(wire.request(start + offset, wire.OP_CREATE, body) for offset, body in enumerate(bodies))
@@ -301,7 +313,8 @@ async def connect_clients(spec: LoadSpec, state: LoadState) -> list[LoadClient]:
 async def wait(state: LoadState, seconds: float) -> None:
     """Let the load run for up to `seconds`. Raises LoadError as soon as it fails or stops getting replies."""
     until = time.perf_counter() + seconds
-    seen, seen_at = -1, time.perf_counter()
+    seen = -1
+    seen_at = time.perf_counter()
     while (left := until - time.perf_counter()) > 0:
         finished, _ = await asyncio.wait([state.done], timeout=min(left, 1.0))
         if finished:
@@ -309,7 +322,8 @@ async def wait(state: LoadState, seconds: float) -> None:
             return
         total = sum(state.counts)
         if total != seen:
-            seen, seen_at = total, time.perf_counter()
+            seen = total
+            seen_at = time.perf_counter()
         elif time.perf_counter() - seen_at > BENCH_REPLY_DEADLINE_S:
             raise LoadError(f"no reply for {BENCH_REPLY_DEADLINE_S:.0f} s")
 
@@ -322,10 +336,12 @@ async def run_load(spec: LoadSpec, emit: Callable[[dict[str, Any]], None]) -> No
         client.start()
     await wait(state, spec.warmup_s)
     state.swap_histogram()
-    began, began_cpu = time.perf_counter(), time.process_time()
+    began = time.perf_counter()
+    began_cpu = time.process_time()
     emit({"event": "begin"})
     await wait(state, spec.seconds)
-    elapsed, cpu = time.perf_counter() - began, time.process_time() - began_cpu
+    elapsed = time.perf_counter() - began
+    cpu = time.process_time() - began_cpu
     counts = state.swap_histogram()
     emit({"event": "end"})
     state.sending = False

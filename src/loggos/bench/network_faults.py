@@ -56,7 +56,8 @@ class PeerNetwork:
     """
 
     def __init__(self, clusters: list[Cluster], delay_ms: float) -> None:
-        self.clusters, self.delay_ms = clusters, delay_ms
+        self.clusters = clusters
+        self.delay_ms = delay_ms
         self.process: subprocess.Popen[bytes] | None = None
         self.outside = -1
         self.libc = ctypes.CDLL(None, use_errno=True)

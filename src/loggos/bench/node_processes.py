@@ -28,7 +28,7 @@ class NodeProcesses(ProcessPerNode):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.paused: dict[int, None] = {}
-        self._reaper: subprocess.Popen[bytes] | None = None
+        self._orphan_killer: subprocess.Popen[bytes] | None = None
 
     def config_path(self, node: int) -> Path:
         """Return the path of a node's configuration file."""
@@ -57,7 +57,7 @@ class NodeProcesses(ProcessPerNode):
     def spawn(self) -> None:
         """Start the reaper and all nodes."""
         command = [sys.executable, "-m", "loggos.bench.reaper"]
-        self._reaper = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
+        self._orphan_killer = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
         for node in range(1, NODES + 1):
             self.config_path(node).write_text(self.config(node))
         for node in range(1, NODES + 1):
@@ -74,9 +74,9 @@ class NodeProcesses(ProcessPerNode):
             env=child_environment(),
             start_new_session=True,
         )
-        assert self._reaper is not None and self._reaper.stdin is not None
-        self._reaper.stdin.write(b"%d\n" % self.processes[node].pid)
-        self._reaper.stdin.flush()
+        assert self._orphan_killer is not None and self._orphan_killer.stdin is not None
+        self._orphan_killer.stdin.write(b"%d\n" % self.processes[node].pid)
+        self._orphan_killer.stdin.flush()
 
     def pause(self, node: int) -> None:
         super().pause(node)
@@ -90,8 +90,8 @@ class NodeProcesses(ProcessPerNode):
         super().stop()
         for process in self.processes.values():
             process.wait(TOUR_STOP_DEADLINE_S)
-        if self._reaper is not None:
-            self._reaper.communicate(timeout=TOUR_STOP_DEADLINE_S)  # Closing its stdin makes the reaper exit.
+        if self._orphan_killer is not None:
+            self._orphan_killer.communicate(timeout=TOUR_STOP_DEADLINE_S)  # Closing its stdin makes the reaper exit.
 
     def peer_ports(self, node: int) -> tuple[int, ...]:
         return (self.client_port(node) + PEER,)
@@ -109,9 +109,9 @@ class NodeProcesses(ProcessPerNode):
 
     def status(self, node: int) -> dict[str, Any]:
         """Return the status from a node's console, or {} if the node does not respond."""
-        return self._ask(node, "status")
+        return self._get_page(node, "status")
 
-    def _ask(self, node: int, page: str) -> dict[str, Any]:
+    def _get_page(self, node: int, page: str) -> dict[str, Any]:
         if node in self.paused or node not in self.processes:
             return {}
         url = f"http://127.0.0.1:{self.client_port(node) + CONSOLE}/{page}"
@@ -131,10 +131,10 @@ class NodeProcesses(ProcessPerNode):
         """Request a full state digest from every node, and return the responses. A node computes it in the background, so poll
         again.
         """
-        answers = {node: self._ask(node, "digest") for node in range(1, NODES + 1)}
+        answers = {node: self._get_page(node, "digest") for node in range(1, NODES + 1)}
         return {node: answer for node, answer in answers.items() if answer}
 
-    def leading(self) -> int:
+    def find_leader(self) -> int:
         """Return the node that reports itself as leader with the highest ballot, or 0 if there is none."""
         leaders = [(answer["ballot"], node) for node, answer in self.statuses().items() if answer["role"] == "leader"]
         return max(leaders)[1] if leaders else 0

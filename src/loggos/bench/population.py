@@ -42,22 +42,23 @@ def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) ->
     The yielded dict has the creation times and the numbers of reconnects and leader changes. The number of expired sessions is
     added after the block. Raises LoadError if the creation fails.
     """
-    sessions, waiters = size // ZNODES_PER_SESSION, size // ZNODES_PER_WAITER
+    sessions = size // ZNODES_PER_SESSION
+    waiters = size // ZNODES_PER_WAITER
     spec = PopulationSpec(addresses=cluster.addresses, znodes=size, children=children, sessions=sessions, waiters=waiters)
     command = [sys.executable, "-m", "loggos.bench.population_worker"]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
     assert process.stdin is not None and process.stdout is not None
-    made: dict[str, Any] = {}
+    creation: dict[str, Any] = {}
     try:
         process.stdin.write(msgspec.json.encode(spec) + b"\n")
         process.stdin.flush()
         changes = count_leader_changes(partial(current_leader, cluster), process.stdout)
         line = process.stdout.readline()
-        made |= json.loads(line) if line else {"event": "failed", "why": "the worker exited"}
-        if made["event"] != "made":
-            raise LoadError(f"{cluster.label} failed to create {size:,} znodes: {made['why']}")
-        made["leader_changes"] = changes
-        yield made
+        creation |= json.loads(line) if line else {"event": "failed", "why": "the worker exited"}
+        if creation["event"] != "made":
+            raise LoadError(f"{cluster.label} failed to create {size:,} znodes: {creation['why']}")
+        creation["leader_changes"] = changes
+        yield creation
     finally:
         process.stdin.close()
         try:
@@ -65,13 +66,14 @@ def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) ->
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
-        made |= json.loads(process.stdout.readline() or "{}")
+        creation |= json.loads(process.stdout.readline() or "{}")
         process.stdout.close()
 
 
 def count_leader_changes(current_leader: Callable[[], int], pipe: IO[bytes], interval_s: float = POLL_S) -> int:
     """Count the leader changes that polling observes until `pipe` becomes readable."""
-    changes, before = 0, current_leader()
+    changes = 0
+    before = current_leader()
     while not select.select([pipe], [], [], interval_s)[0]:
         now = current_leader()
         changes += bool(before and now and now != before)
@@ -92,28 +94,28 @@ def all_populated(
 
     It does nothing if `size` is 0.
     """
-    all_made: list[tuple[Cluster, dict[str, Any]]] = []
+    creations: list[tuple[Cluster, dict[str, Any]]] = []
     with ExitStack() as stack:
         for cluster in clusters if size else ():
-            made = stack.enter_context(populated(cluster, size))
-            all_made.append((cluster, made))
-            progress(progress_line(cluster, made))
+            creation = stack.enter_context(populated(cluster, size))
+            creations.append((cluster, creation))
+            progress(progress_line(cluster, creation))
         yield
-    fill_report(report, all_made, title)
+    fill_report(report, creations, title)
 
 
-def progress_line(cluster: Cluster, made: dict[str, Any]) -> str:
+def progress_line(cluster: Cluster, creation: dict[str, Any]) -> str:
     """Return the progress line for a populated cluster."""
-    changes = f"; its leader changed {made['leader_changes']} times" if made["leader_changes"] else ""
-    return f"{cluster.label}: {made['znodes']:,} znodes in {made['znodes_s']:.0f} s{changes}"
+    changes = f"; its leader changed {creation['leader_changes']} times" if creation["leader_changes"] else ""
+    return f"{cluster.label}: {creation['znodes']:,} znodes in {creation['znodes_s']:.0f} s{changes}"
 
 
-def fill_report(report: Report, all_made: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
+def fill_report(report: Report, creations: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
     """Add a row per populated cluster to the table with this title, creating the table if needed."""
     rows: list[tuple[str, ...]] = []
-    for cluster, made in all_made:
-        rates = [f"{made[what] / max(made[f'{what}_s'], 0.001):,.0f}" for what in ("znodes", "sessions")]
-        counts = [f"{made.get(what, 0):,}" for what in ("znodes", "leader_changes", "sessions", "sessions_expired")]
+    for cluster, creation in creations:
+        rates = [f"{creation[what] / max(creation[f'{what}_s'], 0.001):,.0f}" for what in ("znodes", "sessions")]
+        counts = [f"{creation.get(what, 0):,}" for what in ("znodes", "leader_changes", "sessions", "sessions_expired")]
         rows.append((cluster.label, counts[0], rates[0], counts[1], counts[2], rates[1], counts[3]))
     table = next((table for table in report.tables if table.title == title), None)
     if table is not None:

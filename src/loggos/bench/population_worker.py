@@ -66,7 +66,8 @@ class ZnodeCreator(asyncio.Protocol):
     """Creates the znodes first, first + CREATORS, and so on, reconnecting whenever its connection breaks."""
 
     def __init__(self, spec: PopulationSpec, first: int) -> None:
-        self.spec, self.server = spec, first % len(spec.addresses)
+        self.spec = spec
+        self.server = first % len(spec.addresses)
         self.value = make_value(spec.value_bytes)
         self.next = self.oldest = first  # the next znode to send, and the oldest unanswered one
         self.reconnects = 0
@@ -110,7 +111,9 @@ class ZnodeCreator(asyncio.Protocol):
         self.transport.write(b"".join(frames))
 
     def data_received(self, data: bytes) -> None:
-        data, at, answered = self.rest + data, 0, 0
+        data = self.rest + data
+        at = 0
+        answered = 0
         while len(data) - at >= wire.REPLY_HEAD_BYTES:
             length, xid, _, err = wire.REPLY_HEAD.unpack_from(data, at)
             if len(data) - at < 4 + length:
@@ -142,8 +145,11 @@ class IdleSession(asyncio.Protocol):
     """A session that only stays alive, moving to the next server when its connection breaks."""
 
     def __init__(self, spec: PopulationSpec, number: int) -> None:
-        self.spec, self.number, self.server = spec, number, number % len(spec.addresses)
-        self.session, self.password = 0, wire.NO_PASSWORD
+        self.spec = spec
+        self.number = number
+        self.server = number % len(spec.addresses)
+        self.session = 0
+        self.password = wire.NO_PASSWORD
         self.expired = 0
         self.is_open = False
 
@@ -164,7 +170,8 @@ class IdleSession(asyncio.Protocol):
         _, _, timeout_ms, self.session, _, self.password = wire.CONNECT_REPLY.unpack_from(data)
         if timeout_ms <= 0:
             self.expired += 1
-            self.session, self.password = 0, wire.NO_PASSWORD
+            self.session = 0
+            self.password = wire.NO_PASSWORD
         else:
             self.is_open = True
             self.attached.set_result(None)
@@ -217,7 +224,8 @@ async def watch_progress(creators: list[ZnodeCreator]) -> None:
 async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
     """Create all znodes. Returns the elapsed seconds and the number of reconnects."""
     await asyncio.to_thread(make_parents, spec)
-    creators, began = [ZnodeCreator(spec, first) for first in range(CREATORS)], time.perf_counter()
+    creators = [ZnodeCreator(spec, first) for first in range(CREATORS)]
+    began = time.perf_counter()
     async with asyncio.TaskGroup() as group:
         guard = group.create_task(watch_progress(creators), name="watch")
         await asyncio.gather(*[group.create_task(creator.run(), name="maker") for creator in creators])
@@ -227,7 +235,8 @@ async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
 
 async def open_sessions(spec: PopulationSpec) -> tuple[list[IdleSession], float]:
     """Open the sessions in batches, spread over the servers. Returns them and the elapsed seconds."""
-    idle_sessions, began = [IdleSession(spec, number) for number in range(spec.sessions)], time.perf_counter()
+    idle_sessions = [IdleSession(spec, number) for number in range(spec.sessions)]
+    began = time.perf_counter()
     for first in range(0, spec.sessions, SESSION_BATCH):
         await asyncio.gather(*[idle_session.open() for idle_session in idle_sessions[first : first + SESSION_BATCH]])
     return idle_sessions, time.perf_counter() - began
@@ -243,9 +252,9 @@ async def keep_alive(idle_sessions: list[IdleSession]) -> None:
 
 async def populate(spec: PopulationSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
     """Create the znodes and sessions, and keep the sessions alive until `closed` is set."""
-    made = await make_znodes(spec)
+    creation = await make_znodes(spec)
     idle_sessions, sessions_s = await open_sessions(spec)
-    emit({"event": "made", "znodes": spec.znodes, "sessions": spec.sessions, "sessions_s": sessions_s, **made})
+    emit({"event": "made", "znodes": spec.znodes, "sessions": spec.sessions, "sessions_s": sessions_s, **creation})
     async with asyncio.TaskGroup() as group:
         pings = group.create_task(keep_alive(idle_sessions), name="pings")
         await closed.wait()
@@ -261,7 +270,8 @@ def print_event(event: dict[str, Any]) -> None:
 
 async def serve_stdin(spec: PopulationSpec) -> None:
     """Populate the cluster, and keep the sessions alive until stdin closes."""
-    closed, loop = asyncio.Event(), asyncio.get_running_loop()
+    closed = asyncio.Event()
+    loop = asyncio.get_running_loop()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())
     await populate(spec, print_event, closed)
     loop.remove_reader(sys.stdin.fileno())

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 import psutil
 
 
-def known(lines: Iterable[str]) -> list[psutil.Process]:
+def read_processes(lines: Iterable[str]) -> list[psutil.Process]:
     """Return a handle for each pid as soon as it is read, omitting processes that have already exited."""
     processes = []
     for line in lines:
@@ -28,7 +28,7 @@ def known(lines: Iterable[str]) -> list[psutil.Process]:
 def main() -> int:
     """Wait until stdin closes, then kill the listed processes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    for process in known(iter(sys.stdin.readline, "")):
+    for process in read_processes(iter(sys.stdin.readline, "")):
         try:
             process.kill()  # psutil raises NoSuchProcess if the pid was reused.
         except psutil.NoSuchProcess:

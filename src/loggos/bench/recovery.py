@@ -73,7 +73,7 @@ class RecoveryResult:
     """All measurements of one system."""
 
     cluster: ProcessPerNode
-    made: dict[str, Any] = field(default_factory=dict)
+    creation: dict[str, Any] = field(default_factory=dict)
     recoveries: list[Recovery] = field(default_factory=list)
     version: str = ""
 
@@ -121,8 +121,8 @@ def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
     with workspace.cleanup_on_exit([cluster]):
         cluster.start()
         item.version = workspace.version_lines([cluster])[0]
-        with population.populated(cluster, options.size, options.children) as item.made:
-            options.progress(population.progress_line(cluster, item.made))
+        with population.populated(cluster, options.size, options.children) as item.creation:
+            options.progress(population.progress_line(cluster, item.creation))
             node = next(node for node in range(NODES, 0, -1) if node != cluster.leader())
             for what, disrupt in DISRUPTIONS.items():
                 item.recoveries.append(measure_recovery(cluster, node, what, disrupt))
@@ -147,7 +147,8 @@ def process_of(cluster: ProcessPerNode, node: int) -> psutil.Process:
 
 def wait_caught_up(cluster: ProcessPerNode, node: int) -> None:
     """Wait until a node serves clients and has applied the leader's current zxid. Raises ClusterError on timeout."""
-    deadline, zxid = time.monotonic() + RECOVERY_DEADLINE_S, zxid_of(cluster, cluster.leader())
+    deadline = time.monotonic() + RECOVERY_DEADLINE_S
+    zxid = zxid_of(cluster, cluster.leader())
     while time.monotonic() < deadline:
         if zxid_of(cluster, node) >= zxid and cluster.is_serving(node):
             return
@@ -201,7 +202,7 @@ def mib(size_bytes: float) -> str:
 def fill_report(report: Report, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
     """Add the tables and the JSON data to the report."""
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
-    population.fill_report(report, [(item.cluster, item.made) for item in measured if item.made])
+    population.fill_report(report, [(item.cluster, item.creation) for item in measured if item.creation])
     rows: list[tuple[str, ...]] = []
     for item in measured:
         for one in item.recoveries:
@@ -212,5 +213,5 @@ def fill_report(report: Report, measured: list[RecoveryResult], options: Recover
     report.tables.append(Table("Follower recovery", COLUMNS, rows))
     report.data["size"] = options.size
     report.data["systems"] = {
-        item.cluster.name: {"made": item.made, "returns": [asdict(one) for one in item.recoveries]} for item in measured
+        item.cluster.name: {"made": item.creation, "returns": [asdict(one) for one in item.recoveries]} for item in measured
     }

@@ -56,7 +56,8 @@ class Switch:
 
     def set(self, pids: list[int], ports: list[int]) -> None:
         """Replace the partitioned processes and ports. Traffic that is no longer blocked is delivered immediately."""
-        self.pids, self.ports = pids, ports
+        self.pids = pids
+        self.ports = ports
         for link in self.links:
             link.hold(self.is_cut(link.source_port, link.target[1]))
 
@@ -151,7 +152,8 @@ class RelayedConnection(Endpoint):
 
     def __init__(self, switch: Switch) -> None:
         self.switch = switch
-        self.forward, self.backward = Pipe(switch), Pipe(switch)
+        self.forward = Pipe(switch)
+        self.backward = Pipe(switch)
         self.forward.reverse, self.backward.reverse = self.backward, self.forward
         super().__init__(self.forward)
 

@@ -106,7 +106,8 @@ def markdown_row(cells: Sequence[str]) -> str:
 
 def without_options(arguments: Sequence[str], options: tuple[str, ...]) -> list[str]:
     """Return the arguments without these options and their values."""
-    kept, skip = [], False
+    kept = []
+    skip = False
     for word in arguments:
         if skip or word in options:
             skip = not skip

@@ -38,7 +38,7 @@ class PolicyUnderTest(NamedTuple):
     options: Mapping[str, object] = MappingProxyType({})
 
 
-CONTENDERS: Final = (
+POLICIES_UNDER_TEST: Final = (
     PolicyUnderTest("round robin", "round_robin"),
     PolicyUnderTest("two choices, own counts", "p2c"),
     PolicyUnderTest("two choices, reported load", "p2c", MappingProxyType({"load": "reported", "probe": True})),
@@ -72,7 +72,7 @@ class LoadSpec:
         """The request rate that gives the target utilisation."""
         return self.utilisation * sum(self.speeds) / self.service_s
 
-    def departures_s(self) -> list[float]:
+    def send_times_s(self) -> list[float]:
         """Return the send times of a Poisson process, in seconds from the start."""
         rng = random.Random(self.seed)
         at = 0.0
@@ -86,11 +86,11 @@ class LoadSpec:
 class PolicyResult:
     """The measurements for one policy."""
 
-    contender: PolicyUnderTest
+    variant: PolicyUnderTest
     speeds: list[float]
     sent: int = 0
     failed: int = 0
-    left_s: list[float] = field(default_factory=list)  # the scheduled send time of each answered request
+    sent_at_s: list[float] = field(default_factory=list)  # the scheduled send time of each answered request
     latencies_s: list[float] = field(default_factory=list)
     served: list[int] = field(default_factory=list)  # the requests that each server counted
 
@@ -106,11 +106,11 @@ class SimulatedServer:
     def __init__(self, speed: float, service_s: float, rng: random.Random) -> None:
         self.speed = speed
         self._service_s = service_s
-        self._dice = rng
+        self._rng = rng
         self.served = 0
         self.address = ""
         self._meter = LoadMeter()
-        self._turn = asyncio.Lock()
+        self._one_at_a_time = asyncio.Lock()
         self._server: asyncio.Server | None = None
         self._open: dict[asyncio.StreamWriter, None] = {}
 
@@ -151,8 +151,8 @@ class SimulatedServer:
     async def _work(self) -> None:
         ticket = self._meter.started(time.monotonic())
         try:
-            async with self._turn:
-                await asyncio.sleep(self._dice.expovariate(1.0) * self._service_s / self.speed)
+            async with self._one_at_a_time:
+                await asyncio.sleep(self._rng.expovariate(1.0) * self._service_s / self.speed)
             self.served += 1
         finally:
             self._meter.finished(ticket, time.monotonic())
@@ -166,57 +166,57 @@ def verdict(answer: ResponseHead) -> Verdict:
 class PolicyExperiment:
     """Runs the load against one policy and its servers."""
 
-    def __init__(self, contender: PolicyUnderTest, load: LoadSpec) -> None:
+    def __init__(self, variant: PolicyUnderTest, load: LoadSpec) -> None:
         rng = random.Random(load.seed + 1)
         self._servers = [SimulatedServer(speed, load.service_s, random.Random(rng.random())) for speed in load.speeds]
         self._getter = HttpGetter(WORK_PATH)
         self._load = load
-        self.side = PolicyResult(contender, load.speeds)
+        self.result = PolicyResult(variant, load.speeds)
 
-    async def run(self, departures_s: list[float], begin_s: float) -> PolicyResult:
+    async def run(self, send_times_s: list[float], begin_s: float) -> PolicyResult:
         """Start the servers, send all requests, wait for the responses, and return the measurements."""
-        contender = self.side.contender
-        side = self.side
+        variant = self.result.variant
+        result = self.result
         for server in self._servers:
             await server.start()
         probe = HttpProbe()
         addresses = [server.address for server in self._servers]
         pools = [
-            Pool(addresses, contender.policy, options=contender.options, probe=probe, seed=client)
+            Pool(addresses, variant.policy, options=variant.options, probe=probe, seed=client)
             for client in range(self._load.clients)
         ]
         try:
             async with AsyncExitStack() as stack, asyncio.TaskGroup() as requests:
                 for pool in pools:
                     await stack.enter_async_context(pool)
-                for departure_s in departures_s:
-                    due_s = begin_s + departure_s
+                for send_time_s in send_times_s:
+                    due_s = begin_s + send_time_s
                     await asyncio.sleep(max(0.0, due_s - time.monotonic()))
-                    requests.create_task(self._request(pools[side.sent % len(pools)], departure_s, due_s))
-                    side.sent += 1
+                    requests.create_task(self._request(pools[result.sent % len(pools)], send_time_s, due_s))
+                    result.sent += 1
         finally:
             self._getter.close()
             probe.close()
             for server in self._servers:
                 await server.stop()
-        side.served = [server.served for server in self._servers]
-        return side
+        result.served = [server.served for server in self._servers]
+        return result
 
-    async def _request(self, pool: Pool, departure_s: float, due_s: float) -> None:
+    async def _request(self, pool: Pool, send_time_s: float, due_s: float) -> None:
         try:
             await pool.call(self._send, judge=verdict)
         except OSError:
-            self.side.failed += 1
+            self.result.failed += 1
         else:
-            self.side.left_s.append(departure_s)
-            self.side.latencies_s.append(time.monotonic() - due_s)
+            self.result.sent_at_s.append(send_time_s)
+            self.result.latencies_s.append(time.monotonic() - due_s)
 
     async def _send(self, endpoint: Endpoint) -> ResponseHead:
         return await self._getter.get(endpoint.name)
 
 
-async def side_by_side(load: LoadSpec, contenders: tuple[PolicyUnderTest, ...] = CONTENDERS) -> list[PolicyResult]:
+async def run_policies(load: LoadSpec, variants: tuple[PolicyUnderTest, ...] = POLICIES_UNDER_TEST) -> list[PolicyResult]:
     """Run all policies simultaneously under the same load."""
-    departures_s = load.departures_s()
+    send_times_s = load.send_times_s()
     begin_s = time.monotonic() + 0.2  # leaves time for the servers to start
-    return list(await asyncio.gather(*(PolicyExperiment(one, load).run(departures_s, begin_s) for one in contenders)))
+    return list(await asyncio.gather(*(PolicyExperiment(one, load).run(send_times_s, begin_s) for one in variants)))

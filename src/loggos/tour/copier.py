@@ -54,8 +54,8 @@ def _copy_batch(producer: Any, consumer: Any, target: str, messages: list[Any]) 
         if not error.args[0].txn_requires_abort():
             raise
         _abort(producer)
-        for place in consumer.committed(consumer.assignment(), TIMEOUT_S):
-            consumer.seek(place)
+        for position in consumer.committed(consumer.assignment(), TIMEOUT_S):
+            consumer.seek(position)
         return 0
     return len(messages)
 

@@ -73,35 +73,36 @@ class JobChapter:
         self.directory = directory
         self.screen = screen
         self._files = _files(lines)
-        self.story = JobHistory(len(self._files), sum(map(len, self._files.values())))
-        self.stores = FileNodes(directory)
-        self._fs = LoggosFileSystem(self.stores.hosts(), user="tour")
+        self.history = JobHistory(len(self._files), sum(map(len, self._files.values())))
+        self.nodes = FileNodes(directory)
+        self._fs = LoggosFileSystem(self.nodes.hosts(), user="tour")
         self._began_s = time.monotonic()
         self._victim = 0
 
     def run(self) -> JobHistory:
         """Run the chapter and return its history. Raises TourError if a step times out."""
-        story = self.story
+        history = self.history
         environment = dict(os.environ)
         os.environ.update(LOGGOS_JOBS=str(self.directory / "jobs"), HADOOP_USER_NAME="tour")
         try:
             self._store()
             replica, good = self._corrupt()
             counts, counters = self._job(word_count, "counts", self._kill_worker)
-            story.counts, story.words = (counts, _expected_counts(self._files)), counters.get("words", 0)
-            self._see_repair(replica, good)
-            story.index = self._job(inverted_index, "index", self._kill_node)[0], _expected_index(self._files)
-            self.stores.restart(self._victim)
-            self._wait(self._is_whole, "the third replica of the index")
+            history.counts = (counts, _expected_counts(self._files))
+            history.words = counters.get("words", 0)
+            self._wait_for_repair(replica, good)
+            history.index = self._job(inverted_index, "index", self._kill_node)[0], _expected_index(self._files)
+            self.nodes.restart(self._victim)
+            self._wait(self._is_fully_replicated, "the third replica of the index")
             self._event(f"node {self._victim} is back, and every block has three replicas", "green")
         finally:
-            self.stores.stop()
+            self.nodes.stop()
             os.environ.clear()
             os.environ.update(environment)
-        return story
+        return history
 
     def _event(self, what: str, style: str = "") -> None:
-        self.story.events.append((time.monotonic() - self._began_s, what))
+        self.history.events.append((time.monotonic() - self._began_s, what))
         self.screen.event(what, style)
 
     def _wait(self, condition: Callable[[], Any], what: str) -> None:
@@ -111,43 +112,46 @@ class JobChapter:
                 raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
             time.sleep(0.05)
 
-    def _of_nodes(self, name: str) -> int:
+    def _sum_over_nodes(self, name: str) -> int:
         return sum([node[name] for node in self._fs.api.get("GETNODES")])
 
-    def _is_whole(self) -> bool:
+    def _is_fully_replicated(self) -> bool:
         report = self._fs.api.get("FSCK")
-        return self._of_nodes("live") == NODES and report["healthy"] and not report["underReplicated"]
+        return self._sum_over_nodes("live") == NODES and report["healthy"] and not report["underReplicated"]
 
     def _store(self) -> None:
-        self.stores.start()
-        self._wait(self._is_whole, "the last node")
+        self.nodes.start()
+        self._wait(self._is_fully_replicated, "the last node")
         self._fs.pipe(self._files)
-        self._wait(self._is_whole, "the third replica")
-        self._event(f"{self.story.files:,} files, {self.story.size / 1e6:.1f} MB, are on three nodes")
+        self._wait(self._is_fully_replicated, "the third replica")
+        self._event(f"{self.history.files:,} files, {self.history.size / 1e6:.1f} MB, are on three nodes")
 
     def _corrupt(self) -> tuple[Path, bytes]:
         """Corrupt a replica on node 1. Returns its path and its original content."""
-        self.story.block = str(self._fs.api.get("GET_BLOCK_LOCATIONS", min(self._files))["locatedBlocks"][0]["block"]["blockId"])
-        replica = self.stores.node_directory(1) / "data" / "blocks" / self.story.block
+        self.history.block = str(
+            self._fs.api.get("GET_BLOCK_LOCATIONS", min(self._files))["locatedBlocks"][0]["block"]["blockId"]
+        )
+        replica = self.nodes.node_directory(1) / "data" / "blocks" / self.history.block
         good = replica.read_bytes()
         with replica.open("r+b") as file:
             file.write(bytes([byte ^ 0x20 for byte in good[:100]]))
-        self._event(f"100 bytes of block {self.story.block} are changed on the disk of node 1", "red")
+        self._event(f"100 bytes of block {self.history.block} are changed on the disk of node 1", "red")
         return replica, good
 
-    def _see_repair(self, replica: Path, good: bytes) -> None:
-        finder = "a reader" if self._of_nodes("damageFound") else "the scrubber"
+    def _wait_for_repair(self, replica: Path, good: bytes) -> None:
+        finder = "a reader" if self._sum_over_nodes("damageFound") else "the scrubber"
         self._fs.api.set("SCRUB")
-        self._wait(lambda: self._of_nodes("damageFound") and self._is_whole(), "the repair")
-        self.story.damage_found, self.story.is_repaired = self._of_nodes("damageFound"), replica.read_bytes().startswith(good)
+        self._wait(lambda: self._sum_over_nodes("damageFound") and self._is_fully_replicated(), "the repair")
+        self.history.damage_found = self._sum_over_nodes("damageFound")
+        self.history.is_repaired = replica.read_bytes().startswith(good)
         self._event(f"{finder} has found the damage by its checksum, and node 1 has fetched the block again", "green")
 
     def _job(self, job: Job, name: str, inject_fault: Callable[[LedgerEntry, JobState], None]) -> tuple[Lines, Counters]:
         def on_entry(entry: LedgerEntry, state: JobState) -> None:
-            self.story.failed += isinstance(entry, AttemptFailed)
+            self.history.failed += isinstance(entry, AttemptFailed)
             inject_fault(entry, state)
 
-        url = f"loggos://{self.stores.hosts()}"
+        url = f"loggos://{self.nodes.hosts()}"
         result = job.run(f"{url}/text", f"{url}/{name}", on_entry=on_entry, workers=2, reducers=2, split_bytes=SPLIT_BYTES)
         lines = b"".join([self._fs.cat_file(f"/{name}/{file}") for file in result.files]).split(b"\n")[:-1]
         self._event(f"/{name} is published, with {len(lines):,} lines")
@@ -160,6 +164,6 @@ class JobChapter:
 
     def _kill_node(self, entry: LedgerEntry, state: JobState) -> None:
         if isinstance(entry, TaskCommitted) and not self._victim:
-            self._victim = self.stores.leader()
-            self.stores.kill(self._victim)
+            self._victim = self.nodes.leader()
+            self.nodes.kill(self._victim)
             self._event(f"node {self._victim}, the cluster's leader, is killed during the second job", "red")

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from html import escape
 
-from loggos.tour.lock_checks import Proof
-from loggos.tour.report import proof_section, section, table
+from loggos.tour.lock_checks import CheckResult
+from loggos.tour.report import check_section, section, table
 
 Lines = dict[bytes, bytes]  # output lines by word
 
@@ -28,36 +28,38 @@ class JobHistory:
     events: list[tuple[float, str]] = field(default_factory=list)
 
 
-def _equal(title: str, found: Lines, right: Lines) -> Proof:
+def _equal(title: str, found: Lines, right: Lines) -> CheckResult:
     wrong = [word for word in found | right if found.get(word) != right.get(word)]
     evidence = f"{len(wrong):,} words differ, such as {wrong[0]!r:.60}" if wrong else f"{len(right):,} different words"
-    return Proof(title, not wrong, evidence, "the nodes' logs")
+    return CheckResult(title, not wrong, evidence, "the nodes' logs")
 
 
-def prove(story: JobHistory) -> list[Proof]:
+def run_checks(history: JobHistory) -> list[CheckResult]:
     """Check all claims of the chapter."""
-    total = sum(map(int, story.counts[1].values()))
-    counted = f"{story.words:,} words of {total:,}; attempts that failed: {story.failed}"
-    repaired = f"block {story.block} on node 1 {'has' if story.is_repaired else 'does not have'} its original bytes again"
+    total = sum(map(int, history.counts[1].values()))
+    counted = f"{history.words:,} words of {total:,}; attempts that failed: {history.failed}"
+    repaired = f"block {history.block} on node 1 {'has' if history.is_repaired else 'does not have'} its original bytes again"
     return [
-        _equal("the word count equals that of sort | uniq -c", *story.counts),
-        _equal("the index names the files of each word", *story.index),
-        Proof("the counter is exact", story.words == total, counted, "the nodes' logs"),
-        Proof("the corruption was found and repaired", story.damage_found > 0 and story.is_repaired, repaired, "node 1's log"),
+        _equal("the word count equals that of sort | uniq -c", *history.counts),
+        _equal("the index names the files of each word", *history.index),
+        CheckResult("the counter is exact", history.words == total, counted, "the nodes' logs"),
+        CheckResult(
+            "the corruption was found and repaired", history.damage_found > 0 and history.is_repaired, repaired, "node 1's log"
+        ),
     ]
 
 
-def job_body(story: JobHistory, proofs: Sequence[Proof]) -> str:
+def job_body(history: JobHistory, checks: Sequence[CheckResult]) -> str:
     """Return the chapter as HTML."""
     intro = (
-        f"{story.files:,} files of text, {story.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
+        f"{history.files:,} files of text, {history.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
         "inverted index ran over them while a block was corrupted on disk, and a worker and a node were killed."
     )
-    most = sorted(story.counts[0].items(), key=lambda each: -int(each[1]))[:5]
+    most = sorted(history.counts[0].items(), key=lambda each: -int(each[1]))[:5]
     rows = [(word.decode(errors="replace")[:40], f"{int(count):,}") for word, count in most]
     parts = [
-        proof_section(proofs),
-        section("What happened", "", table(("at", "what"), [(f"{at_s:.1f} s", what) for at_s, what in story.events], (1,))),
+        check_section(checks),
+        section("What happened", "", table(("at", "what"), [(f"{at_s:.1f} s", what) for at_s, what in history.events], (1,))),
         section("The most common words", "", table(("word", "count"), rows)),
     ]
     return f'<h1>Files and jobs</h1><p class="soft">{escape(intro)}</p>' + "".join(parts)

@@ -11,7 +11,8 @@ from loggos.jobs.model import job
 class WordCount:
     """Counts the occurrences of each word."""
 
-    format, combine = "bytes", sum
+    format = "bytes"
+    combine = sum
 
     def map(self: Any, line: bytes) -> Iterator[tuple[bytes, int]]:
         """Emit each word with the count 1."""
@@ -35,4 +36,5 @@ class InvertedIndex:
         yield word, " ".join(sorted(set(files)))
 
 
-word_count, inverted_index = job(WordCount), job(InvertedIndex)
+word_count = job(WordCount)
+inverted_index = job(InvertedIndex)

@@ -71,19 +71,19 @@ class LockChapter:
         self.options = options
         self.screen = screen
         self.directory = directory
-        self.story = LockHistory(total=options.total, workers=options.workers)
+        self.history = LockHistory(total=options.total, workers=options.workers)
         self.nodes = NodeProcesses(directory)
         self.workers = WorkerProcesses(directory, self.receive)
         self.last_by_worker: dict[int, float] = {}
         self.limit = 0
-        story = self.story
-        self._kept: dict[type, list[Any]] = {
-            Increment: story.increments,
-            RejectedWrite: story.refusals,
-            LockHold: story.holdings,
-            PreparedWrite: story.prepared,
-            StaleWrite: story.stale,
-            WorkerFinished: story.finished,
+        history = self.history
+        self._lists_by_type: dict[type, list[Any]] = {
+            Increment: history.increments,
+            RejectedWrite: history.refusals,
+            LockHold: history.holdings,
+            PreparedWrite: history.prepared,
+            StaleWrite: history.stale,
+            WorkerFinished: history.finished,
         }
         self._records = (directory / "records.jsonl").open("wb")
 
@@ -91,36 +91,36 @@ class LockChapter:
     def receive(self, record: Record) -> None:
         """Add a worker's record to the history and to records.jsonl."""
         self._records.write(encode_record(record) + b"\n")
-        self._kept[type(record)].append(record)
+        self._lists_by_type[type(record)].append(record)
         if isinstance(record, Increment):
             self.last_by_worker[record.worker] = record.at
-            self.screen.advance(len(self.story.increments))
+            self.screen.advance(len(self.history.increments))
 
     # --- the run ---
     def run(self) -> LockHistory:
         """Run the chapter and return its history. Raises TourError if a step times out."""
         try:
             seconds = self.nodes.start()
-            leader = self.wait(self.nodes.leading, "a leader")
+            leader = self.wait(self.nodes.find_leader, "a leader")
             self.screen.event(f"three nodes serve after {seconds:.1f} s; node {leader} leads")
             self.create_counter()
             self.screen.start_bar("increments", self.options.total)
             self.start_workers()
             for number, fault in enumerate(FAULTS):
-                self.give_work(len(FAULTS) - number)
+                self.raise_limit(len(FAULTS) - number)
                 start = STARTS[number] * self.options.total
-                self.wait(lambda start=start: len(self.story.increments) >= start, f"{start:.0f} increments")  # type: ignore[misc]
+                self.wait(lambda start=start: len(self.history.increments) >= start, f"{start:.0f} increments")  # type: ignore[misc]
                 fault(self)
-            self.give_work(0)
+            self.raise_limit(0)
             self.wait(self.workers.all_ended, "the end of the workers")
-            self.story.ended = time.monotonic()
+            self.history.ended = time.monotonic()
             self.screen.end_bar()
             self.screen.event(f"all {self.options.workers} workers are done")
             self.read_replicas()
         finally:
             self.screen.end_bar()
             self.stop()
-        return self.story
+        return self.history
 
     def stop(self) -> None:
         """Stop every process of this run."""
@@ -139,13 +139,13 @@ class LockChapter:
     def start_workers(self) -> None:
         """Start the worker processes, which wait for their first portion of work."""
         options = self.options
-        self.story.began = time.monotonic()
+        self.history.began = time.monotonic()
         for number in range(1, options.workers + 1):
-            words = ["--hosts", self.nodes.hosts(), "--total", str(options.total), "--limit", "0"]
-            words += ["--holding-max", str(options.holding_max), "--session-s", str(options.session_s)]
-            self.workers.start(number, words)
+            arguments = ["--hosts", self.nodes.hosts(), "--total", str(options.total), "--limit", "0"]
+            arguments += ["--holding-max", str(options.holding_max), "--session-s", str(options.session_s)]
+            self.workers.start(number, arguments)
 
-    def give_work(self, faults_left: int) -> None:
+    def raise_limit(self, faults_left: int) -> None:
         """Raise the workers' limit, holding back a portion for each remaining fault."""
         self.limit = self.options.total - int(faults_left * PORTION * self.options.total)
         for number in self.workers.numbers():
@@ -159,14 +159,14 @@ class LockChapter:
             self.workers.check()
             if time.monotonic() > deadline:
                 raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
-            self.workers.pump(TOUR_POLL_S)
+            self.workers.read_records(TOUR_POLL_S)
         return found
 
     # --- faults ---
     def kill_leader(self) -> None:
         """Kill the leader, wait for an election, then restart the node and wait until it has caught up."""
-        node = self.wait(self.nodes.leading, "a leader")
-        fault = self.begin("kill", node)
+        node = self.wait(self.nodes.find_leader, "a leader")
+        fault = self.record_leader_fault("kill", node)
         self.nodes.kill(node)
         self.screen.event(f"node {node}, the leader, is killed (SIGKILL)", "red")
         self.wait_for_leader(fault, node)
@@ -174,12 +174,12 @@ class LockChapter:
         fault.back = time.monotonic()
         self.wait(lambda: self.has_caught_up(node), f"the return of node {node}")
         self.screen.event(f"node {node} is back from its own data and has caught up", "green")
-        self.wait_until_all_work(fault)
+        self.wait_for_workers(fault)
 
     def pause_leader(self) -> None:
         """Pause the leader until another node is elected, then resume it as a stale leader."""
-        node = self.wait(self.nodes.leading, "a leader")
-        fault = self.begin("pause leader", node)
+        node = self.wait(self.nodes.find_leader, "a leader")
+        fault = self.record_leader_fault("pause leader", node)
         self.nodes.pause(node)
         self.screen.event(f"node {node}, the leader, is paused (SIGSTOP)", "red")
         self.wait_for_leader(fault, node)
@@ -187,40 +187,40 @@ class LockChapter:
         fault.back = time.monotonic()
         self.wait(lambda: self.has_caught_up(node), f"the return of node {node}")
         self.screen.event(f"node {node} is resumed and follows node {fault.leader_after}", "green")
-        self.wait_until_all_work(fault)
+        self.wait_for_workers(fault)
 
     def pause_holder(self) -> None:
         """Pause a lock holder with a prepared write until another worker has held the lock, then let it send the stale write."""
-        number = self.story.increments[-1].worker
+        number = self.history.increments[-1].worker
         self.workers.send_command(number, "hold")
-        self.wait(lambda: self.story.prepared, f"the holding of worker {number}")
-        prepared = self.story.prepared[-1]
+        self.wait(lambda: self.history.prepared, f"the holding of worker {number}")
+        prepared = self.history.prepared[-1]
         fault = Fault(kind="pause holder", target=f"worker {number}", at=time.monotonic())
-        self.story.faults.append(fault)
+        self.history.faults.append(fault)
         self.workers.pause(number)
         self.screen.event(f"worker {number} holds the lock (token {prepared.token:#x}) and is paused with its write ready", "red")
-        self.wait(lambda: self.story.increments[-1].token > prepared.token, "the end of the paused worker's session")
-        token = self.story.increments[-1].token
-        self.screen.event(f"its session is over: worker {self.story.increments[-1].worker} has the lock (token {token:#x})")
+        self.wait(lambda: self.history.increments[-1].token > prepared.token, "the end of the paused worker's session")
+        token = self.history.increments[-1].token
+        self.screen.event(f"its session is over: worker {self.history.increments[-1].worker} has the lock (token {token:#x})")
         self.workers.send_command(number, "go")
         self.workers.resume(number)
         fault.back = time.monotonic()
-        self.wait(lambda: self.story.stale, "the outcome of the stale write")
-        word = "ACCEPTED" if self.story.stale[-1].applied else "refused"
+        self.wait(lambda: self.history.stale, "the outcome of the stale write")
+        word = "ACCEPTED" if self.history.stale[-1].applied else "refused"
         self.screen.event(f"worker {number} is resumed, and its stale write is {word}", "green")
-        self.wait_until_all_work(fault)
+        self.wait_for_workers(fault)
 
-    def begin(self, kind: str, node: int) -> Fault:
+    def record_leader_fault(self, kind: str, node: int) -> Fault:
         """Record and return the start of a fault that hits the leader."""
         fault = Fault(kind=kind, target=f"node {node}", at=time.monotonic(), leader_before=node)
-        self.story.faults.append(fault)
+        self.history.faults.append(fault)
         return fault
 
     def wait_for_leader(self, fault: Fault, lost: int) -> None:
         """Wait until a node other than `lost` is the leader, and record it in the fault."""
 
         def other() -> int:
-            leader = self.nodes.leading()
+            leader = self.nodes.find_leader()
             return leader if leader != lost else 0
 
         fault.leader_after = self.wait(other, "a new leader")
@@ -228,23 +228,23 @@ class LockChapter:
 
     def has_caught_up(self, node: int) -> bool:
         """Return whether the node is serving, and has applied everything that the leader had when this check started."""
-        leader = self.nodes.leading()
+        leader = self.nodes.find_leader()
         wanted = self.nodes.status(leader).get("index", 0) if leader else None
         mine = self.nodes.status(node)
         if wanted is None or mine.get("role") not in ("follower", "leader"):
             return False
         return bool(mine["index"] >= wanted) and self.nodes.is_serving(node)
 
-    def wait_until_all_work(self, fault: Fault) -> None:
+    def wait_for_workers(self, fault: Fault) -> None:
         """Wait until every worker has made an increment since the fault ended, or all assigned work is done."""
 
         def all_work() -> bool:
-            if len(self.story.increments) >= self.limit:
+            if len(self.history.increments) >= self.limit:
                 return True
             return all(self.last_by_worker.get(number, 0.0) > fault.back for number in self.workers.numbers())
 
         self.wait(all_work, "an increment of every worker")
-        fault.settled = time.monotonic()
+        fault.workers_resumed_at = time.monotonic()
 
     # --- the final state --------------------------------------------------------------------------------------------------------
     def read_replicas(self) -> None:
@@ -277,7 +277,7 @@ class LockChapter:
         for node, state in self.nodes.statuses().items():
             counter, stat = counters[node]
             counter_state = (counter.value, stat.version, counter.token)
-            self.story.replicas.append(Replica(node, *state_of(state), *counter_state, *full_digest_of(state)))
+            self.history.replicas.append(Replica(node, *state_of(state), *counter_state, *full_digest_of(state)))
 
 
 def state_of(status: dict[str, Any]) -> tuple[int, int, str]:

@@ -13,12 +13,14 @@ from typing import Final, NamedTuple
 
 from loggos.tour.lock_records import RESOLVED, Increment, LockHistory, Replica, StaleWrite
 
-KILLS, LEADER_PAUSES, HOLDER_PAUSES = 2, 1, 1
+KILLS = 2
+LEADER_PAUSES = 1
+HOLDER_PAUSES = 1
 FAULTS_WANTED: Final = {"kill": KILLS, "pause leader": LEADER_PAUSES, "pause holder": HOLDER_PAUSES}
 SHOWN_MAX: Final = 3  # problems that a failed check prints
 
 
-class Proof(NamedTuple):
+class CheckResult(NamedTuple):
     """The result of checking one claim: whether it holds, the evidence, and what to inspect if it does not."""
 
     title: str
@@ -27,16 +29,16 @@ class Proof(NamedTuple):
     look_at: str
 
 
-def in_order(story: LockHistory) -> list[Increment]:
+def in_order(history: LockHistory) -> list[Increment]:
     """Return the accepted increments, ordered by the value that they wrote."""
-    return sorted(story.increments, key=lambda record: (record.after, record.at))
+    return sorted(history.increments, key=lambda record: (record.after, record.at))
 
 
 # --- no stale increment was accepted ---
-def tokens_that_went_back(story: LockHistory) -> Iterator[str]:
+def tokens_that_went_back(history: LockHistory) -> Iterator[str]:
     """Yield a problem for each increment with a lower fencing token than the increment before it."""
-    history = in_order(story)
-    for earlier, later in pairwise(history):
+    ordered = in_order(history)
+    for earlier, later in pairwise(ordered):
         if later.token < earlier.token:
             yield (
                 f"{later.after} was written by worker {later.worker} with token {later.token:#x}, "
@@ -44,35 +46,35 @@ def tokens_that_went_back(story: LockHistory) -> Iterator[str]:
             )
 
 
-def commits_out_of_order(story: LockHistory) -> Iterator[str]:
+def commits_out_of_order(history: LockHistory) -> Iterator[str]:
     """Yield a problem wherever the zxids of the writes contradict the order of their values."""
-    history = [record for record in in_order(story) if record.mzxid]
-    for earlier, later in pairwise(history):
+    ordered = [record for record in in_order(history) if record.mzxid]
+    for earlier, later in pairwise(ordered):
         if later.mzxid <= earlier.mzxid:
             yield f"{later.after} has zxid {later.mzxid:#x}, not above {earlier.mzxid:#x} of {earlier.after}"
 
 
-def stale_writes_accepted(story: LockHistory) -> Iterator[str]:
+def stale_writes_accepted(history: LockHistory) -> Iterator[str]:
     """Yield a problem unless each paused holder's write was really stale and was rejected."""
-    for stale in story.stale:
+    for stale in history.stale:
         who = f"worker {stale.worker} with token {stale.token:#x}"
         if stale.applied:
             yield f"the write of {who}, prepared before its pause, was accepted after it"
         if stale.counter_token <= stale.token:
             yield f"no other worker held the lock while {who} was paused: its write was not stale"
-        if any(record.token == stale.token and record.at >= stale.at for record in story.increments):
+        if any(record.token == stale.token and record.at >= stale.at for record in history.increments):
             yield f"{who} made increments after its pause with its old token"
 
 
-def no_stale_increment(story: LockHistory) -> Proof:
+def no_stale_increment(history: LockHistory) -> CheckResult:
     """Check that no write of a former lock holder was accepted."""
     title = "No stale increment was accepted"
-    problems = [*tokens_that_went_back(story), *commits_out_of_order(story), *stale_writes_accepted(story)]
-    if not story.stale:
+    problems = [*tokens_that_went_back(history), *commits_out_of_order(history), *stale_writes_accepted(history)]
+    if not history.stale:
         problems.append("no paused holder tried a stale write: nothing is proven")
     if problems:
         return failed(title, problems, "worker*.log and the increments in records.jsonl")
-    return Proof(title, True, "; ".join(map(describe_stale, story.stale)), "")
+    return CheckResult(title, True, "; ".join(map(describe_stale, history.stale)), "")
 
 
 def describe_stale(stale: StaleWrite) -> str:
@@ -84,96 +86,96 @@ def describe_stale(stale: StaleWrite) -> str:
 
 
 # --- none lost, none doubled ---
-def values_not_once(story: LockHistory) -> Iterator[str]:
+def values_not_once(history: LockHistory) -> Iterator[str]:
     """Yield a problem for each counter value that was not written exactly once."""
-    seen = Tally(record.after for record in story.increments)
-    for value in range(1, story.total + 1):
+    seen = Tally(record.after for record in history.increments)
+    for value in range(1, history.total + 1):
         if seen[value] != 1:
             yield f"{value} was made {seen[value]} times"
-    for value in sorted(value for value in seen if not 1 <= value <= story.total):
-        yield f"{value} was made, which is outside 1 to {story.total}"
+    for value in sorted(value for value in seen if not 1 <= value <= history.total):
+        yield f"{value} was made, which is outside 1 to {history.total}"
 
 
-def steps_not_one(story: LockHistory) -> Iterator[str]:
+def steps_not_one(history: LockHistory) -> Iterator[str]:
     """Yield a problem for each write that did not add exactly 1."""
-    for record in story.increments:
+    for record in history.increments:
         if record.after != record.before + 1:
             yield f"worker {record.worker} went from {record.before} to {record.after}"
 
 
-def sequences_twice(story: LockHistory) -> Iterator[str]:
+def sequences_twice(history: LockHistory) -> Iterator[str]:
     """Yield a problem for each write that a worker reported more than once."""
-    for (worker, sequence), count in Tally((record.worker, record.sequence) for record in story.increments).items():
+    for (worker, sequence), count in Tally((record.worker, record.sequence) for record in history.increments).items():
         if count > 1:
             yield f"worker {worker} counted its write {sequence} {count} times"
 
 
-def final_values_wrong(story: LockHistory) -> Iterator[str]:
+def final_values_wrong(history: LockHistory) -> Iterator[str]:
     """Yield a problem for each node whose final value or znode version, which counts all applied writes, differs
     from the total.
     """
-    for replica in story.replicas:
-        if (replica.value, replica.version) != (story.total, story.total):
-            yield f"node {replica.node} holds {replica.value} after {replica.version} writes, not {story.total} after as many"
-    if not story.replicas:
+    for replica in history.replicas:
+        if (replica.value, replica.version) != (history.total, history.total):
+            yield f"node {replica.node} holds {replica.value} after {replica.version} writes, not {history.total} after as many"
+    if not history.replicas:
         yield "no node reported its final value"
 
 
-def none_lost(story: LockHistory) -> Proof:
+def none_lost(history: LockHistory) -> CheckResult:
     """Check that every increment was applied exactly once."""
     title = "None was lost and none was doubled"
-    problems = [*values_not_once(story), *steps_not_one(story), *sequences_twice(story), *final_values_wrong(story)]
+    problems = [*values_not_once(history), *steps_not_one(history), *sequences_twice(history), *final_values_wrong(history)]
     if problems:
         return failed(title, problems, "the increments in records.jsonl against the final counter")
-    resolved = sum(1 for record in story.increments if record.outcome == RESOLVED)
-    known = f"{len(story.increments) - resolved:,} acknowledged + {resolved:,} resolved by reading back"
-    evidence = f"{known} = {story.total:,} = the counter on every node; each value from 1 to {story.total:,} once"
-    return Proof(title, True, evidence, "")
+    resolved = sum(1 for record in history.increments if record.outcome == RESOLVED)
+    known = f"{len(history.increments) - resolved:,} acknowledged + {resolved:,} resolved by reading back"
+    evidence = f"{known} = {history.total:,} = the counter on every node; each value from 1 to {history.total:,} once"
+    return CheckResult(title, True, evidence, "")
 
 
 # --- tokens strictly increase ---
-def tokens_shared(story: LockHistory) -> Iterator[str]:
+def tokens_shared(history: LockHistory) -> Iterator[str]:
     """Yield a problem for each use of a fencing token by a second worker."""
     owners: dict[int, int] = {}
-    for record in in_order(story):
+    for record in in_order(history):
         if owners.setdefault(record.token, record.worker) != record.worker:
             yield f"token {record.token:#x} was used by worker {owners[record.token]} and worker {record.worker}"
 
 
-def handovers_not_upward(story: LockHistory) -> Iterator[str]:
+def handovers_not_upward(history: LockHistory) -> Iterator[str]:
     """Yield a problem wherever the next lock holder's token is not greater than the previous holder's."""
-    order = list(dict.fromkeys((record.worker, record.token) for record in in_order(story)))
+    order = list(dict.fromkeys((record.worker, record.token) for record in in_order(history)))
     for (worker, token), (next_worker, next_token) in pairwise(order):
         if next_token <= token:
             yield f"worker {next_worker} got token {next_token:#x} after worker {worker} had {token:#x}"
 
 
-def tokens_increase(story: LockHistory) -> Proof:
+def tokens_increase(history: LockHistory) -> CheckResult:
     """Check that fencing tokens strictly increase from holder to holder."""
     title = "Tokens strictly increase from holder to holder"
-    problems = [*tokens_shared(story), *handovers_not_upward(story)]
-    tokens = list(dict.fromkeys(record.token for record in in_order(story)))
+    problems = [*tokens_shared(history), *handovers_not_upward(history)]
+    tokens = list(dict.fromkeys(record.token for record in in_order(history)))
     if not tokens:
         problems.append("there are no increments")
     if problems:
         return failed(title, problems, "the increments in records.jsonl")
     evidence = f"{len(tokens):,} holdings in order, tokens from {tokens[0]:#x} to {tokens[-1]:#x}, each used by one worker"
-    return Proof(title, True, evidence, "")
+    return CheckResult(title, True, evidence, "")
 
 
 # --- replicas agree ---
-def replicas_equal(story: LockHistory) -> Proof:
+def replicas_equal(history: LockHistory) -> CheckResult:
     """Check that all nodes ended with the same log and the same state."""
     title = "All replicas are equal"
-    states = list(dict.fromkeys((r.slot, r.index, r.digest, r.token, r.full_slot, r.full_digest) for r in story.replicas))
-    details = "; ".join(f"node {replica.node}: {describe_state(replica)}" for replica in story.replicas)
-    if len(states) != 1 or len(story.replicas) != story.nodes:
+    states = list(dict.fromkeys((r.slot, r.index, r.digest, r.token, r.full_slot, r.full_digest) for r in history.replicas))
+    details = "; ".join(f"node {replica.node}: {describe_state(replica)}" for replica in history.replicas)
+    if len(states) != 1 or len(history.replicas) != history.nodes:
         return failed(title, [details or "no node reported its state"], "node*/node.log")
-    first = story.replicas[0]
+    first = history.replicas[0]
     if not first.full_slot:
         return failed(title, ["no node made a digest of its whole state: nothing is proven"], "node*/node.log")
-    nodes = ", ".join(str(replica.node) for replica in story.replicas)
-    return Proof(title, True, f"nodes {nodes}: {describe_state(first)}", "")
+    nodes = ", ".join(str(replica.node) for replica in history.replicas)
+    return CheckResult(title, True, f"nodes {nodes}: {describe_state(first)}", "")
 
 
 def describe_state(replica: Replica) -> str:
@@ -183,47 +185,49 @@ def describe_state(replica: Replica) -> str:
 
 
 # --- the faults were real ---
-def faults_missing(story: LockHistory) -> Iterator[str]:
+def faults_missing(history: LockHistory) -> Iterator[str]:
     """Yield a problem for each fault that is missing, did not occur under load, or did not change the leader."""
-    caused = Tally(fault.kind for fault in story.faults)
+    caused = Tally(fault.kind for fault in history.faults)
     for kind, wanted in FAULTS_WANTED.items():
         if caused[kind] != wanted:
             yield f"{kind}: {caused[kind]} times, not {wanted}"
-    for fault in story.faults:
-        if not any(record.at < fault.at for record in story.increments):
+    for fault in history.faults:
+        if not any(record.at < fault.at for record in history.increments):
             yield f"{fault.kind} of {fault.target} came before any increment"
-        if not any(record.at > fault.at for record in story.increments):
+        if not any(record.at > fault.at for record in history.increments):
             yield f"{fault.kind} of {fault.target} came after the last increment"
         if fault.leader_before and fault.leader_after == fault.leader_before:
             yield f"{fault.kind} of {fault.target} did not change the leader"
 
 
-def faults_struck(story: LockHistory) -> Proof:
+def faults_occurred(history: LockHistory) -> CheckResult:
     """Check that all planned faults occurred under load."""
     title = "The faults struck under load"
-    problems = list(faults_missing(story))
+    problems = list(faults_missing(history))
     if problems:
         return failed(title, problems, "events in the report, node*/node.log")
-    changes = ", ".join(f"{f.leader_before}→{f.leader_after}" for f in story.faults if f.leader_before)
-    pauses = ", ".join(f.target for f in story.faults if f.kind == "pause holder")
-    return Proof(title, True, f"the leader killed {KILLS} times and paused once (leaders {changes}); holder paused: {pauses}", "")
+    changes = ", ".join(f"{f.leader_before}→{f.leader_after}" for f in history.faults if f.leader_before)
+    pauses = ", ".join(f.target for f in history.faults if f.kind == "pause holder")
+    return CheckResult(
+        title, True, f"the leader killed {KILLS} times and paused once (leaders {changes}); holder paused: {pauses}", ""
+    )
 
 
-def failed(title: str, problems: list[str], look_at: str) -> Proof:
+def failed(title: str, problems: list[str], look_at: str) -> CheckResult:
     """Return a failed proof that lists the first problems."""
     more = f"; and {len(problems) - SHOWN_MAX} more" if len(problems) > SHOWN_MAX else ""
-    return Proof(title, False, "; ".join(problems[:SHOWN_MAX]) + more, look_at)
+    return CheckResult(title, False, "; ".join(problems[:SHOWN_MAX]) + more, look_at)
 
 
-PROOFS: Final[tuple[Callable[[LockHistory], Proof], ...]] = (
+CHECKS: Final[tuple[Callable[[LockHistory], CheckResult], ...]] = (
     no_stale_increment,
     none_lost,
     tokens_increase,
     replicas_equal,
-    faults_struck,
+    faults_occurred,
 )
 
 
-def prove(story: LockHistory) -> list[Proof]:
+def run_checks(history: LockHistory) -> list[CheckResult]:
     """Check all claims of the chapter, in the order in which they are shown."""
-    return [proof(story) for proof in PROOFS]
+    return [check(history) for check in CHECKS]

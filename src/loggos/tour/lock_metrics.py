@@ -36,19 +36,19 @@ def percentiles(values: Sequence[float]) -> Percentiles:
     return Percentiles(percentile(values, 0.5), percentile(values, 0.99), max(values, default=0.0), len(values))
 
 
-def increment_times(story: LockHistory) -> list[float]:
+def increment_times(history: LockHistory) -> list[float]:
     """Return the times at which increments were accepted, in ascending order."""
-    return sorted(record.at for record in story.increments)
+    return sorted(record.at for record in history.increments)
 
 
-def waits(story: LockHistory) -> list[float]:
+def waits(history: LockHistory) -> list[float]:
     """Return the seconds from requesting the lock to acquiring it, for each hold that made an increment."""
-    return [holding.acquired - holding.asked for holding in story.holdings if holding.increments]
+    return [holding.acquired - holding.asked for holding in history.holdings if holding.increments]
 
 
-def throughput(story: LockHistory) -> float:
+def throughput(history: LockHistory) -> float:
     """Return the accepted increments per second between the first and the last one, including all faults."""
-    times = increment_times(story)
+    times = increment_times(history)
     return (len(times) - 1) / (times[-1] - times[0]) if len(times) > 1 and times[-1] > times[0] else 0.0
 
 
@@ -58,20 +58,20 @@ def longest_gap(times: Sequence[float], begin: float, end: float) -> float:
     return max(gaps, default=0.0)
 
 
-def gaps(story: LockHistory) -> list[Gap]:
+def gaps(history: LockHistory) -> list[Gap]:
     """Return the gap around each fault, in order."""
-    times = increment_times(story)
-    return [Gap(fault, longest_gap(times, fault.at, fault.settled)) for fault in story.faults]
+    times = increment_times(history)
+    return [Gap(fault, longest_gap(times, fault.at, fault.workers_resumed_at)) for fault in history.faults]
 
 
-def failover_gaps(story: LockHistory) -> list[Gap]:
+def failover_gaps(history: LockHistory) -> list[Gap]:
     """Return the gaps around the faults that hit the leader."""
-    return [gap for gap in gaps(story) if gap.fault.kind in LEADER_FAULTS]
+    return [gap for gap in gaps(history) if gap.fault.kind in LEADER_FAULTS]
 
 
-def rates(story: LockHistory, step_s: float) -> list[tuple[float, float]]:
+def rates(history: LockHistory, step_s: float) -> list[tuple[float, float]]:
     """Return the increments per second for each time step."""
-    return per_second([at - story.began for at in increment_times(story)], step_s)
+    return per_second([at - history.began for at in increment_times(history)], step_s)
 
 
 def per_second(times: Sequence[float], step_s: float) -> list[tuple[float, float]]:

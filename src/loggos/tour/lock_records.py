@@ -104,12 +104,15 @@ encode_record: Final = msgspec.json.Encoder().encode
 
 
 class Fault(msgspec.Struct, kw_only=True):
-    """An injected fault. `settled` is when all workers were working again. `leader_after` is 0 if the fault hit a worker."""
+    """An injected fault.
+
+    `workers_resumed_at` is when all workers were making increments again. `leader_after` is 0 if the fault hit a worker.
+    """
 
     kind: str
     target: str
     at: float
-    settled: float = 0.0
+    workers_resumed_at: float = 0.0
     leader_before: int = 0
     leader_after: int = 0
     back: float = 0.0  # when the process was restarted or resumed

@@ -115,7 +115,7 @@ class Write:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class WriteOutcome:
     """The final outcome of a write. `answers` describes each attempt."""
 
     applied: bool
@@ -127,11 +127,11 @@ class Answer:
 class Worker:
     """Increments the counter under the lock, up to `holding_max` times per hold."""
 
-    def __init__(self, client: KazooClient, number: int, total: int, orders: WorkerCommands, holding_max: int) -> None:
+    def __init__(self, client: KazooClient, number: int, total: int, commands: WorkerCommands, holding_max: int) -> None:
         self.client = client
         self.number = number
         self.total = total
-        self.orders = orders
+        self.commands = commands
         self.holding_max = holding_max
         self.sequence = 0
         self.sessions = 1
@@ -155,7 +155,7 @@ class Worker:
         """Acquire the lock repeatedly until the counter reaches the total."""
         value = 0
         while value < self.total:
-            self.orders.wait_for_more(value)
+            self.commands.wait_for_more(value)
             value = self.hold_once()
         self.report(WorkerFinished(self.number, time.monotonic(), self.sessions))
 
@@ -179,15 +179,15 @@ class Worker:
 
     def increment_under(self, guard: str, guard_version: int, token: int) -> tuple[int, int]:
         """Make up to `holding_max` increments. Returns the last counter value that was seen, and the number of increments."""
-        hold = self.orders.take_hold()
+        hold = self.commands.take_hold()
         value = done = 0
         while done < self.holding_max:
             counter, stat = self.read()
             value = counter.value
-            if value >= self.total or not self.orders.allows(value):
+            if value >= self.total or not self.commands.allows(value):
                 break
             write = self.prepare(guard, guard_version, token, counter, stat.version)
-            accepted = self.write_after_pause(write) if hold else self.settle(write, self.send(write))
+            accepted = self.write_after_pause(write) if hold else self.report_outcome(write, self.send(write))
             if not accepted:
                 break  # The lock was lost.
             hold = False
@@ -206,17 +206,17 @@ class Worker:
         """Report the prepared write, wait for `go`, then send it and report the outcome. Returns whether it was applied."""
         after = write.before.value + 1
         self.report(PreparedWrite(self.number, write.token, after, time.monotonic()))
-        self.orders.wait_for_go()
+        self.commands.wait_for_go()
         answer = self.send(write)
         counter, _ = self.read()
         now = time.monotonic()
         self.report(
             StaleWrite(self.number, write.token, after, now, answer.answers, answer.applied, counter.value, counter.token)
         )
-        return self.settle(write, answer)
+        return self.report_outcome(write, answer)
 
     # --- one write ---
-    def send(self, write: Write) -> Answer:
+    def send(self, write: Write) -> WriteOutcome:
         """Send a write repeatedly until its outcome is known."""
         answers: list[str] = []
         while True:
@@ -226,11 +226,11 @@ class Worker:
                 answers.append(type(error).__name__)
                 time.sleep(TOUR_RETRY_S)
                 continue
-            cause = refused_by(results)
+            cause = rejection_reason(results)
             if cause is None:
-                return Answer(True, ACKNOWLEDGED, results[1].mzxid, (*answers, ACKNOWLEDGED))
+                return WriteOutcome(True, ACKNOWLEDGED, results[1].mzxid, (*answers, ACKNOWLEDGED))
             answers.append(cause)
-            return self.read_back(write, tuple(answers)) if len(answers) > 1 else Answer(False, cause, 0, tuple(answers))
+            return self.read_back(write, tuple(answers)) if len(answers) > 1 else WriteOutcome(False, cause, 0, tuple(answers))
 
     def transaction(self, write: Write) -> list[Any]:
         """Check the lock znode and set the counter in one transaction."""
@@ -240,16 +240,16 @@ class Worker:
         results: list[Any] = request.commit()
         return results
 
-    def read_back(self, write: Write, answers: tuple[str, ...]) -> Answer:
+    def read_back(self, write: Write, answers: tuple[str, ...]) -> WriteOutcome:
         """Read the counter to find out whether an earlier copy of a rejected write was applied."""
         self.client.retry(self.client.sync, COUNTER_PATH)
         counter, stat = self.read()
         if counter.last.get(str(self.number)) != write.sequence:
-            return Answer(False, answers[-1], 0, answers)
+            return WriteOutcome(False, answers[-1], 0, answers)
         mine = counter.worker == self.number and counter.value == write.before.value + 1
-        return Answer(True, RESOLVED, stat.mzxid if mine else 0, answers)
+        return WriteOutcome(True, RESOLVED, stat.mzxid if mine else 0, answers)
 
-    def settle(self, write: Write, answer: Answer) -> bool:
+    def report_outcome(self, write: Write, answer: WriteOutcome) -> bool:
         """Report a write's outcome, and return whether it was applied."""
         after = write.before.value + 1
         now = time.monotonic()
@@ -264,7 +264,7 @@ class Worker:
         return True
 
 
-def refused_by(results: list[Any]) -> str | None:
+def rejection_reason(results: list[Any]) -> str | None:
     """Return the error and the operation that failed a transaction, or None if it was applied."""
     for name, result in zip(("check of the lock", "set of the counter"), results, strict=True):
         if isinstance(result, KazooException) and not isinstance(result, RolledBackError | RuntimeInconsistency):
@@ -281,11 +281,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--session-s", type=float, required=True)
     options = parser.parse_args(arguments)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    patient = {"max_tries": -1, "delay": TOUR_RETRY_S, "max_delay": 10 * TOUR_RETRY_S}
-    client = KazooClient(options.hosts, timeout=options.session_s, connection_retry=patient, command_retry=patient)
-    orders = WorkerCommands(options.limit)
+    retry_forever = {"max_tries": -1, "delay": TOUR_RETRY_S, "max_delay": 10 * TOUR_RETRY_S}
+    client = KazooClient(options.hosts, timeout=options.session_s, connection_retry=retry_forever, command_retry=retry_forever)
+    commands = WorkerCommands(options.limit)
     client.start(timeout=60.0)
-    worker = Worker(client, options.number, options.total, orders, options.holding_max)
+    worker = Worker(client, options.number, options.total, commands, options.holding_max)
     worker.run()
     client.stop()
     client.close()

@@ -24,14 +24,16 @@ from loggos.lib.report_files import check_report_path, write_report
 from loggos.tour import lock_metrics
 from loggos.tour.balancing_experiment import LoadSpec
 from loggos.tour.lock_chapter import LockChapter, LockOptions
-from loggos.tour.lock_checks import Proof, prove
+from loggos.tour.lock_checks import CheckResult, run_checks
 from loggos.tour.lock_records import LockHistory
 from loggos.tour.report import ChapterSummary, lock_body, render, with_summary
 from loggos.tour.screen import TourScreen
 
 COMMANDS: Final = ("python3 dev.py tour", "loggos tour --report tour-report.html", "loggos tour --chapter 1")
-EXIT_OK, EXIT_FAILED, EXIT_INTERRUPTED = 0, 1, 130
-ChapterOutput = tuple[list[Proof], str]  # a chapter's proofs, and its part of the report
+EXIT_OK = 0
+EXIT_FAILED = 1
+EXIT_INTERRUPTED = 130
+ChapterOutput = tuple[list[CheckResult], str]  # a chapter's proofs, and its part of the report
 Facts = Mapping[str, str]  # facts about the machine, collected before the first chapter
 
 
@@ -49,17 +51,17 @@ class ChapterResult(NamedTuple):
 
     code: int
     body: str
-    proofs: Sequence[Proof] = ()
+    checks: Sequence[CheckResult] = ()
 
     @property
     def outcome(self) -> str:
         """One sentence for the report's summary."""
-        if not self.proofs:
+        if not self.checks:
             return "Skipped: an optional package is missing." if self.code == EXIT_OK else "FAILED: the chapter did not finish."
-        failed = [proof.title for proof in self.proofs if not proof.holds]
+        failed = [check.title for check in self.checks if not check.holds]
         if failed:
-            return f"FAILED {len(failed)} of {len(self.proofs)} checks: {'; '.join(failed)}."
-        return f"All {len(self.proofs)} checks passed."
+            return f"FAILED {len(failed)} of {len(self.checks)} checks: {'; '.join(failed)}."
+        return f"All {len(self.checks)} checks passed."
 
 
 def run(chapter: int | None = None, report: Path = Path("tour-report.html"), sizes: TourSizes = TourSizes()) -> int:
@@ -108,25 +110,25 @@ def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes
     title = CHAPTERS[number][0]
     screen.title(f"Chapter {number}: {title}")
 
-    def play(directory: Path) -> ChapterOutput:
+    def run_chapter(directory: Path) -> ChapterOutput:
         screen.line(f"  {options.workers} workers, {options.total:,} increments; {facts['machine']}", "dim")
-        story = LockChapter(directory, options, screen).run()
-        proofs = prove(story)
-        show(screen, story, proofs)
-        return proofs, lock_body(story, proofs)
+        history = LockChapter(directory, options, screen).run()
+        checks = run_checks(history)
+        show(screen, history, checks)
+        return checks, lock_body(history, checks)
 
-    return in_directory(screen, play)
+    return in_directory(screen, run_chapter)
 
 
-def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> ChapterResult:
+def in_directory(screen: TourScreen, run_chapter: Callable[[Path], ChapterOutput]) -> ChapterResult:
     """Run a chapter in a temporary directory, which is kept if the chapter fails."""
     directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
     code = EXIT_FAILED
     body = ""
-    proofs: list[Proof] = []
+    checks: list[CheckResult] = []
     try:
-        proofs, body = play(directory)
-        code = EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED
+        checks, body = run_chapter(directory)
+        code = EXIT_OK if all(check.holds for check in checks) else EXIT_FAILED
     except (KeyboardInterrupt, BrokenPipeError):  # A broken pipe occurs with `loggos tour | head`.
         code = EXIT_INTERRUPTED
         raise
@@ -137,7 +139,7 @@ def in_directory(screen: TourScreen, play: Callable[[Path], ChapterOutput]) -> C
             screen.line(f"  the data and logs are kept in {directory}", "red")
         else:
             shutil.rmtree(directory, ignore_errors=True)
-    return ChapterResult(code, body, proofs)
+    return ChapterResult(code, body, checks)
 
 
 def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
@@ -151,9 +153,9 @@ def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourS
             raise
         screen.line(f"  skipped: it needs {error.name}; install it with: pip install 'loggos[plan]'", "yellow")
         return ChapterResult(EXIT_OK, "")
-    results, proofs = chapter.run(screen, sizes.load)
-    code = EXIT_OK if all(proof.holds for proof in proofs) else EXIT_FAILED
-    return ChapterResult(code, planning_body(results, proofs), proofs)
+    results, checks = chapter.run(screen, sizes.load)
+    code = EXIT_OK if all(check.holds for check in checks) else EXIT_FAILED
+    return ChapterResult(code, planning_body(results, checks), checks)
 
 
 def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
@@ -167,23 +169,25 @@ def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSiz
         screen.line("  skipped: it needs a Kafka client; install it with: pip install 'loggos[streams]'", "yellow")
         return ChapterResult(EXIT_OK, "")
     from loggos.tour.sample_text import lines
-    from loggos.tour.stream_checks import prove as prove_streams
+    from loggos.tour.stream_checks import run_checks as check_streams
     from loggos.tour.stream_report import stream_body
 
     text = lines(sizes.source, sizes.lines)
     where = sizes.source or "the Python standard library"
     screen.line(f"  {len(text):,} lines of {where}, to 6 partitions with 3 replicas each", "dim")
 
-    def play(directory: Path) -> ChapterOutput:
-        story = StreamChapter(directory, text, screen).run()
-        proofs = prove_streams(story)
+    def run_chapter(directory: Path) -> ChapterOutput:
+        history = StreamChapter(directory, text, screen).run()
+        checks = check_streams(history)
         screen.line()
-        screen.line(f"  {story.total / story.seconds:,.0f} lines per second, all faults included; {story.again:,} read twice")
-        for proof in proofs:
-            screen.verdict(proof.holds, proof.title, proof.evidence)
-        return proofs, stream_body(story, proofs)
+        screen.line(
+            f"  {history.total / history.seconds:,.0f} lines per second, all faults included; {history.redelivered:,} read twice"
+        )
+        for check in checks:
+            screen.verdict(check.holds, check.title, check.evidence)
+        return checks, stream_body(history, checks)
 
-    return in_directory(screen, play)
+    return in_directory(screen, run_chapter)
 
 
 def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
@@ -196,14 +200,14 @@ def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes)
     text = lines(sizes.source, sizes.lines)
     screen.line(f"  {len(text):,} lines of {sizes.source or 'the Python standard library'}, stored, counted and indexed", "dim")
 
-    def play(directory: Path) -> ChapterOutput:
-        story = JobChapter(directory, text, screen).run()
+    def run_chapter(directory: Path) -> ChapterOutput:
+        history = JobChapter(directory, text, screen).run()
         screen.line()
-        for proof in (proofs := job_checks.prove(story)):
-            screen.verdict(proof.holds, proof.title, proof.evidence)
-        return proofs, job_checks.job_body(story, proofs)
+        for check in (checks := job_checks.run_checks(history)):
+            screen.verdict(check.holds, check.title, check.evidence)
+        return checks, job_checks.job_body(history, checks)
 
-    return in_directory(screen, play)
+    return in_directory(screen, run_chapter)
 
 
 def software() -> dict[str, str]:
@@ -215,31 +219,31 @@ def software() -> dict[str, str]:
     }
 
 
-def show(screen: TourScreen, story: LockHistory, proofs: list[Proof]) -> None:
+def show(screen: TourScreen, history: LockHistory, checks: list[CheckResult]) -> None:
     """Print the lock chapter's measurements, and one line per proof."""
-    waits = lock_metrics.percentiles(lock_metrics.waits(story))
-    gaps = lock_metrics.failover_gaps(story)
-    fails = lock_metrics.percentiles([gap.seconds for gap in gaps])
+    waits = lock_metrics.percentiles(lock_metrics.waits(history))
+    gaps = lock_metrics.failover_gaps(history)
+    failovers = lock_metrics.percentiles([gap.seconds for gap in gaps])
     screen.line()
-    screen.line(f"  {lock_metrics.throughput(story):,.0f} increments per second, all faults included")
+    screen.line(f"  {lock_metrics.throughput(history):,.0f} increments per second, all faults included")
     rows = [
         ("wait for the lock", ms(waits.p50), ms(waits.p99), ms(waits.max), f"{waits.number:,}"),
-        ("fail-over gap", ms(fails.p50), ms(fails.p99), ms(fails.max), f"{fails.number:,}"),
+        ("fail-over gap", ms(failovers.p50), ms(failovers.p99), ms(failovers.max), f"{failovers.number:,}"),
     ]
     screen.table(("", "p50", "p99", "max", "count"), rows)
     screen.line()
-    screen.table(("fault", "at", "longest gap"), [fault_row(story, gap) for gap in lock_metrics.gaps(story)])
+    screen.table(("fault", "at", "longest gap"), [fault_row(history, gap) for gap in lock_metrics.gaps(history)])
     screen.line()
-    for proof in proofs:
-        screen.verdict(proof.holds, proof.title, proof.evidence)
-        if not proof.holds:
-            screen.line(f"      look at {proof.look_at}")
+    for check in checks:
+        screen.verdict(check.holds, check.title, check.evidence)
+        if not check.holds:
+            screen.line(f"      look at {check.look_at}")
 
 
-def fault_row(story: LockHistory, gap: lock_metrics.Gap) -> tuple[str, str, str]:
+def fault_row(history: LockHistory, gap: lock_metrics.Gap) -> tuple[str, str, str]:
     """Return the table row for one fault."""
     fault, seconds = gap
-    return f"{fault.kind} ({fault.target})", f"{fault.at - story.began:.1f} s", ms(seconds)
+    return f"{fault.kind} ({fault.target})", f"{fault.at - history.began:.1f} s", ms(seconds)
 
 
 def ms(seconds: float) -> str:

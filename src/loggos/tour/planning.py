@@ -28,7 +28,7 @@ from loggos.planner.plan.fault_tolerance import loss_cases, survivors
 from loggos.planner.plan.intent import estimate
 from loggos.planner.plan.make import Plan, plan_text
 from loggos.tour.balancing_experiment import PolicyResult
-from loggos.tour.lock_checks import Proof
+from loggos.tour.lock_checks import CheckResult
 
 THEORY_LOAD: Final = 0.9
 THEORY_CHOICES: Final = (1, 2, 3)
@@ -63,7 +63,7 @@ class PlanningResults:
     advice: Advice
     plan: Plan
     node: NodeLatency
-    sides: list[PolicyResult]
+    policy_results: list[PolicyResult]
     compared: list[TheoryComparison]
 
 
@@ -127,28 +127,28 @@ def surviving_nodes(plan: Plan, nodes: int) -> int:
 # --- checks ---------------------------------------------------------------------------------------------------------------------
 
 
-def prove(results: PlanningResults) -> list[Proof]:
+def run_checks(results: PlanningResults) -> list[CheckResult]:
     """Check all claims of the chapter."""
     return [answered(results), fits_theory(results), keeps_objective(results), no_node_too_many(results)]
 
 
-def answered(results: PlanningResults) -> Proof:
+def answered(results: PlanningResults) -> CheckResult:
     """Check that clients and servers counted every request exactly once."""
 
     def problems() -> Iterator[str]:
-        for side in results.sides:
-            answered = len(side.latencies_s)
-            if not side.sent or side.failed or answered != side.sent:
-                yield f"{side.contender.title}: of {side.sent} requests {answered} were answered, {side.failed} failed"
-            if sum(side.served) != side.sent:
-                yield f"{side.contender.title}: the servers counted {sum(side.served)} of {side.sent} requests"
+        for result in results.policy_results:
+            answered = len(result.latencies_s)
+            if not result.sent or result.failed or answered != result.sent:
+                yield f"{result.variant.title}: of {result.sent} requests {answered} were answered, {result.failed} failed"
+            if sum(result.served) != result.sent:
+                yield f"{result.variant.title}: the servers counted {sum(result.served)} of {result.sent} requests"
 
-    sent = sum(side.sent for side in results.sides)
+    sent = sum(result.sent for result in results.policy_results)
     evidence = f"{sent:,} requests, each counted by the client that sent it and by the server that worked on it"
     return verdict("every request was answered once, under every policy", evidence, problems(), "loggos/balance/pool")
 
 
-def fits_theory(results: PlanningResults) -> Proof:
+def fits_theory(results: PlanningResults) -> CheckResult:
     """Check that the simulated response times are within THEORY_MARGIN of theory."""
 
     def problems() -> Iterator[str]:
@@ -161,7 +161,7 @@ def fits_theory(results: PlanningResults) -> Proof:
     return verdict("the power of d choices matches theory", evidence, problems(), "loggos/balance/simulation/supermarket.py")
 
 
-def keeps_objective(results: PlanningResults) -> Proof:
+def keeps_objective(results: PlanningResults) -> CheckResult:
     """Check that the simulated node meets the latency objective, and agrees with the formula."""
     objective = results.plan.intent.objective
     node = results.node
@@ -180,7 +180,7 @@ def keeps_objective(results: PlanningResults) -> Proof:
     return verdict("after the losses the plan keeps its objective", evidence, problems(), "loggos/planner/plan/capacity.py")
 
 
-def no_node_too_many(results: PlanningResults) -> Proof:
+def no_node_too_many(results: PlanningResults) -> CheckResult:
     """Check that the plan has enough nodes, and that one node fewer would not be enough."""
     chosen = results.plan.chosen
     least = chosen.binding.alive
@@ -198,7 +198,7 @@ def no_node_too_many(results: PlanningResults) -> Proof:
     return verdict("the plan has no node too many", evidence, problems(), "loggos/planner/plan/node_count.py")
 
 
-def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> Proof:
+def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> CheckResult:
     """Return a proof that holds if there are no problems, and otherwise lists them as its evidence."""
     found = list(problems)
-    return Proof(title, not found, "; ".join(found) or evidence, look_at)
+    return CheckResult(title, not found, "; ".join(found) or evidence, look_at)

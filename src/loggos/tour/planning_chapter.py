@@ -7,13 +7,13 @@ import signal
 
 from loggos.host.loop import new_loop
 from loggos.tour import planning, planning_report
-from loggos.tour.balancing_experiment import LoadSpec, PolicyResult, side_by_side
-from loggos.tour.lock_checks import Proof
+from loggos.tour.balancing_experiment import LoadSpec, PolicyResult, run_policies
+from loggos.tour.lock_checks import CheckResult
 from loggos.tour.planning import PlanningResults
 from loggos.tour.screen import TourScreen
 
 
-def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[Proof]]:
+def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[CheckResult]]:
     """Run the chapter, and return its results and proofs."""
     advice = planning.sample_advice()
     screen.line(f"  an application: {advice.needs.name}, {', '.join(advice.needs.uses)}", "dim")
@@ -25,11 +25,11 @@ def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[Proof
     sizes = f"{load.servers} servers, {load.slow} of them at {load.slow_speed:g} of the others' speed"
     screen.event(f"load: {load.rate_per_s:,.0f} requests/s over {sizes}, for {load.seconds:.0f} s under each policy at once")
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        sides = runner.run(run_interruptibly(load))
-    results = PlanningResults(advice, plan, node, sides, planning.against_theory())
-    proofs = planning.prove(results)
-    show(screen, results, proofs)
-    return results, proofs
+        policy_results = runner.run(run_interruptibly(load))
+    results = PlanningResults(advice, plan, node, policy_results, planning.against_theory())
+    checks = planning.run_checks(results)
+    show(screen, results, checks)
+    return results, checks
 
 
 async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
@@ -47,7 +47,7 @@ async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
 
     loop.add_signal_handler(signal.SIGINT, end)
     try:
-        return await side_by_side(load)
+        return await run_policies(load)
     except asyncio.CancelledError:
         if is_ending:
             raise KeyboardInterrupt from None
@@ -56,14 +56,14 @@ async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
         loop.remove_signal_handler(signal.SIGINT)
 
 
-def show(screen: TourScreen, results: PlanningResults, proofs: list[Proof]) -> None:
+def show(screen: TourScreen, results: PlanningResults, checks: list[CheckResult]) -> None:
     """Print the result tables, and one line per proof."""
     screen.line()
-    screen.table(planning_report.COLUMNS, planning_report.side_rows(results.sides))
+    screen.table(planning_report.COLUMNS, planning_report.policy_rows(results.policy_results))
     screen.line()
     screen.table(("choices", "simulated", "theory", "off by"), planning_report.theory_rows(results))
     screen.line()
-    for proof in proofs:
-        screen.verdict(proof.holds, proof.title, proof.evidence)
-        if not proof.holds:
-            screen.line(f"      look at {proof.look_at}")
+    for check in checks:
+        screen.verdict(check.holds, check.title, check.evidence)
+        if not check.holds:
+            screen.line(f"      look at {check.look_at}")

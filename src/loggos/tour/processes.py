@@ -39,7 +39,7 @@ class _Worker:
 
 
 class WorkerProcesses:
-    """The lock workers. `pump` reads their output and passes each record to `receive`."""
+    """The lock workers. `read_records` reads their output and passes each record to `receive`."""
 
     def __init__(self, directory: Path, receive: Callable[[Record], None]) -> None:
         self.directory = directory
@@ -85,7 +85,7 @@ class WorkerProcesses:
         except BrokenPipeError:
             pass  # The worker has exited. `check` reports that if it failed.
 
-    def pump(self, timeout_s: float) -> None:
+    def read_records(self, timeout_s: float) -> None:
         """Read and dispatch the workers' records, waiting at most `timeout_s` for them."""
         for key, _ in self._selector.select(timeout_s):
             worker: _Worker = key.data

@@ -15,13 +15,13 @@ from loggos.lib.charts import charts
 from loggos.lib.charts.page import page
 from loggos.lib.event_simulation.statistics import percentile
 from loggos.tour import lock_metrics
-from loggos.tour.lock_checks import Proof
+from loggos.tour.lock_checks import CheckResult
 from loggos.tour.lock_records import RESOLVED, Fault, LockHistory
 
 STEP_S: Final = 0.25  # the time step of the throughput plot: shorter than a failover, but still readable
 WAIT_EDGES_MS: Final = (5, 10, 20, 50, 100, 200, 300, 400, 500, 1_000, 2_000, 5_000)
-KINDS: Final = {"kill": "leader", "pause leader": "leader", "pause holder": "holder"}  # fault → CSS class
-WORDS: Final = {
+FAULT_CSS_CLASSES: Final = {"kill": "leader", "pause leader": "leader", "pause holder": "holder"}  # fault → CSS class
+FAULT_LABELS: Final = {
     "kill": "leader killed (SIGKILL)",
     "pause leader": "leader paused (SIGSTOP)",
     "pause holder": "holder paused (SIGSTOP)",
@@ -33,15 +33,15 @@ def seconds_ms(seconds: float) -> str:
     return f"{1000 * seconds:,.0f} ms"
 
 
-def table(columns: Sequence[str], rows: Sequence[Sequence[str]], words: Sequence[int] = ()) -> str:
-    """Return an HTML table. The first column and those whose indexes are in `words` are text, and the others are numbers."""
+def table(columns: Sequence[str], rows: Sequence[Sequence[str]], text_columns: Sequence[int] = ()) -> str:
+    """Return an HTML table. The first column and those listed in `text_columns` are text, and the others are numbers."""
 
-    def cell(tag: str, place: int, text: str) -> str:
-        kind = ' class="words"' if place in words else ""
+    def cell(tag: str, index: int, text: str) -> str:
+        kind = ' class="words"' if index in text_columns else ""
         return f"<{tag}{kind}>{escape(text)}</{tag}>"
 
-    head = "".join(cell("th", place, column) for place, column in enumerate(columns))
-    body = "".join("<tr>" + "".join(cell("td", place, text) for place, text in enumerate(row)) + "</tr>" for row in rows)
+    head = "".join(cell("th", index, column) for index, column in enumerate(columns))
+    body = "".join("<tr>" + "".join(cell("td", index, text) for index, text in enumerate(row)) + "</tr>" for row in rows)
     return f"<table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
 
 
@@ -51,95 +51,101 @@ def section(title: str, note: str, inner: str) -> str:
     return f'<section><h2>{escape(title)}</h2>{paragraph}<div class="card">{inner}</div></section>'
 
 
-def tiles(story: LockHistory) -> str:
+def tiles(history: LockHistory) -> str:
     """Return the lock chapter's headline numbers as tiles."""
-    waits = lock_metrics.percentiles(lock_metrics.waits(story))
-    fails = [gap.seconds for gap in lock_metrics.failover_gaps(story)]
+    waits = lock_metrics.percentiles(lock_metrics.waits(history))
+    failovers = [gap.seconds for gap in lock_metrics.failover_gaps(history)]
     shown = [
-        (f"{len(story.increments):,}", "increments, each exactly once"),
-        (f"{lock_metrics.throughput(story):,.0f} /s", "all faults included"),
+        (f"{len(history.increments):,}", "increments, each exactly once"),
+        (f"{lock_metrics.throughput(history):,.0f} /s", "all faults included"),
         (seconds_ms(waits.p50), "wait for the lock, median"),
-        (seconds_ms(percentile(fails, 0.5)), "fail-over gap, median"),
-        (seconds_ms(max(fails, default=0.0)), "fail-over gap, worst"),
+        (seconds_ms(percentile(failovers, 0.5)), "fail-over gap, median"),
+        (seconds_ms(max(failovers, default=0.0)), "fail-over gap, worst"),
     ]
     cards = (f'<div class="card"><b>{escape(value)}</b><span>{escape(what)}</span></div>' for value, what in shown)
     return '<div class="tiles">' + "".join(cards) + "</div>"
 
 
-def proof_list(proofs: Sequence[Proof]) -> str:
+def check_list(checks: Sequence[CheckResult]) -> str:
     """Return the proofs as an HTML list."""
     items = []
-    for proof in proofs:
-        kind, mark = ("holds", "✓") if proof.holds else ("fails", "✗")
-        look = f"<div>Look at {escape(proof.look_at)}</div>" if not proof.holds else ""
-        claim = f'<span class="mark">{mark}</span><b>{escape(proof.title)}</b>'
-        items.append(f'<li class="{kind}">{claim}<div>{escape(proof.evidence)}</div>{look}</li>')
+    for check in checks:
+        kind, mark = ("holds", "✓") if check.holds else ("fails", "✗")
+        hint = f"<div>Look at {escape(check.look_at)}</div>" if not check.holds else ""
+        claim = f'<span class="mark">{mark}</span><b>{escape(check.title)}</b>'
+        items.append(f'<li class="{kind}">{claim}<div>{escape(check.evidence)}</div>{hint}</li>')
     return '<ul class="proofs">' + "".join(items) + "</ul>"
 
 
-def throughput_plot(story: LockHistory) -> str:
+def throughput_plot(history: LockHistory) -> str:
     """Return a plot of the increments per second, with the faults marked."""
     marks = []
-    for number, fault in enumerate(story.faults, 1):
-        begin = fault.at - story.began
-        end = fault.back - story.began
-        marks.append(charts.TimeSpan(str(number), begin, end, KINDS[fault.kind], f"{WORDS[fault.kind]}: {fault.target}"))
-    return charts.timeline_chart("increments per second over time", lock_metrics.rates(story, STEP_S), STEP_S, marks)
+    for number, fault in enumerate(history.faults, 1):
+        begin = fault.at - history.began
+        end = fault.back - history.began
+        marks.append(
+            charts.TimeSpan(str(number), begin, end, FAULT_CSS_CLASSES[fault.kind], f"{FAULT_LABELS[fault.kind]}: {fault.target}")
+        )
+    return charts.timeline_chart("increments per second over time", lock_metrics.rates(history, STEP_S), STEP_S, marks)
 
 
-def fault_rows(story: LockHistory) -> list[tuple[str, ...]]:
+def fault_rows(history: LockHistory) -> list[tuple[str, ...]]:
     """Return one table row per fault."""
     rows: list[tuple[str, ...]] = []
-    for number, gap in enumerate(lock_metrics.gaps(story), 1):
+    for number, gap in enumerate(lock_metrics.gaps(history), 1):
         fault: Fault = gap.fault
-        stale = "accepted" if any(record.applied for record in story.stale) else "refused"
+        stale = "accepted" if any(record.applied for record in history.stale) else "refused"
         then = f"node {fault.leader_after} leads" if fault.leader_after else f"the others continue; its stale write is {stale}"
-        at = fault.at - story.began
+        at = fault.at - history.began
         away = fault.back - fault.at
-        rows.append((f"{number}", WORDS[fault.kind], fault.target, f"{at:.1f} s", f"{away:.2f} s", then, seconds_ms(gap.seconds)))
+        rows.append(
+            (f"{number}", FAULT_LABELS[fault.kind], fault.target, f"{at:.1f} s", f"{away:.2f} s", then, seconds_ms(gap.seconds))
+        )
     return rows
 
 
-def wait_plot(story: LockHistory) -> str:
+def wait_plot(history: LockHistory) -> str:
     """Return a histogram of the waits for the lock."""
-    counts = lock_metrics.histogram([1000 * wait for wait in lock_metrics.waits(story)], WAIT_EDGES_MS)
+    counts = lock_metrics.histogram([1000 * wait for wait in lock_metrics.waits(history)], WAIT_EDGES_MS)
     spans = pairwise(WAIT_EDGES_MS)
     names = [f"< {WAIT_EDGES_MS[0]}", *(f"{low:,}–{high:,}" for low, high in spans), f"≥ {WAIT_EDGES_MS[-1]:,}"]
-    used = [place for place, count in enumerate(counts) if count] or [0]
+    used = [index for index, count in enumerate(counts) if count] or [0]
     first = used[0]
     last = used[-1] + 1
     caption = "milliseconds from asking to holding"
     return charts.column_chart("waits for the lock", names[first:last], counts[first:last], caption)
 
 
-def gap_plot(story: LockHistory) -> str:
+def gap_plot(history: LockHistory) -> str:
     """Return a bar chart of the longest gap around each fault."""
     rows = []
-    for number, (fault, seconds) in enumerate(lock_metrics.gaps(story), 1):
-        rows.append(charts.Bar(f"{number}  {fault.kind} ({fault.target})", seconds, seconds_ms(seconds), KINDS[fault.kind]))
+    for number, (fault, seconds) in enumerate(lock_metrics.gaps(history), 1):
+        rows.append(
+            charts.Bar(f"{number}  {fault.kind} ({fault.target})", seconds, seconds_ms(seconds), FAULT_CSS_CLASSES[fault.kind])
+        )
     return charts.bar_chart("longest gap between increments around each fault", rows)
 
 
-def worker_rows(story: LockHistory) -> list[tuple[str, ...]]:
+def worker_rows(history: LockHistory) -> list[tuple[str, ...]]:
     """Return one table row per worker."""
-    made = Tally(record.worker for record in story.increments)
-    resolved = Tally(record.worker for record in story.increments if record.outcome == RESOLVED)
-    held = Tally(holding.worker for holding in story.holdings)
-    refused = Tally(refusal.worker for refusal in story.refusals)
-    sessions = {record.worker: record.sessions for record in story.finished}
+    made = Tally(record.worker for record in history.increments)
+    resolved = Tally(record.worker for record in history.increments if record.outcome == RESOLVED)
+    held = Tally(holding.worker for holding in history.holdings)
+    refused = Tally(refusal.worker for refusal in history.refusals)
+    sessions = {record.worker: record.sessions for record in history.finished}
     return [
         (f"worker {w}", f"{made[w]:,}", f"{held[w]:,}", f"{resolved[w]:,}", f"{refused[w]:,}", f"{sessions.get(w, 0)}")
-        for w in range(1, story.workers + 1)
+        for w in range(1, history.workers + 1)
     ]
 
 
-def spread_rows(story: LockHistory) -> list[tuple[str, ...]]:
+def percentile_rows(history: LockHistory) -> list[tuple[str, ...]]:
     """Return the table rows with the percentiles of lock waits and failover gaps."""
-    waits = lock_metrics.percentiles(lock_metrics.waits(story))
-    fails = lock_metrics.percentiles([gap.seconds for gap in lock_metrics.failover_gaps(story)])
+    waits = lock_metrics.percentiles(lock_metrics.waits(history))
+    failovers = lock_metrics.percentiles([gap.seconds for gap in lock_metrics.failover_gaps(history)])
     return [
-        (name, *(seconds_ms(value) for value in (spread.p50, spread.p99, spread.max)), f"{spread.number:,}")
-        for name, spread in (("wait for the lock", waits), ("fail-over gap (leader faults)", fails))
+        (name, *(seconds_ms(value) for value in (percentiles.p50, percentiles.p99, percentiles.max)), f"{percentiles.number:,}")
+        for name, percentiles in (("wait for the lock", waits), ("fail-over gap (leader faults)", failovers))
     ]
 
 
@@ -190,18 +196,18 @@ def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[s
     return page("Loggos: the tour", "".join([*bodies, *closing]))
 
 
-def proof_section(proofs: Sequence[Proof]) -> str:
+def check_section(checks: Sequence[CheckResult]) -> str:
     """Return the section that lists a chapter's checks."""
-    good = all(proof.holds for proof in proofs)
+    good = all(check.holds for check in checks)
     verdict = "Every proof holds." if good else "A proof FAILED; its entry names the files to inspect."
-    return section("What was proven", verdict, proof_list(proofs))
+    return section("What was proven", verdict, check_list(checks))
 
 
-def lock_body(story: LockHistory, proofs: Sequence[Proof]) -> str:
+def lock_body(history: LockHistory, checks: Sequence[CheckResult]) -> str:
     """Return the lock chapter as HTML."""
     intro = (
-        f"{story.workers} workers, each a process with a stock kazoo client, made {story.total:,} increments of one counter "
-        f"under one lock, on {story.nodes} Loggos nodes on this machine. Every write carried its holder's token and was "
+        f"{history.workers} workers, each a process with a stock kazoo client, made {history.total:,} increments of one counter "
+        f"under one lock, on {history.nodes} Loggos nodes on this machine. Every write carried its holder's token and was "
         "checked by the servers. Meanwhile the leader was killed twice and paused once, and a holder of the lock was paused "
         "with a write ready."
     )
@@ -209,15 +215,19 @@ def lock_body(story: LockHistory, proofs: Sequence[Proof]) -> str:
         "Increments per second. A band lasts from the fault until the process was restarted or resumed; "
         "the numbers are those of the table."
     )
-    queueing = f"All workers queue all the time: the usual wait is {story.workers - 1} others' turns."
+    queueing = f"All workers queue all the time: the usual wait is {history.workers - 1} others' turns."
     columns = ("", "fault", "target", "at", "downtime", "what followed", "longest gap")
     parts = [
-        proof_section(proofs),
-        section("Throughput and faults", seen, throughput_plot(story)),
-        section("The faults", "", table(columns, fault_rows(story), (1, 2, 5))),
-        section("Gaps", "The longest time without an increment, from each fault until all workers had resumed.", gap_plot(story)),
-        section("Waiting for the lock", queueing, wait_plot(story)),
-        section("Percentiles", "", table(("", "p50", "p99", "max", "count"), spread_rows(story))),
-        section("The workers", "", table(("", "increments", "holdings", "resolved", "refused", "sessions"), worker_rows(story))),
+        check_section(checks),
+        section("Throughput and faults", seen, throughput_plot(history)),
+        section("The faults", "", table(columns, fault_rows(history), (1, 2, 5))),
+        section(
+            "Gaps", "The longest time without an increment, from each fault until all workers had resumed.", gap_plot(history)
+        ),
+        section("Waiting for the lock", queueing, wait_plot(history)),
+        section("Percentiles", "", table(("", "p50", "p99", "max", "count"), percentile_rows(history))),
+        section(
+            "The workers", "", table(("", "increments", "holdings", "resolved", "refused", "sessions"), worker_rows(history))
+        ),
     ]
-    return f'<h1>A lock that survives</h1><p class="soft">{escape(intro)}</p>{tiles(story)}' + "".join(parts)
+    return f'<h1>A lock that survives</h1><p class="soft">{escape(intro)}</p>{tiles(history)}' + "".join(parts)

@@ -33,9 +33,9 @@ def files(source: Path | None) -> Iterator[Path]:
     yield from found
 
 
-def lines(source: Path | None, most: int) -> list[TextLine]:
-    """Return the first `most` lines of the input."""
-    return list(islice(_all_lines(source), most))
+def lines(source: Path | None, count_max: int) -> list[TextLine]:
+    """Return the first `count_max` lines of the input."""
+    return list(islice(_all_lines(source), count_max))
 
 
 def _all_lines(source: Path | None) -> Iterator[TextLine]:

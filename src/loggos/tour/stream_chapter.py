@@ -18,7 +18,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 
@@ -33,7 +32,8 @@ from loggos.tour.sample_text import TextLine
 from loggos.tour.screen import TourScreen
 from loggos.tour.stream_checks import BrokerFault, StreamHistory
 
-TOPIC, COPY = "lines", "copy"
+TOPIC = "lines"
+COPY = "copy"
 PARTITIONS: Final = 6
 READERS: Final = 3
 KILL_AT, PAUSE_AT = 0.25, 0.6  # the share of the lines after which each fault starts
@@ -41,13 +41,6 @@ COPIER_KILLS: Final = 2
 BATCH_SIZE: Final = 1_000  # lines that are sent at a time
 TRICKLE: Final = 20  # lines that are sent at a time while a broker is down
 QUIET: Final = {"log_level": 0}
-
-
-class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The chapter's input. `source` is a text file or a directory, or None for the Python standard library."""
-
-    lines: int = 60_000
-    source: Path | None = None
 
 
 class Brokers(NodeProcesses):
@@ -74,7 +67,7 @@ class StreamChapter:
         self.directory = directory
         self.lines = lines
         self.screen = screen
-        self.story = StreamHistory(total=len(lines))
+        self.history = StreamHistory(total=len(lines))
         self.brokers = Brokers(directory)
         self._acked: dict[int, list[float]] = {number: [] for number in range(PARTITIONS)}
         self._failures: list[str] = []
@@ -86,7 +79,7 @@ class StreamChapter:
 
     def run(self) -> StreamHistory:
         """Run the chapter and return its history. Raises TourError if a step times out."""
-        readers = [self._reader(TOPIC, "readers", self.story.read) for _ in range(READERS)]
+        readers = [self._reader(TOPIC, "readers", self.history.read) for _ in range(READERS)]
         try:
             self.screen.event(f"three nodes serve after {self.brokers.start():.1f} s")
             self._make_topics()
@@ -94,9 +87,9 @@ class StreamChapter:
                 reader.start()
             self._began = time.monotonic()
             self._send()
-            self.story.seconds = time.monotonic() - self._began
-            self.story.acked_s = sorted([at - self._began for times in self._acked.values() for at in times])
-            self._wait(lambda: len(self.story.read) >= self.story.total, "the last line at the readers")
+            self.history.seconds = time.monotonic() - self._began
+            self.history.acked_s = sorted([at - self._began for times in self._acked.values() for at in times])
+            self._wait(lambda: len(self.history.read) >= self.history.total, "the last line at the readers")
             self.screen.event("the group has read every line")
             self._finish_copy()
         finally:
@@ -109,7 +102,7 @@ class StreamChapter:
                 if reader.ident is not None:
                     reader.join(TOUR_STOP_DEADLINE_S)
             self.brokers.stop()
-        return self.story
+        return self.history
 
     def _wait(self, condition: Callable[[], Any], what: str) -> None:
         deadline = time.monotonic() + TOUR_WAIT_S
@@ -210,7 +203,7 @@ class StreamChapter:
         back = time.monotonic()
         self._wait(lambda: self._poll() >= self._sent, "an acknowledgement")
         gap_s = max([self._gap(number, began) for number in led[node]])
-        self.story.faults.append(BrokerFault(f"node {node} {what}", gap_s, began - self._began, back - self._began))
+        self.history.faults.append(BrokerFault(f"node {node} {what}", gap_s, began - self._began, back - self._began))
         self.screen.event(f"node {node} is back; {1000 * gap_s:,.0f} ms without an acknowledgement at the most", "green")
 
     def _gap(self, partition: int, since: float) -> float:
@@ -243,7 +236,7 @@ class StreamChapter:
                 if message.error() is None:
                     position = message.partition(), message.offset()
                     with self._lock:
-                        self.story.again += position in seen
+                        self.history.redelivered += position in seen
                         seen[position] = int(dict(message.headers())["n"])
         consumer.close()
 
@@ -255,17 +248,19 @@ class StreamChapter:
 
     def _finish_copy(self) -> None:
         """Run the copier to completion, killing it while it works. Its uncommitted records must stay invisible."""
-        reader = self._reader(COPY, "check", self.story.copied)
+        reader = self._reader(COPY, "check", self.history.copied)
         reader.start()
         try:
             self._start_copier()
-            while self.story.copier_kills < COPIER_KILLS and self._has_copied():
+            while self.history.copier_kills < COPIER_KILLS and self._has_copied():
                 assert self._copier is not None
                 self._copier.kill()
                 self._copier.wait()
-                self.story.copier_kills += 1
+                self.history.copier_kills += 1
                 self._start_copier()
-            self.screen.event(f"the copier was killed {self.story.copier_kills} times while it worked, and was restarted", "red")
+            self.screen.event(
+                f"the copier was killed {self.history.copier_kills} times while it worked, and was restarted", "red"
+            )
             self._wait(self._is_copied, "the last line of the copy")
         finally:
             self._is_over.set()
@@ -280,4 +275,4 @@ class StreamChapter:
         return not self._is_copied() and bool(output.readline())
 
     def _is_copied(self) -> bool:
-        return len(self.story.copied) >= self.story.total
+        return len(self.history.copied) >= self.history.total

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from loggos.tour.lock_checks import Proof
+from loggos.tour.lock_checks import CheckResult
 
 RecordPosition = tuple[int, int]  # partition, offset
 
@@ -27,7 +27,7 @@ class StreamHistory(msgspec.Struct):
 
     - `total`: the number of lines that were produced.
     - `read` and `copied`: the line number at each position of the topic and of its copy.
-    - `again`: the number of records that were delivered more than once, after a consumer or a broker failed.
+    - `redelivered`: the number of records that were delivered more than once, after a consumer or a broker failed.
     - `acked_s`: the times of the acknowledgements, in ascending order.
     """
 
@@ -36,41 +36,49 @@ class StreamHistory(msgspec.Struct):
     acked_s: list[float] = msgspec.field(default_factory=list)
     read: dict[RecordPosition, int] = msgspec.field(default_factory=dict)
     copied: dict[RecordPosition, int] = msgspec.field(default_factory=dict)
-    again: int = 0
+    redelivered: int = 0
     copier_kills: int = 0
     faults: list[BrokerFault] = msgspec.field(default_factory=list)
 
 
-def once(numbers: Mapping[RecordPosition, int], total: int) -> Iterator[str]:
+def duplicated_or_missing(numbers: Mapping[RecordPosition, int], total: int) -> Iterator[str]:
     """Yield a problem for each duplicated line, and one for all missing lines."""
     seen: dict[int, RecordPosition] = {}
-    for place, number in numbers.items():
+    for position, number in numbers.items():
         if number in seen:
-            yield f"line {number} is at {seen[number]} and at {place}"
-        seen[number] = place
+            yield f"line {number} is at {seen[number]} and at {position}"
+        seen[number] = position
     missing = [number for number in range(total) if number not in seen]
     if missing:
         yield f"{len(missing)} lines are missing, the first is {missing[0]}"
 
 
-def in_order(numbers: Mapping[RecordPosition, int]) -> Iterator[str]:
+def out_of_order(numbers: Mapping[RecordPosition, int]) -> Iterator[str]:
     """Yield a problem wherever a partition's lines are not in the order in which they were produced."""
     for earlier, later in pairwise(sorted(numbers)):
         if earlier[0] == later[0] and numbers[earlier] > numbers[later]:
             yield f"line {numbers[earlier]} at {earlier} comes before line {numbers[later]}"
 
 
-def prove(story: StreamHistory) -> list[Proof]:
+def run_checks(history: StreamHistory) -> list[CheckResult]:
     """Check all claims of the chapter."""
-    struck = ", ".join(fault.what for fault in story.faults)
-    copied = f"{len(story.copied):,} lines, though the copier was killed {story.copier_kills} times during a transaction"
+    faults = ", ".join(fault.what for fault in history.faults)
+    copied = f"{len(history.copied):,} lines, though the copier was killed {history.copier_kills} times during a transaction"
     claims = [
-        ("every line is there exactly once", once(story.read, story.total), f"{len(story.read):,} lines, through: {struck}"),
-        ("each partition kept its order", in_order(story.read), f"{len({place[0] for place in story.read})} partitions"),
-        ("the copy has every line exactly once", once(story.copied, story.total), copied),
+        (
+            "every line is there exactly once",
+            duplicated_or_missing(history.read, history.total),
+            f"{len(history.read):,} lines, through: {faults}",
+        ),
+        (
+            "each partition kept its order",
+            out_of_order(history.read),
+            f"{len({position[0] for position in history.read})} partitions",
+        ),
+        ("the copy has every line exactly once", duplicated_or_missing(history.copied, history.total), copied),
     ]
-    proofs = []
+    checks = []
     for title, found, evidence in claims:
         problems = list(found)
-        proofs.append(Proof(title, not problems, "; ".join(problems[:3]) or evidence, "the nodes' logs"))
-    return proofs
+        checks.append(CheckResult(title, not problems, "; ".join(problems[:3]) or evidence, "the nodes' logs"))
+    return checks

@@ -48,7 +48,8 @@ async def transfer(port: int, op: str, paths: list[str], size: int, clients: int
 
     With `reuse_connection`, a redirect to the same port is followed on the same connection, as the `hdfs` package and fsspec do.
     """
-    left, method = iter(paths), "PUT" if op == "CREATE" else "GET"
+    left = iter(paths)
+    method = "PUT" if op == "CREATE" else "GET"
 
     async def client() -> None:
         kept = await _connect(port)

@@ -74,7 +74,8 @@ class MeasuredSystem:
 
 def run(options: workspace.SuiteOptions) -> Report:
     """Run the benchmark. Failures during the measurement are listed in the report's problems."""
-    report, size = Report("files: three nodes, three replicas, WebHDFS in two steps"), int(1_000 * options.share)
+    report = Report("files: three nodes, three replicas, WebHDFS in two steps")
+    size = int(1_000 * options.share)
     small = Operation("CREATE", 20), Operation("OPEN", 20), Operation("OPEN", reuse_connection=True)
     both = {
         "small": FileWorkload("10 KB, 32 clients", 10_000, int(1_500 * options.share), 32, small),
@@ -110,7 +111,8 @@ def run(options: workspace.SuiteOptions) -> Report:
 def _run_round(system: MeasuredSystem, kind: FileWorkload, progress: Callable[[str], None]) -> None:
     paths = [f"/bench/{number}" for number in range(kind.files)]
     for row in kind.rows:
-        cpu_s, began_s = system.cpu_s(), time.monotonic()
+        cpu_s = system.cpu_s()
+        began_s = time.monotonic()
         loop.run(partial(load.transfer, system.port, row.op, paths, kind.size, kind.clients, row.reuse_connection))
         took = (system.cpu_s() - cpu_s) / kind.files, (time.monotonic() - began_s) / kind.files
         system.rounds[row.name(kind)].append(took)

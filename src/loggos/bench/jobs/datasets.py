@@ -53,5 +53,6 @@ def checksum_parts(directory: Path) -> tuple[int, int]:
     for part in sorted(directory.glob("part-*")):
         with part.open("rb") as file:
             while block := file.read(1 << 20):
-                size, crc = size + len(block), crc32c(block, crc)
+                size = size + len(block)
+                crc = crc32c(block, crc)
     return size, crc

@@ -29,7 +29,8 @@ from loggos.host.processes import child_environment, cpu_seconds, process_tree, 
 
 HERE: Final = Path(__file__).parent
 MB: Final = 1_000_000
-IN, OUT = "{in}", "{out}"
+IN = "{in}"
+OUT = "{out}"
 Commands = dict[str, list[str]]
 
 
@@ -57,7 +58,10 @@ def _run_timed(command: list[str], home: Path) -> Usage:
     their parents.
     """
     environment = {name: value for name, value in child_environment().items() if not name.startswith("LOGGOS_")}
-    before, began_s, peak, seen = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic(), 0, dict[int, float]()
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    began_s = time.monotonic()
+    peak = 0
+    seen = dict[int, float]()
     with (home / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log, env=environment | {"LOGGOS_JOBS": str(home), "LC_ALL": "C"})
     try:
@@ -78,10 +82,13 @@ def _run_timed(command: list[str], home: Path) -> Usage:
 
 class _JobBenchmark:
     def __init__(self, options: workspace.SuiteOptions, home: Path, report: Report) -> None:
-        self._options, self._home, self._report = options, home, report
+        self._options = options
+        self._home = home
+        self._report = report
 
     def compare(self, title: str, source: Path, result: Callable[[Path], object], repeated: Commands, once: Commands) -> None:
-        out, results = self._home / "out", set()
+        out = self._home / "out"
+        results = set()
         rounds: dict[str, list[Usage]] = {name: [] for name in repeated | once}
         for name, command in [*repeated.items()] * self._options.repeats + [*once.items()]:
             rounds[name].append(_run_timed([{IN: str(source), OUT: str(out)}.get(word, word) for word in command], self._home))
@@ -116,14 +123,17 @@ class _JobBenchmark:
         return peers | ({"Dask bag": _peer_command("bag")} if self._is_available("Dask", find_spec("distributed")) else {})
 
     def words(self) -> None:
-        size, file, has_peers = int(200 * MB * self._options.share), self._home / "text", self._options.has_peers
+        size = int(200 * MB * self._options.share)
+        file = self._home / "text"
+        has_peers = self._options.has_peers
         one = {"Loggos, per record": _loggos_command("records")}
         self.compare("A small file", datasets.write_text_corpus(file, 10_000), datasets.count_words, one, {})
         repeated = {**one, "Loggos, keys only": _loggos_command("keys")}
         repeated |= (
             {"Loggos, in batches": _loggos_command("batches")} if self._is_available("pyarrow", find_spec("pyarrow")) else {}
         )
-        title, peers = f"Word count of {size / MB:g} MB", self._peers() if has_peers else {}
+        title = f"Word count of {size / MB:g} MB"
+        peers = self._peers() if has_peers else {}
         self.compare(
             title,
             datasets.write_text_corpus(file, size),

@@ -49,7 +49,8 @@ class Driver:
 
     def __init__(self) -> None:
         self.machine = CoordinationStateMachine()
-        self.index, self.sequence = 1, 1
+        self.index = 1
+        self.sequence = 1
         command = encode_attach(SessionId(0), NodeId(1), 1, 10_000, b"p" * 16, "127.0.0.1")
         attached = self.machine.apply(1, Stamps(1, 1, NEWEST_LEVEL), command, True).attached
         assert attached is not None
@@ -66,7 +67,8 @@ class Driver:
 
     def apply(self, commands: list[bytes], with_replies: bool) -> float:
         """Apply the commands, and return the CPU seconds. Every operation must succeed."""
-        apply, stamps = self.machine.apply, Stamps(1_700_000_000_000 + self.index, 1, NEWEST_LEVEL)
+        apply = self.machine.apply
+        stamps = Stamps(1_700_000_000_000 + self.index, 1, NEWEST_LEVEL)
         began = time.process_time()
         for command in commands:
             outcome = apply(self.index + 1, stamps, command, with_replies)

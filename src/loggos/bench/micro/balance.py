@@ -50,7 +50,8 @@ class PolicyDriver:
     """Drives one policy with a constant number of requests in flight."""
 
     def __init__(self, policy: Policy, candidates: tuple[Endpoint, ...]) -> None:
-        self.policy, self.candidates = policy, candidates
+        self.policy = policy
+        self.candidates = candidates
         self.keys = [b"/users/%d" % number for number in range(997)]
         self.reports = [Report(number % 7, 0.001 * (1 + number % 11)) for number in range(77)]
         self.in_flight: deque[tuple[str, float]] = deque()
@@ -60,7 +61,8 @@ class PolicyDriver:
             self.send()
 
     def send(self) -> None:
-        policy, now_s = self.policy, self.sent * GAP_S
+        policy = self.policy
+        now_s = self.sent * GAP_S
         self.sent = sent = self.sent + 1
         chosen = policy.pick(now_s, self.candidates, self.keys[sent % 997])
         assert chosen is not None
@@ -70,7 +72,9 @@ class PolicyDriver:
             policy.probed(name, now_s, self.reports[sent % 77])
 
     def decide(self, times: int) -> None:
-        finished, reports, in_flight = self.policy.finished, self.reports, self.in_flight
+        finished = self.policy.finished
+        reports = self.reports
+        in_flight = self.in_flight
         for _ in range(times):
             self.send()
             name, sent_s = in_flight.popleft()
@@ -90,7 +94,8 @@ class BalancerDriver:
             self.send()
 
     def send(self) -> None:
-        balancer, now_s = self.balancer, self.sent * GAP_S
+        balancer = self.balancer
+        now_s = self.sent * GAP_S
         self.sent += 1
         balancer.may_send(now_s)
         chosen = balancer.choose(now_s)
@@ -111,7 +116,8 @@ def per_second(decide: Callable[[int], None], seconds: float, rounds: int) -> fl
     """Return the decisions per CPU second in the best of `rounds` rounds of `seconds` each."""
     best = 0.0
     for _ in range(rounds):
-        done, began = 0, time.process_time()
+        done = 0
+        began = time.process_time()
         while (spent := time.process_time() - began) < seconds:
             decide(BATCH)
             done += BATCH

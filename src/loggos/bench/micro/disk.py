@@ -39,7 +39,8 @@ class Spinner:
     """Keeps the event loop busy."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.loop, self.is_on = loop, True
+        self.loop = loop
+        self.is_on = True
 
     def spin(self) -> None:
         until = time.perf_counter() + SPIN_S
@@ -70,7 +71,8 @@ async def measure(disk: Disk, batches: int) -> Timings:
 async def measure_variant(calls: SystemCalls, root: Path, batches: int, is_busy: bool) -> Timings:
     """Measure one variant with an idle or a busy event loop."""
     loop = asyncio.get_running_loop()
-    disk, spinner = HostDisk(root, loop, calls), Spinner(loop)
+    disk = HostDisk(root, loop, calls)
+    spinner = Spinner(loop)
     try:
         if is_busy:
             spinner.spin()

@@ -45,12 +45,14 @@ def fatal(error: BaseException) -> None:
 async def follow(path: str) -> None:
     """Mirror the state, and print the wall and CPU seconds, the longest loop iteration and the number of znodes."""
     with tempfile.TemporaryDirectory() as directory:
-        machine, stalls = CoordinationStateMachine(), StallMonitor()
+        machine = CoordinationStateMachine()
+        stalls = StallMonitor()
         freeze_gc()  # as a node does
         followed = {MACHINE: FollowedMachine(ResultCodesCodec(), StateMachineMirror(machine))}
         env = HostEnvironment(directory)
         log = RemoteLog(env, path, followed, cluster="bench", node=NodeId(1), name="bench", log=silent, fatal=fatal)
-        began, used = time.monotonic(), time.process_time()
+        began = time.monotonic()
+        used = time.process_time()
         await log.start()
         print(time.monotonic() - began, time.process_time() - used, stalls.longest_s, len(machine.tree.nodes), flush=True)
 
@@ -65,7 +67,8 @@ class StallMonitor:
 
     def _next(self) -> None:
         now_s = time.monotonic()
-        self.longest_s, self._last_s = max(self.longest_s, now_s - self._last_s), now_s
+        self.longest_s = max(self.longest_s, now_s - self._last_s)
+        self._last_s = now_s
         asyncio.get_running_loop().call_later(0.001, self._next)
 
 
@@ -75,7 +78,8 @@ async def serve(nodes: int) -> None:
     size_bytes = sum(map(len, machine.snapshot()))
     freeze_gc()
     with tempfile.TemporaryDirectory() as directory:
-        env, socket_path = HostEnvironment(Path(directory) / "data"), str(Path(directory) / "log.sock")
+        env = HostEnvironment(Path(directory) / "data")
+        socket_path = str(Path(directory) / "log.sock")
         with socket.create_server(("127.0.0.1", 0)) as free:
             port: int = free.getsockname()[1]
         voters = {"1": f"127.0.0.1:{port}"}
@@ -86,7 +90,8 @@ async def serve(nodes: int) -> None:
         attach = lambda replica: servers.append(LogServer(env, replica, [MACHINE], codecs, cluster="bench", log=silent))
         await member.start(attach)
         await servers[0].start(socket_path)
-        stalls, used = StallMonitor(), time.process_time()
+        stalls = StallMonitor()
+        used = time.process_time()
         command = [sys.executable, "-m", "loggos.bench.micro.follow", "--follow", socket_path]
         child = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
         output, _ = await child.communicate()

@@ -97,7 +97,8 @@ def main() -> None:
     parser.add_argument("--score", action="append", choices=scores.NAMES)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    joins, submitted = nodes(options.nodes), jobs(options.tasks)
+    joins = nodes(options.nodes)
+    submitted = jobs(options.tasks)
     print(f"{options.nodes:,} nodes, {options.tasks:,} tasks")
     print(f"{'score':<14}{'placed':>8}{'round s':>9}{'placed/s':>10}{'one by one/s':>14}")
     for score in options.score or scores.NAMES:

@@ -36,7 +36,8 @@ class Pipe(asyncio.Transport):
 
     def __init__(self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, port: int) -> None:
         super().__init__({"peername": (HOST, port)})
-        self._loop, self._protocol = loop, protocol
+        self._loop = loop
+        self._protocol = protocol
         self.other: Pipe
         self._written: list[Buffer] = []
         self._closing = False
@@ -52,7 +53,8 @@ class Pipe(asyncio.Transport):
         self._written.extend(chunks)
 
     def _deliver(self) -> None:
-        written, self._written = self._written, []
+        written = self._written
+        self._written = []
         data = written[0] if len(written) == 1 else b"".join(written)
         if not self.other._closing:
             self.other._protocol.data_received(data)  # type: ignore[arg-type]
@@ -82,7 +84,8 @@ class MemoryServer:
     """A listening port of the in-memory network."""
 
     def __init__(self, network: MemoryNetwork, port: int) -> None:
-        self._network, self.port = network, port
+        self._network = network
+        self.port = port
 
     def close(self) -> None:
         self._network.factories.pop(self.port, None)
@@ -107,8 +110,10 @@ class MemoryNetwork:
         loop = asyncio.get_running_loop()
         ours: Any = factory()
         theirs: Any = self.factories[port]()
-        near, far = Pipe(loop, ours, port), Pipe(loop, theirs, port)
-        near.other, far.other = far, near
+        near = Pipe(loop, ours, port)
+        far = Pipe(loop, theirs, port)
+        near.other = far
+        far.other = near
         theirs.connection_made(far)
         ours.connection_made(near)
         return near, ours
@@ -124,7 +129,8 @@ class MemoryFile:
     """A file in memory."""
 
     def __init__(self, path: str, loop: asyncio.AbstractEventLoop) -> None:
-        self.path, self._loop = path, loop
+        self.path = path
+        self._loop = loop
         self.data = bytearray()
 
     async def size(self) -> int:
@@ -202,7 +208,10 @@ class MemoryEnvironment:
 
     def __init__(self, network: MemoryNetwork) -> None:
         self.loop = asyncio.get_running_loop()
-        self.clock, self.entropy, self.network, self.spawner = HostClock(), HostEntropy(), network, MemorySpawner()
+        self.clock = HostClock()
+        self.entropy = HostEntropy()
+        self.network = network
+        self.spawner = MemorySpawner()
         self.disk = MemoryDisk(self.loop)
 
     def descriptors(self) -> None:
@@ -213,7 +222,8 @@ class Writer(asyncio.Protocol):
     """A client that sends its next write when the previous one is acknowledged."""
 
     def __init__(self, path: bytes, group: WriterGroup) -> None:
-        self._path, self._group = path, group
+        self._path = path
+        self._group = group
         self._transport: asyncio.Transport
         self._steps = [self._create_znode, self._join]
         body = codec.encode_buffer(path) + codec.encode_buffer(VALUE) + codec.INT32.pack(-1)

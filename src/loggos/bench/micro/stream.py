@@ -49,7 +49,8 @@ class BufferedPipe(Pipe):
         if not hasattr(protocol, "get_buffer"):
             super()._deliver()
             return
-        written, self._written = self._written, []
+        written = self._written
+        self._written = []
         data = memoryview(written[0] if len(written) == 1 else b"".join(written))
         while data and not self.other._closing:
             buffer = protocol.get_buffer(len(data))
@@ -68,8 +69,10 @@ class BufferedNetwork(MemoryNetwork):
             raise ConnectionRefusedError(port)
         ours: Any = factory()
         theirs: Any = self.factories[port]()
-        near, far = BufferedPipe(loop, ours, port), BufferedPipe(loop, theirs, port)
-        near.other, far.other = far, near
+        near = BufferedPipe(loop, ours, port)
+        far = BufferedPipe(loop, theirs, port)
+        near.other = far
+        far.other = near
         theirs.connection_made(far)
         ours.connection_made(near)
         return near, ours
@@ -81,7 +84,8 @@ class SharedLog:
     """
 
     def __init__(self) -> None:
-        self.machine, self.members = StreamsMachine(), MembersStateMachine()
+        self.machine = StreamsMachine()
+        self.members = MembersStateMachine()
         self.brokers: list[Broker] = []
         self.index = 0
 
@@ -145,7 +149,8 @@ class Producer(asyncio.Protocol):
     """A client that sends its next batch when the previous one is acknowledged."""
 
     def __init__(self, frame: bytes, group: ProducerGroup) -> None:
-        self._frame, self._group = frame, group
+        self._frame = frame
+        self._group = group
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
@@ -194,7 +199,9 @@ def produce_frame(partition: int, records: bytes) -> bytes:
 
 async def measure(options: argparse.Namespace) -> None:
     """Run the measurement, and print its results."""
-    shared_log, network, group = SharedLog(), BufferedNetwork(), ProducerGroup()
+    shared_log = SharedLog()
+    network = BufferedNetwork()
+    group = ProducerGroup()
     await start(shared_log, network)
     await shared_log.brokers[0].create_topic(TopicSpec("t", options.partitions, 3))
     rows = {row.number: row.leader for row in shared_log.machine.topics.partitions}

@@ -72,7 +72,9 @@ def timed(name: str, count: int, work: Callable[[], object]) -> None:
 
 def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
     """Run all steps, print the time per row and the longest steps, and return the yielded values and the return value."""
-    pieces, durations_ms, is_over = [], [], False
+    pieces = []
+    durations_ms = []
+    is_over = False
     while not is_over:
         began = time.process_time()
         try:
@@ -90,8 +92,10 @@ def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
 def measure(rows: int) -> None:
     """Run the measurement, and print its results."""
     freeze_gc()
-    before_mb, machine = resident_mb(), Partitions()
-    table, sample = machine.partitions, [random.randrange(rows) for _ in range(SAMPLE)]
+    before_mb = resident_mb()
+    machine = Partitions()
+    table = machine.partitions
+    sample = [random.randrange(rows) for _ in range(SAMPLE)]
     commands = [SetLeader(number, 5).encoded() for number in sample]
     stamps = Stamps(0, 0, 4)
 

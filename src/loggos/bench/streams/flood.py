@@ -48,7 +48,8 @@ def flooded(servers: str) -> Iterator[dict[str, float]]:
 
 
 def _make_topic(servers: str) -> str:
-    admin, name = AdminClient({"bootstrap.servers": servers, "log_level": 2}), "flood"
+    admin = AdminClient({"bootstrap.servers": servers, "log_level": 2})
+    name = "flood"
     deadline = time.monotonic() + TIMEOUT_S
     while len(admin.list_topics(timeout=TIMEOUT_S).brokers) < BROKERS and time.monotonic() < deadline:
         time.sleep(0.05)
@@ -58,12 +59,15 @@ def _make_topic(servers: str) -> str:
 
 def flood(servers: str) -> dict[str, float]:
     """Produce as fast as possible until stdin closes. Returns the number of records and the elapsed seconds."""
-    name, value, failed = _make_topic(servers), os.urandom(RECORD_BYTES), list[object]()
+    name = _make_topic(servers)
+    value = os.urandom(RECORD_BYTES)
+    failed = list[object]()
     callbacks = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failed.append(error)}
     settings = {"bootstrap.servers": servers, "log_level": 2, "acks": "all", "enable.idempotence": True, "linger.ms": 5}
     producer = Producer({**settings, **callbacks, **QUEUE})
     print("begun", flush=True)
-    began, sent = time.monotonic(), 0
+    began = time.monotonic()
+    sent = 0
     while not select.select([sys.stdin], [], [], 0)[0]:
         try:
             for _ in range(100):

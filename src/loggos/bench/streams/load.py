@@ -45,7 +45,8 @@ class KafkaLoad:
 
     def __init__(self, servers: str, seconds: float, cpu_s: Callable[[], float]) -> None:
         self._client: dict[str, Any] = {"bootstrap.servers": servers, "log_level": 2}
-        self._seconds, self._cpu_s = seconds, cpu_s
+        self._seconds = seconds
+        self._cpu_s = cpu_s
         self._admin = AdminClient(self._client)
         self._failed: list[object] = []
 
@@ -99,9 +100,12 @@ class KafkaLoad:
 
     def produce(self, topic: str, size: int) -> RoundResult:
         """Measure the throughput of one producer with records of `size` bytes."""
-        value, most, sent = os.urandom(size), ROUND_BYTES_MAX // size, 0
+        value = os.urandom(size)
+        most = ROUND_BYTES_MAX // size
+        sent = 0
         producer = self._producer(topic, value, {"linger.ms": 5, "batch.size": 1_000_000, **QUEUE})
-        began, before_s = time.monotonic(), self._cpu_s()
+        began = time.monotonic()
+        before_s = self._cpu_s()
         while sent < most and time.monotonic() - began < self._seconds:
             try:
                 for _ in range(100):
@@ -117,29 +121,38 @@ class KafkaLoad:
         consumer = self._consumer(topic)
         ends = [consumer.get_watermark_offsets(TopicPartition(topic, number), TIMEOUT_S)[1] for number in PARTITIONS]
         _read(consumer, 1, size)
-        began, before_s, done, left = time.monotonic(), self._cpu_s(), 0, sum(ends) - 1
+        began = time.monotonic()
+        before_s = self._cpu_s()
+        done = 0
+        left = sum(ends) - 1
         while done < left and time.monotonic() - began < self._seconds:
             done += len(_read(consumer, min(1_000, left - done), size))
-        spent, cpu_s = time.monotonic() - began, self._cpu_s() - before_s
+        spent = time.monotonic() - began
+        cpu_s = self._cpu_s() - before_s
         consumer.close()
         return RoundResult(done, spent, cpu_s)
 
     def produce_unbatched(self, topic: str, size: int) -> RoundResult:
         """Measure the throughput of many producers that each have one record in flight."""
-        value, counts = os.urandom(size), [0] * CONNECTIONS
-        homes = [range(number % len(PARTITIONS), number % len(PARTITIONS) + 1) for number in range(CONNECTIONS)]
+        value = os.urandom(size)
+        counts = [0] * CONNECTIONS
+        own_partitions = [range(number % len(PARTITIONS), number % len(PARTITIONS) + 1) for number in range(CONNECTIONS)]
         with ThreadPoolExecutor(CONNECTIONS) as threads:  # each producer waits 0.5 s before it requests its id
-            producers = list(threads.map(lambda home: self._producer(topic, value, {"linger.ms": 0}, home), homes))
+            producers = list(
+                threads.map(lambda partitions: self._producer(topic, value, {"linger.ms": 0}, partitions), own_partitions)
+            )
 
         def send(number: int) -> None:
             while time.monotonic() - began < self._seconds and not self._failed:
-                producers[number].produce(topic, value, partition=homes[number].start)
+                producers[number].produce(topic, value, partition=own_partitions[number].start)
                 producers[number].flush(TIMEOUT_S)
                 counts[number] += 1
 
-        began, before_s = time.monotonic(), self._cpu_s()
+        began = time.monotonic()
+        before_s = self._cpu_s()
         _in_threads([lambda number=number: send(number) for number in range(CONNECTIONS)])  # type: ignore[misc]
-        spent, cpu_s = time.monotonic() - began, self._cpu_s() - before_s
+        spent = time.monotonic() - began
+        cpu_s = self._cpu_s() - before_s
         for producer in producers:
             self._flush(producer)
         return RoundResult(sum(counts), spent, cpu_s)
@@ -149,16 +162,19 @@ class KafkaLoad:
 
         Latency is measured from each record's scheduled send time, which avoids coordinated omission.
         """
-        topic, padding = self.create_topic(), bytes(1_024 - 8)
-        producer, consumer = self._producer(topic, bytes(1_024), {"linger.ms": 0}), self._consumer(topic)
+        topic = self.create_topic()
+        padding = bytes(1_024 - 8)
+        producer = self._producer(topic, bytes(1_024), {"linger.ms": 0})
+        consumer = self._consumer(topic)
         _read(consumer, len(PARTITIONS), 1_024)  # both are connected before the clock starts
-        wanted, taken = int(rate * self._seconds), list[float]()
+        wanted = int(rate * self._seconds)
+        latencies = list[float]()
 
         def receive() -> None:
             deadline = time.monotonic() + self._seconds + TIMEOUT_S
-            while len(taken) < wanted and time.monotonic() < deadline:
+            while len(latencies) < wanted and time.monotonic() < deadline:
                 if (message := consumer.poll(0.5)) is not None:
-                    taken.append(time.monotonic() - struct.unpack_from(">d", _value(message, 1_024))[0])
+                    latencies.append(time.monotonic() - struct.unpack_from(">d", _value(message, 1_024))[0])
 
         receiver = threading.Thread(target=receive)
         receiver.start()
@@ -172,21 +188,22 @@ class KafkaLoad:
         receiver.join()
         consumer.close()
         self.delete_topic(topic)
-        if len(taken) < wanted:
-            raise LoadError(f"{wanted - len(taken)} of {wanted} records were not read")
-        return sorted(taken)
+        if len(latencies) < wanted:
+            raise LoadError(f"{wanted - len(latencies)} of {wanted} records were not read")
+        return sorted(latencies)
 
     def measure_failover_gap(self, kill: Callable[[int], None]) -> float:
         """Kill a partition leader with `kill(index)`, and return the longest time without an acknowledgement in its partitions.
 
         Raises LoadError if an acknowledged record is lost.
         """
-        topic, kept = self.create_topic(), dict[bytes, None]()
+        topic = self.create_topic()
+        acknowledged = dict[bytes, None]()
         times: dict[int, list[float]] = {number: [] for number in PARTITIONS}
 
         def delivered(error: object, message: Any) -> None:
             if error is None:
-                kept[message.value()] = None
+                acknowledged[message.value()] = None
                 times[message.partition()].append(time.monotonic())
 
         producer = Producer({**self._client, "acks": "all", "enable.idempotence": True, "linger.ms": 0})
@@ -210,10 +227,10 @@ class KafkaLoad:
         ends = [consumer.get_watermark_offsets(TopicPartition(topic, number), TIMEOUT_S)[1] for number in PARTITIONS]
         found = {message.value(): None for message in consumer.consume(sum(ends), TIMEOUT_S)}
         consumer.close()
-        if lost := [value for value in kept if value not in found]:
+        if lost := [value for value in acknowledged if value not in found]:
             raise LoadError(f"{len(lost)} acknowledged records are lost")
-        theirs = [times[number] for number in PARTITIONS if leaders[number] == leaders[0]]
-        waits = [pairwise([killed, *[moment for moment in at if moment > killed], ended]) for at in theirs]
+        affected = [times[number] for number in PARTITIONS if leaders[number] == leaders[0]]
+        waits = [pairwise([killed, *[moment for moment in at if moment > killed], ended]) for at in affected]
         return max(later - earlier for each in waits for earlier, later in each)
 
 

@@ -50,7 +50,8 @@ class Brokers(ABC):
     label: str
 
     def __init__(self, directory: Path, base_port: int) -> None:
-        self.directory, self.base_port = directory, base_port
+        self.directory = directory
+        self.base_port = base_port
         self.servers = ",".join(f"{HOST}:{port}" for port in self.ports())
 
     @abstractmethod
@@ -173,7 +174,8 @@ class ApacheKafka(Brokers):
         """Create a broker's directory and configuration file, and return the file's path."""
         home = self.directory / f"node-{number}"
         home.mkdir()
-        own, quorum = self.base_port + number, self.base_port + BROKERS
+        own = self.base_port + number
+        quorum = self.base_port + BROKERS
         voters = ",".join(f"{other}@{HOST}:{quorum + other}" for other in range(BROKERS))
         settings = {
             "node.id": str(number),

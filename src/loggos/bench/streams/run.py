@@ -58,15 +58,15 @@ def run(options: StreamsOptions) -> Report:
     """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
     report = Report("streams: three brokers, three replicas, acks=all, idempotent" + (", both synced" if options.synced else ""))
     with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
-        kinds: list[Brokers] = [LoggosBrokers(home / "loggos", free_base_port([]))] if options.loggos else []
+        systems: list[Brokers] = [LoggosBrokers(home / "loggos", free_base_port([]))] if options.loggos else []
         if options.peer:
-            port = free_base_port([brokers.base_port for brokers in kinds])
-            kinds.append(ApacheKafka(home / "kafka", port, os.environ.get("KAFKA_HOME"), options.synced))
+            port = free_base_port([brokers.base_port for brokers in systems])
+            systems.append(ApacheKafka(home / "kafka", port, os.environ.get("KAFKA_HOME"), options.synced))
         report.facts |= host_probe.machine_facts(home)
         report.notes += host_probe.warnings()
         measured = []
         try:
-            for brokers in kinds:
+            for brokers in systems:
                 stack.callback(brokers.stop)
                 cold_s = brokers.start()
                 options.progress(f"{brokers.label}: ready after {cold_s:.2f} s")
@@ -74,7 +74,7 @@ def run(options: StreamsOptions) -> Report:
             _measure(measured, options)
         except (BrokersError, LoadError) as error:
             report.problems.append(str(error))
-        report.facts["systems"] = "; ".join(brokers.version() for brokers in kinds)
+        report.facts["systems"] = "; ".join(brokers.version() for brokers in systems)
         report.facts["client"] = f"{CLIENT}; {options.repeats} rounds of {options.seconds:g} s after a warm-up, medians"
         _fill_report(report, measured)
     return report
@@ -89,8 +89,8 @@ def _measure(measured: list[StreamsResult], options: StreamsOptions) -> None:
         topics = {id(item): item.load.create_topic() for item in measured}
         name = f"{size} B" if size < 1_024 else f"{size // 1_024} KB"
         for word, work in (("produce", KafkaLoad.produce), ("consume", KafkaLoad.consume)):
-            once = lambda item, work=work: work(item.load, topics[id(item)], size)  # noqa: B023
-            _run_rounds(measured, options, f"{word} {name}", once)
+            run_round = lambda item, work=work: work(item.load, topics[id(item)], size)  # noqa: B023
+            _run_rounds(measured, options, f"{word} {name}", run_round)
         for item in measured:
             item.load.delete_topic(topics[id(item)])
     for item in measured:
@@ -110,21 +110,22 @@ def _alternate(measured: list[StreamsResult], options: StreamsOptions) -> Iterat
 
 
 def _measure_latencies(measured: list[StreamsResult], options: StreamsOptions) -> None:
-    rounds = [(item, counts, item.load.measure_latencies(RATE)) for item, counts in _alternate(measured, options)]
+    rounds = [(item, is_counted, item.load.measure_latencies(RATE)) for item, is_counted in _alternate(measured, options)]
     for item in measured:
-        own = [late for whose, counts, late in rounds if whose is item and counts]
+        own = [latencies for system, is_counted, latencies in rounds if system is item and is_counted]
         item.latency_ms = {
-            f"p{mark}": statistics.median([late[len(late) * mark // 100] for late in own]) * 1e3 for mark in (50, 99)
+            f"p{percent}": statistics.median([latencies[len(latencies) * percent // 100] for latencies in own]) * 1e3
+            for percent in (50, 99)
         }
         options.progress(f"{item.brokers.label}: p99 {item.latency_ms['p99']:.1f} ms at {RATE} records/s")
 
 
 def _run_rounds(
-    measured: list[StreamsResult], options: StreamsOptions, name: str, once: Callable[[StreamsResult], RoundResult]
+    measured: list[StreamsResult], options: StreamsOptions, name: str, run_round: Callable[[StreamsResult], RoundResult]
 ) -> None:
-    for item, counts in _alternate(measured, options):
-        done = once(item)
-        if counts:
+    for item, is_counted in _alternate(measured, options):
+        done = run_round(item)
+        if is_counted:
             item.rates.setdefault(name, []).append(done.records / done.seconds)
             item.cpu_us.setdefault(name, []).append(done.cpu_s / max(done.records, 1) * 1e6)
     for item in measured:
@@ -142,7 +143,7 @@ def _fill_report(report: Report, measured: list[StreamsResult]) -> None:
             rows.append((name, item.brokers.label, f"{rate:,.0f}", f"{cpu:.1f}", ratio, floor))
     report.tables.append(Table("Rates", ("what", "system", "records/s", "server CPU µs/record", "ratio", "floor"), rows))
     rest: list[tuple[str, ...]] = [
-        (item.brokers.label, f"{item.cold_s:.2f}", *[f"{late:.1f}" for late in item.latency_ms.values()],
+        (item.brokers.label, f"{item.cold_s:.2f}", *[f"{latencies:.1f}" for latencies in item.latency_ms.values()],
          f"{item.memory_mb:.0f}", f"{item.gap_s:.2f}")
         for item in measured if item.latency_ms
     ]  # fmt: skip
