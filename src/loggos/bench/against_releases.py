@@ -38,7 +38,7 @@ Metrics = dict[str, float]
 
 
 class Limit(NamedTuple):
-    """The minimum or maximum ratio of a metric to its value in the release."""
+    """The minimum or maximum allowed ratio of a metric in this checkout to the same metric in a released commit."""
 
     ratio: float
     is_maximum: bool = False
@@ -57,7 +57,7 @@ LIMITS = {
 
 
 class Nodes(LoggosCluster):
-    """A cluster that runs the code in `source`."""
+    """A three-node cluster for ZooKeeper clients that runs the Loggos code in the directory `source`."""
 
     source: Path
 
@@ -66,7 +66,7 @@ class Nodes(LoggosCluster):
 
 
 class Brokers(LoggosBrokers):
-    """A cluster that runs the code in `source`, for Kafka clients."""
+    """A three-node cluster for Kafka clients that runs the Loggos code in the directory `source`."""
 
     source: Path
 
@@ -76,7 +76,7 @@ class Brokers(LoggosBrokers):
 
 @contextmanager
 def running_brokers(source: Path, directory: Path) -> Iterator[Brokers]:
-    """Start a cluster from `source`, wait for it to settle, and stop it on exit."""
+    """Run a cluster with the code in the directory `source` during the `with` block, after waiting for its start-up work."""
     brokers = Brokers(directory, free_base_port([]))
     brokers.source = source
     try:
@@ -162,7 +162,10 @@ def unpack(commit: str, directory: Path) -> Path:
 
 
 def compare(measure: Measurement, release: Path, rounds: int, seconds: float) -> dict[str, tuple[list[float], list[float]]]:
-    """Return each metric's values for this checkout and for the release. The side that runs first alternates."""
+    """Run `measure` on this checkout and on the source directory `release`, `rounds` times each, in alternating order.
+
+    Returns, for each metric, the values of this checkout and those of the release.
+    """
     values: dict[str, tuple[list[float], list[float]]] = {}
     for number in range(rounds):
         sides = [(0, ROOT / "src"), (1, release)]
@@ -174,7 +177,7 @@ def compare(measure: Measurement, release: Path, rounds: int, seconds: float) ->
 
 
 def summary(values: list[float]) -> str:
-    """Format the median and the range."""
+    """Format the values as "median (minimum–maximum)"."""
     digits = 0 if min(values) >= 100 else 1
     return f"{statistics.median(values):,.{digits}f} ({min(values):,.{digits}f}–{max(values):,.{digits}f})"
 

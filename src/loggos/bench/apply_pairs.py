@@ -44,7 +44,7 @@ PASSES = 5
 
 
 def record(path: Path, batches: int) -> None:
-    """Write the log with this checkout's codec. The encoding is the same at every feature level."""
+    """Write a synthetic log of ZooKeeper writes to `path`, for both commits to apply. Every release can decode it."""
     from loggos.base.ids import NodeId, SessionId, Stamps
     from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_requests
     from loggos.node.batch import encode_batch, encode_run
@@ -108,7 +108,7 @@ def request(kind: str, path: bytes) -> bytes:
 
 
 class StubListener:
-    """A log listener whose clients wait for replies and have no watches."""
+    """A stand-in for the coordination service that asks for the replies to applied commands, and discards them."""
 
     def wants_reply(self, command: bytes) -> bool:
         return True
@@ -133,7 +133,10 @@ class StubListener:
 
 
 def load_classes() -> tuple[Any, Any, Any]:
-    """Return the state machine class, the registry class and its subscribe method, under the names that this side has."""
+    """Return the coordination state machine class, the registry class and the registry's subscribe method.
+
+    They are looked up by name, because this file also runs with the code of an earlier commit, which names them differently.
+    """
     registry = importlib.import_module("loggos.node.registry")
     if hasattr(registry, "Registry"):  # release c2ea9b6 and earlier
         machine = importlib.import_module("loggos.coordination.machine")
@@ -143,7 +146,7 @@ def load_classes() -> tuple[Any, Any, Any]:
 
 
 def apply(path: Path) -> None:
-    """Apply the log, and print the CPU seconds of the fastest pass, the last index and the digest."""
+    """Apply the recorded log several times. Print the CPU seconds of the fastest pass, the last index and the digest."""
     import loggos
     from loggos.base.ids import Slot
 
@@ -173,7 +176,7 @@ def apply(path: Path) -> None:
 
 
 def time_apply(source: Path, log: Path) -> tuple[float, str]:
-    """Apply the log with the code in `source`, and return the CPU seconds and the resulting index and digest."""
+    """Apply the recorded log with the code in the directory `source`. Return the CPU seconds, and the final index and digest."""
     environment = {**os.environ, "PYTHONPATH": str(source), "PYTHONHASHSEED": "0"}
     command = [sys.executable, "-P", __file__, "--apply", str(log)]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
@@ -182,7 +185,7 @@ def time_apply(source: Path, log: Path) -> tuple[float, str]:
 
 
 def compare(against: str, pairs: int, batches: int) -> float:
-    """Return by how many percent this checkout's median exceeds that of the commit `against`."""
+    """Time the recorded log with this checkout and with the commit `against`, and return this checkout's slowdown in percent."""
     with tempfile.TemporaryDirectory(prefix="loggos-apply-") as directory:
         other = Path(directory) / "other"
         log = Path(directory) / "log"

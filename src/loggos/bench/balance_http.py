@@ -49,7 +49,7 @@ DRAIN_S = 0.5  # pause between runs, so that the queues drain
 
 @dataclass(frozen=True, slots=True)
 class PolicyVariant:
-    """A policy with its options, which is one row of the results."""
+    """A load balancing policy with its options. Each variant is one row of the result table."""
 
     title: str
     policy: str
@@ -86,7 +86,7 @@ class Worker:
         self._free_at_s = 0.0
 
     async def work(self, work_s: float) -> None:
-        """Wait until the earlier requests and this one are complete."""
+        """Queue a request that takes `work_s` seconds at speed 1, and wait until it and all earlier requests are complete."""
         now_s = time.monotonic()
         self._free_at_s = max(self._free_at_s, now_s) + work_s / self.speed
         await asyncio.sleep(self._free_at_s - now_s)
@@ -126,7 +126,7 @@ class Client:
         self._idle: dict[str, deque[tuple[asyncio.StreamReader, asyncio.StreamWriter]]] = {}
 
     async def get(self, address: str, work_s: float) -> str | None:
-        """Send a request, and return the load report from the response."""
+        """Send a request for `work_s` seconds of work, and return the response's load report header, or None if it has none."""
         idle = self._idle.setdefault(address, deque())
         if idle:
             reader, writer = idle.pop()
@@ -145,6 +145,7 @@ class Client:
         return None
 
     def close(self) -> None:
+        """Close all idle connections."""
         for idle in self._idle.values():
             for _, writer in idle:
                 writer.close()
@@ -152,7 +153,7 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A planned request: when it is due, which balancer sends it, and how much work it is."""
+    """A planned request: when to send it, which load balancer sends it, and how many seconds of work it takes."""
 
     due_s: float
     balancer: int
@@ -161,7 +162,7 @@ class Request:
 
 @dataclass(slots=True)
 class Result:
-    """The latencies and lags of one run in seconds, excluding the warm-up."""
+    """The measurements of one run, without the warm-up: each request's latency and how late it was sent (its lag), in seconds."""
 
     latencies_s: list[float] = field(default_factory=list)
     lags_s: list[float] = field(default_factory=list)
@@ -169,11 +170,12 @@ class Result:
     repeats: int = 0  # the number of disturbed runs before this one
 
     def lag_p99_s(self) -> float:
+        """Return the 99th percentile of how late the requests were sent, in seconds."""
         return percentile(self.lags_s, 0.99)
 
 
 def draw_requests(seed: int, rate_s: float, seconds: float, balancers: int, mean_s: float) -> list[Request]:
-    """Draw the requests of one seed, which are the same for every policy."""
+    """Generate `seconds` of Poisson arrivals at `rate_s` per second. The same seed gives every policy the same requests."""
     rng = random.Random(seed)
     drawn = []
     now_s = 0.0
@@ -246,7 +248,7 @@ def free_ports(count: int) -> list[int]:
 
 @contextlib.asynccontextmanager
 async def haproxy(algorithm: str, balancers: int, servers: Sequence[int]) -> AsyncIterator[list[str]]:
-    """Run HAProxy for the duration of the context, and yield its addresses."""
+    """Run HAProxy with one listener per balancer during the `with` block, and yield the listeners' addresses."""
     ports = free_ports(balancers)
     with tempfile.NamedTemporaryFile("w", suffix=".cfg", encoding="ascii") as config:
         config.write(haproxy_config(algorithm, ports, servers))
@@ -279,7 +281,7 @@ async def wait_for_port(port: int) -> None:
 async def measure(
     name: str, drawn: Sequence[Request], servers: Sequence[int], options: argparse.Namespace, result: Result
 ) -> None:
-    """Measure one policy with one seed's requests."""
+    """Send the requests `drawn` through the policy `name`, and add their latencies to `result`."""
     if name in HAPROXY:
         async with haproxy(HAPROXY[name], options.balancers, servers) as addresses:
             await send_all(addresses, drawn, options.warm_up, result)
@@ -304,7 +306,7 @@ async def measure(
 
 
 async def run(options: argparse.Namespace, names: Sequence[str]) -> dict[str, list[Result]]:
-    """Measure every policy with every seed. The policies alternate within a seed."""
+    """Measure each policy in `names` with each random seed, and return the results by policy, one per seed."""
     results: dict[str, list[Result]] = {name: [] for name in names}
     speeds = [1.0] * options.fast + [options.slow_speed] * options.slow
     rate_s = options.load * sum(speeds) / options.mean
@@ -337,7 +339,7 @@ async def running_servers(speeds: Sequence[float]) -> AsyncIterator[list[int]]:
 
 
 def summary(results: Sequence[Result]) -> dict[str, float]:
-    """Return statistics in milliseconds over all seeds, with the best and worst p99 of a single seed."""
+    """Return one policy's latency statistics in milliseconds over all random seeds, with the best and worst p99 of one seed."""
     latencies = [value * 1e3 for result in results for value in result.latencies_s]
     by_seed = sorted(percentile(result.latencies_s, 0.99) * 1e3 for result in results)
     return {

@@ -1,4 +1,4 @@
-"""A noisy neighbour: a process that continuously writes and syncs on the clusters' disk, as a database or a backup does.
+"""Background disk load: a process that continuously writes and syncs on the benchmark's disk, as a database or a backup does.
 
 It runs as a subprocess with a file path as its argument. When stdin closes, it prints the number of syncs and the duration of the
 slowest. It needs BLOCK_BYTES * BLOCKS of free space.
@@ -25,9 +25,9 @@ BLOCKS: Final = 8
 
 @contextmanager
 def busy_disk(directory: Path) -> Iterator[dict[str, float]]:
-    """Keep the disk of this directory busy during the block.
+    """Run a process that keeps the disk of this directory busy during the `with` block.
 
-    The yielded dict is filled with the process's statistics afterwards.
+    After the block, the yielded dict holds the number of syncs and the seconds of the slowest one.
     """
     file = directory / "neighbour"
     command = [sys.executable, "-m", "loggos.bench.busy_disk", str(file)]

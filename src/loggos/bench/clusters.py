@@ -84,11 +84,11 @@ class Cluster(ABC):
 
     @abstractmethod
     def fdatasync(self) -> dict[str, float] | None:
-        """Return the leader's statistics of its journal syncs in milliseconds, or None if it reports none."""
+        """Return the leader's fsync latencies (such as p50 and p99) in milliseconds, or None if it reports none."""
 
     @abstractmethod
     def settings(self) -> str:
-        """Describe the relevant settings, for the report."""
+        """Return a line for the benchmark report that describes the cluster's durability and timeout settings."""
 
     # --- common to all systems --------------------------------------------------------------------------------------------------
     @property
@@ -106,7 +106,7 @@ class Cluster(ABC):
         return time.perf_counter() - began
 
     def wait_serving(self, nodes: range) -> None:
-        """Wait until each of `nodes` accepts a session. After the deadline, raises ClusterError with the last lines of output."""
+        """Wait until each of `nodes` accepts a ZooKeeper session. On timeout, raises ClusterError with the nodes' last output."""
         waiting = list(nodes)
         deadline = time.monotonic() + BENCH_START_DEADLINE_S
         while waiting:
@@ -131,7 +131,7 @@ class Cluster(ABC):
         return True
 
     def too_late(self, what: str) -> ClusterError:
-        """Return the error for a missed deadline, with the last lines of output."""
+        """Return a ClusterError saying that `what` is still the case after the start timeout, with the nodes' last output."""
         return ClusterError(f"{self.label}: {what} after {BENCH_START_DEADLINE_S:.0f} s; {self.last_output()}")
 
     def last_output(self) -> str:
@@ -150,7 +150,7 @@ class Cluster(ABC):
         return {key.strip(): value.strip() for key, _, value in pairs}
 
     def leader(self) -> int:
-        """Return the leader's number. Raises ClusterError if there is none by the deadline."""
+        """Wait until a node reports itself as the leader, and return its number. Raises ClusterError on timeout."""
         deadline = time.monotonic() + BENCH_START_DEADLINE_S
         while time.monotonic() < deadline:
             for node in range(1, NODES + 1):
@@ -173,7 +173,7 @@ class Cluster(ABC):
         return f"{__version__}, Python {sys.version.split()[0]}"
 
     def pid_of(self, node: int) -> int:
-        """Return the node's root pid. Raises ClusterError if the node is not running."""
+        """Return the pid at the root of the node's process tree. Raises ClusterError if the node is not running."""
         pid = self.root_pid(node)
         if pid is None:
             raise ClusterError(f"{self.label}: node {node} is not running; {self.last_output()}")
@@ -202,7 +202,7 @@ class Cluster(ABC):
         return sum(cpu_seconds(process) for pid in pids for process in process_tree(pid))
 
     def stop(self) -> None:
-        """Stop every process that `start` or `restart` started, with SIGKILL after the deadline."""
+        """Stop every process that `start` or `restart` started. A process that does not exit in time gets SIGKILL."""
         processes = [process for pid in self.terminate() for process in process_tree(pid)]
         _, alive = psutil.wait_procs(processes, timeout=BENCH_STOP_DEADLINE_S)
         for process in alive:

@@ -30,9 +30,9 @@ Metrics = dict[str, float]
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """One workload of the benchmark.
+    """One workload of the benchmark: an operation, a number of clients, and the requests in flight per client (`depth`).
 
-    `goal` is the target ratio of Loggos's throughput to the peer's, or None if there is none.
+    `goal` is the target ratio of Loggos's throughput to ZooKeeper's, or None if there is none.
     """
 
     key: str
@@ -83,7 +83,7 @@ class CoordinationOptions:
 
 @dataclass(slots=True)
 class CoordinationResult:
-    """All measurements of one system."""
+    """All measurements of the coordination benchmark for one system, Loggos or ZooKeeper."""
 
     cluster: Cluster
     cold_start_s: list[float] = field(default_factory=list)
@@ -159,7 +159,7 @@ def measure_warm(
 
 
 def measure_cold_starts(item: CoordinationResult, options: CoordinationOptions) -> None:
-    """Time `repeats` starts on empty directories, and leave the last cluster running."""
+    """Time `options.repeats` starts of one system's cluster on empty directories, and leave the last cluster running."""
     for repeat in range(options.repeats):
         if repeat:
             item.cluster.stop()
@@ -188,7 +188,7 @@ def warm_up(cluster: Cluster, options: CoordinationOptions) -> None:
 def measure_all(
     measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report
 ) -> None:
-    """Measure each workload `repeats` times on each system, alternating the order of the systems."""
+    """Measure each workload `options.repeats` times on each system, alternating the order of the systems."""
     for scenario in scenarios:
         for repeat in range(options.repeats):
             for item in measured if repeat % 2 == 0 else reversed(measured):
@@ -320,9 +320,9 @@ def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> lis
 
 
 def compare(values: list[float | None], goal: float | None) -> tuple[str, str]:
-    """Format the ratio of the first value to the second, and the goal with its outcome.
+    """Return two table cells: the ratio of the first value to the second, and whether that ratio reaches `goal`.
 
-    The ratio is empty if a value is missing.
+    The ratio's cell is empty if a value is missing.
     """
     if len(values) < 2 or values[0] is None or not values[1]:
         return "", f"≥ {goal:g}×" if goal else ""
@@ -352,7 +352,7 @@ def node_rows(measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
 
 
 def cold_start_verdict(measured: list[CoordinationResult], starts: list[float | None]) -> str:
-    """Format the goal for Loggos's cold start, and whether it is met."""
+    """Return a table cell with the target for Loggos's start-up time, and whether the measured time meets it."""
     own = next((value for item, value in zip(measured, starts, strict=True) if item.cluster.name == "loggos"), None)
     goal = f"≤ {COLD_START_GOAL_S:g} s"
     return goal if own is None else f"{goal}: {'met' if own <= COLD_START_GOAL_S else 'MISSED'}"

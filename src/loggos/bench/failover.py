@@ -49,8 +49,8 @@ GOALS_MS: Final = {"kill": (200.0, 500.0), "pause": (1500.0, 1500.0), "cut": (15
 class FailoverOptions:
     """The settings of a run.
 
-    `rounds` is the number of faults, and `hold_s` is the duration of a pause or partition. `size` is the number of znodes to
-    create first. `is_flooded` adds a Kafka producer that saturates the same Loggos nodes.
+    `rounds` is the number of faults, and `hold_s` is the duration of a pause or network partition. `size` is the number of znodes
+    to create first. `is_flooded` adds a Kafka producer that saturates the same Loggos nodes.
     """
 
     peer: str = "zookeeper"
@@ -67,7 +67,7 @@ class FailoverOptions:
 
 @dataclass(slots=True)
 class FailoverResult:
-    """The measurements of one system: the longest gap of each round, and the writers' final counts."""
+    """The measurements of one system: the longest write outage after each fault, and the final counts of writes."""
 
     cluster: Cluster
     gaps_ms: list[float] = field(default_factory=list)
@@ -76,7 +76,7 @@ class FailoverResult:
 
 
 class WritersProcess:
-    """The subprocess that runs the writers, and the gaps that it has reported so far."""
+    """The subprocess whose clients write continuously, and the gaps between acknowledged writes that it has reported."""
 
     def __init__(self, plan: writers.WritersSpec) -> None:
         command = [sys.executable, "-m", "loggos.bench.failover_writers"]
@@ -108,13 +108,17 @@ class WritersProcess:
                 self.ready.set()
 
     def longest_gap(self, since: float, until: float) -> float:
-        """Return the longest reported gap, in seconds, that overlaps this period of the monotonic clock, or else 0."""
+        """Return the longest gap between acknowledged writes that overlaps this period of the monotonic clock.
+
+        The result is in seconds, and is 0 if no gap was reported.
+        """
         return max((end - start for start, end in self.gaps if end >= since and start <= until), default=0.0)
 
     def wait_acknowledged(self, since: float) -> None:
-        """Wait for an acknowledgement after `since`. Only then has every gap that was open at `since` been reported.
+        """Wait until a write has been acknowledged after the monotonic time `since`.
 
-        Raises LoadError on timeout, or if the subprocess has exited.
+        A gap between acknowledgements is reported only when it ends, so this ensures that any gap at `since` is known. Raises
+        LoadError on timeout, or if the subprocess has exited.
         """
         deadline = time.monotonic() + 3 * BENCH_REPLY_DEADLINE_S
         while self.acknowledged_at <= since:
@@ -123,7 +127,7 @@ class WritersProcess:
             time.sleep(0.05)
 
     def finish(self) -> dict[str, Any]:
-        """Stop the writers, and return their final counts."""
+        """Stop the writing clients, and return their counts of acknowledged, lost and duplicated writes."""
         assert self.process.stdin is not None
         if not self.process.stdin.closed:
             self.process.stdin.close()
@@ -160,7 +164,7 @@ def run(options: FailoverOptions) -> Report:
 
 
 def measure(item: FailoverResult, options: FailoverOptions, report: Report) -> None:
-    """Start one system, and run all rounds on it."""
+    """Start one system's cluster, inject `options.rounds` faults into it, and record the write outages in `item`."""
     cluster = item.cluster
     with (
         network_faults.PeerNetwork([cluster] if options.fault == "cut" else [], 0.0) as net,
@@ -184,7 +188,7 @@ def _flooded(cluster: Cluster) -> AbstractContextManager[dict[str, float]]:
 
 
 def run_rounds(item: FailoverResult, net: network_faults.PeerNetwork, options: FailoverOptions) -> None:
-    """Start the writers, and record the longest gap of each round."""
+    """Start the writing clients, inject each fault in turn, and record the longest gap between acknowledged writes for each."""
     load = WritersProcess(writers.WritersSpec(addresses=item.cluster.addresses, writers=options.writers))
     try:
         for number in range(options.rounds):
@@ -197,7 +201,7 @@ def run_rounds(item: FailoverResult, net: network_faults.PeerNetwork, options: F
 
 
 def run_round(cluster: Cluster, load: WritersProcess, net: network_faults.PeerNetwork, options: FailoverOptions) -> float:
-    """Inject the fault into the leader, wait for recovery, and return the longest gap in seconds."""
+    """Inject one fault into the leader and wait for recovery. Return the longest gap between acknowledged writes, in seconds."""
     time.sleep(STEADY_S)
     leader = cluster.leader()
     injected_at = time.monotonic()

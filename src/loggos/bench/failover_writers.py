@@ -40,7 +40,11 @@ SESSION_MS: Final = 20_000
 
 
 class WritersSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of the writers."""
+    """The parameters of the failover benchmark's writing clients.
+
+    A pause between acknowledgements that exceeds `gap_ms` is reported. A client changes servers after `silence_s` without a
+    reply.
+    """
 
     addresses: tuple[wire.Address, ...]
     writers: int = 8
@@ -61,7 +65,7 @@ class Tally:
         self.errors: dict[str, int] = {}
 
     def acknowledge(self, now: float) -> None:
-        """Count an acknowledgement, and emit a gap event if the previous one was too long ago."""
+        """Count an acknowledged write, and emit a "gap" event if more than `gap_ms` have passed since the previous one."""
         if now - self.last > self.gap_s:
             self.emit({"event": "gap", "start": self.last, "end": now})
         self.last = now
@@ -72,7 +76,7 @@ class Tally:
         self.errors[str(code)] = self.errors.get(str(code), 0) + 1
 
     def result(self) -> dict[str, Any]:
-        """Return the result event with all counts."""
+        """Return the final "result" event: the counts of acknowledged, lost and duplicated writes, reconnects and errors."""
         return {
             "event": "result",
             "acknowledged": self.acknowledged,
@@ -115,7 +119,7 @@ class WriterConnection(asyncio.Protocol):
 
 
 class Writer:
-    """One writer, with its own session and znode, and the znode's last acknowledged version."""
+    """A ZooKeeper client that repeats setData on its own znode, and remembers the znode's last acknowledged version."""
 
     def __init__(self, spec: WritersSpec, number: int, tally: Tally) -> None:
         self.spec = spec
@@ -168,7 +172,7 @@ class Writer:
         self.write(link)
 
     def check_version(self, version: int) -> None:
-        """Count a lost or a duplicated write if the acknowledged version shows one."""
+        """Count a lost write if the znode's version has not risen, or a duplicate if it rose by more than the writes sent."""
         if version <= self.version:
             self.tally.lost += 1
         elif version > self.version + self.unacknowledged:
@@ -250,7 +254,7 @@ async def serve_stdin(spec: WritersSpec) -> None:
 
 
 def main() -> int:
-    """Run the writers that stdin specifies, and return the exit code."""
+    """Read a `WritersSpec` as JSON from stdin, run the writing clients, and return the exit code."""
     spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=WritersSpec)
     try:
         uvloop.run(serve_stdin(spec))

@@ -1,11 +1,11 @@
-"""Simulates the latency of the balancing policies, and measures the speed of the simulation kernel.
+"""Simulates the latency of the balancing policies, and measures the speed of the discrete-event simulator.
 
     python -m loggos.bench.farm_tables [--seeds 5] [--requests 80000] [--only a|b|d|supermarket|kernel]
 
-The Markdown tables cover the supermarket model compared with its published theory, 100 equal servers (A), and 20 unequal
+The Markdown tables cover power-of-d-choices (the supermarket model) against theory, 100 equal servers (A), and 20 unequal
 servers behind 10 balancers (B) or behind 1 to 30 (D). Latencies are in mean service times, and ± is half of the 95 %
 confidence interval over the seeds. "Expected" is the result of an independent prototype of the same scenario. Simulated
-results depend only on the seeds; the kernel's speed depends on the machine.
+results depend only on the seeds; the simulator's speed depends on the machine.
 """
 
 from __future__ import annotations
@@ -45,28 +45,28 @@ EXPECTED_D = {1: "13.4/7.4", 3: "19.1/12.2", 10: "32.5/25.5", 30: "65.7/55.5"}
 
 
 def random_streams(seed: object) -> RandomStreams:
-    """Return independent random streams derived from a seed."""
+    """Return a function that gives a separate seeded random generator for each purpose, such as "arrivals"."""
     return lambda purpose: random.Random(f"{seed} {purpose}")
 
 
 def policy(name: str, **options: object) -> ChooserFactory:
-    """Return a factory for the named policy."""
+    """Return a factory for the load balancing policy with this name and these options."""
     return lambda rng: make(name, rng, **options)
 
 
 def over_seeds(scenario: FarmScenario, factory: ChooserFactory, seeds: int) -> tuple[LatencySummary, list[FarmResult]]:
-    """Run a scenario once per seed, and return the summary and the individual results."""
+    """Simulate a scenario with the random seeds 1 to `seeds`, and return the latency summary and each seed's result."""
     results = [run(scenario, factory, random_streams(seed)) for seed in range(1, seeds + 1)]
     return summary(results), results
 
 
 def latency_cells(found: LatencySummary) -> str:
-    """Format the latencies as table cells."""
+    """Format the mean, p50, p99 and p99.9 latency as cells of a Markdown table."""
     return f"{found.mean} | {found.p50} | {found.p99} | {found.p999}"
 
 
 def table_equal_servers(seeds: int, requests: int) -> Iterator[str]:
-    """Yield the table for equal servers."""
+    """Yield the lines of a Markdown table of each policy's latency on 100 servers of equal speed."""
     yield "## A. 100 equal servers, one balancer, load 0.90\n"
     yield "| policy | mean | p50 | p99 | p99.9 | expected mean |"
     yield "|---|---|---|---|---|---|"
@@ -77,7 +77,7 @@ def table_equal_servers(seeds: int, requests: int) -> Iterator[str]:
 
 
 def table_unequal_servers(seeds: int, requests: int) -> Iterator[str]:
-    """Yield the tables for unequal servers, at two loads."""
+    """Yield the lines of Markdown tables of each policy's latency on servers of unequal speed, at 70 % and 90 % load."""
     for column, load in ((2, 0.7), (3, 0.9)):
         yield f"\n## B. 20 servers, 15 of speed 1.0 and 5 of 0.4, 10 balancers, load {load:.2f}\n"
         yield "| policy | mean | p50 | p99 | p99.9 | busy fast/slow | expected mean/p50/p99/p99.9 |"
@@ -102,7 +102,7 @@ JSQ = {0.7: "1.29/.82/7.4/13.7", 0.9: "1.83/1.23/9.8/17.3"}
 def unequal_servers_row(
     title: str, scenario: FarmScenario, factory: ChooserFactory, seeds: int, requests: int, expected: str
 ) -> str:
-    """Run one policy on the farm of unequal servers, and return its table row."""
+    """Simulate one load balancing policy on servers of unequal speed, and return its Markdown table row."""
     sized = FarmScenario(scenario.servers, scenario.balancers, scenario.load, requests=requests, warm_up=requests // 10)
     found, results = over_seeds(sized, factory, seeds)
     fast = mean([mean(result.utilisation[:15]) for result in results])
@@ -111,7 +111,7 @@ def unequal_servers_row(
 
 
 def table_by_balancers(seeds: int, requests: int) -> Iterator[str]:
-    """Yield the table of p99 latency by number of balancers."""
+    """Yield the lines of a Markdown table of the p99 latency by number of independent load balancers."""
     yield "\n## D. The same servers behind more balancers, load 0.70: p99\n"
     yield "| balancers | p2c, local counts | least_request, local counts | prequal | expected p2c/least request |"
     yield "|---|---|---|---|---|"
@@ -122,7 +122,7 @@ def table_by_balancers(seeds: int, requests: int) -> Iterator[str]:
 
 
 def table_supermarket(seeds: int, requests: int) -> Iterator[str]:
-    """Yield the table that compares the supermarket model with its theory."""
+    """Yield the lines of a Markdown table that compares simulated power-of-d-choices response times with theory."""
     yield "## Supermarket model: mean time, from the theory's fixed point\n"
     yield "| load | d | measured | theory | deviation |"
     yield "|---|---|---|---|---|"
@@ -136,7 +136,7 @@ def table_supermarket(seeds: int, requests: int) -> Iterator[str]:
 
 
 def supermarket_mean(load: float, d: int, seed: int, requests: int) -> float:
-    """Return the mean response time of one simulated run of the supermarket model with `d` choices."""
+    """Return the simulated mean response time when each request joins the shortest of `d` randomly chosen queues."""
     factory = random_streams(f"{load} {d} {seed}")
     times = supermarket(
         make("p2c", factory("policy"), d=d),
@@ -151,7 +151,7 @@ def supermarket_mean(load: float, d: int, seed: int, requests: int) -> float:
 
 
 def table_kernel(seeds: int, requests: int) -> Iterator[str]:
-    """Yield the table of the kernel's event rates."""
+    """Yield the lines of a Markdown table of how many events the discrete-event simulator processes per CPU second."""
     yield "\n## Kernel: events per CPU second\n"
     yield "| workload | events | events/s |"
     yield "|---|---|---|"
@@ -164,7 +164,7 @@ def table_kernel(seeds: int, requests: int) -> Iterator[str]:
 
 
 def measured_row(title: str, simulate: Callable[[], int]) -> str:
-    """Time a function that returns its number of events, and format the row."""
+    """Time `simulate`, which returns how many events it processed, and return a table row with the events per CPU second."""
     started_s = time.process_time()
     events = simulate()
     passed_s = time.process_time() - started_s
@@ -172,7 +172,7 @@ def measured_row(title: str, simulate: Callable[[], int]) -> str:
 
 
 def bare_events(count: int = 1_000_000) -> int:
-    """Run events that only reschedule themselves, and return their number."""
+    """Simulate about `count` events that do nothing but schedule their successor, and return the number processed."""
     kernel = Kernel()
 
     def reschedule(left: int) -> None:
@@ -185,12 +185,12 @@ def bare_events(count: int = 1_000_000) -> int:
 
 
 def farm_events(scenario: FarmScenario, name: str) -> int:
-    """Run a farm under the named policy, and return the number of events."""
+    """Simulate a group of servers under the load balancing policy `name`, and return the number of events processed."""
     return run(scenario, policy(name), random_streams(1)).events
 
 
 def queue_events(kind: type[FifoStation] | type[ProcessorSharingStation], jobs: int = 400_000) -> int:
-    """Run one station at load 0.8, and return the number of events."""
+    """Simulate one single-server queue of class `kind` at 80 % utilisation, and return the number of events processed."""
     kernel = Kernel()
     station = kind(kernel, lambda _: None)
     draw = exponential(1.0).sampler(random.Random("works"))

@@ -32,7 +32,7 @@ DAY_S = 86_400.0
 
 
 class Cut(NamedTuple):
-    """A series split into what the forecast sees and what it is compared with."""
+    """A time series split at one point: the past, which the forecast is given, and the future, which it is compared with."""
 
     name: str
     past: Series
@@ -57,14 +57,14 @@ class Outcome(NamedTuple):
 
 
 def files_of(directories: Sequence[Path], half: str) -> list[Path]:
-    """Return the CSV files of the reporting or the tuning half."""
+    """Return every second CSV file in the directories: the "reporting" half (the test set) or the "tuning" half."""
     found = [path for directory in directories for path in directory.glob("*.csv") if COPIES not in path.name]
     found.sort(key=lambda path: (path.parent.name == "examples", path.parent.name, path.name))
     return found[0::2] if half == "reporting" else found[1::2]
 
 
 def read_series(path: Path) -> Sequence[Series]:
-    """Return the series in a file. The reader's module has another name in release c2ea9b6."""
+    """Return the time series in a file. This also works with release c2ea9b6, whose reader is in another module."""
     module = "loggos.planner.observe.format_detection"
     if importlib.util.find_spec(module) is None:
         module = "loggos.planner.observe.files"
@@ -73,7 +73,7 @@ def read_series(path: Path) -> Sequence[Series]:
 
 
 def cuts_of(path: Path) -> Iterator[Cut]:
-    """Yield every cut of every series in a file. An unreadable file is reported on stderr and skipped."""
+    """Yield each series of a file, split into past and future at each point in CUTS. An unreadable file is skipped."""
     try:
         found = read_series(path)
     except InputError as error:
@@ -106,7 +106,10 @@ def actual_per_step(future: Series, times: Floats) -> Floats:
 
 
 def seasonal_naive(past: Series, times: Floats) -> Floats:
-    """Repeat the last year of monthly values, else the last week if there are two, else the last day."""
+    """Return the seasonal naive forecast for `times`, which repeats the last season of `past`.
+
+    The season is a year for steps longer than a week. Otherwise it is a week if `past` covers two weeks, and a day if not.
+    """
     if times[1] - times[0] > 7 * DAY_S:
         season_s = 365.25 * DAY_S
     else:
@@ -117,7 +120,7 @@ def seasonal_naive(past: Series, times: Floats) -> Floats:
 
 
 def compare(cut: Cut, predicted: Forecast) -> Outcome:
-    """Compare a forecast with the values after the cut."""
+    """Return how well a forecast that was made from `cut.past` matches the actual values in `cut.future`."""
     times = predicted.median.times_s
     actual = actual_per_step(cut.future, times)
     known = np.isfinite(actual)
@@ -134,7 +137,7 @@ def compare(cut: Cut, predicted: Forecast) -> Outcome:
 
 
 def summary(outcomes: Sequence[Outcome]) -> dict[str, float]:
-    """Aggregate the outcomes of all cuts."""
+    """Return the coverage, headroom and error statistics over all evaluated forecasts."""
     headroom = [outcome.headroom for outcome in outcomes]
     return {
         "series": len({outcome.name.rpartition(":")[0] for outcome in outcomes}),

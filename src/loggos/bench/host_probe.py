@@ -88,9 +88,9 @@ def machine_facts(directory: Path) -> dict[str, str]:
 
 
 def wait_until_idle(cpu_s: Callable[[], float], interval_s: float = 0.25, checks_max: int = 20) -> None:
-    """Wait, for a limited time, until the servers use less than half a core.
+    """Wait, for a limited time, until the servers use less than half a core. `cpu_s()` returns their total CPU seconds.
 
-    A JVM keeps compiling after its round, which would slow the system that is measured next.
+    A JVM keeps compiling after its load has ended, which would slow the system that is measured next.
     """
     for _ in range(checks_max):
         before_s = cpu_s()

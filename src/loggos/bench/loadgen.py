@@ -34,7 +34,7 @@ VALUE_SEED: Final = b"loggos-benchmark-value."
 
 
 class LoadSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of one load."""
+    """The parameters of one load: the servers, the operation, the number of clients and the requests in flight per client."""
 
     addresses: tuple[wire.Address, ...]
     operation: str  # a key of CLIENTS
@@ -51,7 +51,7 @@ class LoadError(Exception):
 
 
 class LoadState:
-    """The state that all clients of a load share: the current histogram, and whether to keep sending."""
+    """The state that all clients of a load share: the latency histogram, the requests in flight, and whether to keep sending."""
 
     def __init__(self) -> None:
         self.counts = [0] * histogram.BUCKETS  # replaced at the start and at the end of the measured time
@@ -71,7 +71,7 @@ class LoadState:
             self.done.set_result(None)
 
     def swap_histogram(self) -> list[int]:
-        """Start a new histogram, and return the previous one."""
+        """Start an empty latency histogram, and return the previous one."""
         finished = self.counts
         self.counts = [0] * histogram.BUCKETS
         return finished
@@ -112,7 +112,7 @@ class LoadClient(asyncio.Protocol, ABC):
             self.state.fail(f"{self.name}: connection lost with requests in flight ({exc})")
 
     def start(self) -> None:
-        """Send the first `depth` requests."""
+        """Fill the client's pipeline by sending its first `depth` requests."""
         self.send(self.depth, time.perf_counter())
 
     def send(self, count: int, now: float) -> None:
@@ -142,9 +142,9 @@ class LoadClient(asyncio.Protocol, ABC):
         self.count(count, time.perf_counter())
 
     def check_length(self, partial: bytes) -> None:
-        """Fail the load if a partial reply announces another length.
+        """Fail the load if the length prefix of an incomplete reply differs from that of a successful reply.
 
-        Error replies are shorter, so the rest would never arrive.
+        Error replies are shorter, so the client would otherwise wait forever for the missing bytes.
         """
         if wire.FRAME_HEAD.unpack_from(partial)[0] == self.layout.size - 4:
             return
@@ -376,7 +376,7 @@ def print_event(event: dict[str, Any]) -> None:
 
 
 def main() -> int:
-    """Run the load that stdin specifies, and return the exit code."""
+    """Read a `LoadSpec` as JSON from stdin, run that load, and return the exit code."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=LoadSpec)
     try:
         uvloop.run(run_load(spec, print_event))

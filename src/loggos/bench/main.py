@@ -52,7 +52,7 @@ Scenarios = Annotated[
 
 
 class _Benchmark(TyperCommand):
-    """Keeps its arguments as they were typed, because --record writes them beside the results."""
+    """A benchmark subcommand that remembers its arguments as typed, because --record writes them into the results file."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         ctx.meta["words"] = [self.name, *args]

@@ -50,9 +50,10 @@ def unavailable_reason() -> str:
 
 
 class PeerNetwork:
-    """A context manager that moves this thread and its new subprocesses into a private network with relayed peer traffic.
+    """A context manager that moves this thread and its new subprocesses into a private network namespace.
 
-    Enter it before the clusters start, and leave it after they stop. It does nothing if there are no clusters.
+    There, the traffic between nodes passes through a TCP relay that can delay or block it. Enter it before the clusters start,
+    and leave it after they stop. It does nothing if there are no clusters.
     """
 
     def __init__(self, clusters: list[Cluster], delay_ms: float) -> None:
@@ -83,7 +84,7 @@ class PeerNetwork:
             raise ClusterError(f"{call}: {os.strerror(ctypes.get_errno())}")
 
     def set_up(self) -> None:
-        """Bring up loopback, install the redirect rule and start the relay."""
+        """Bring up the loopback interface, start the TCP relay, and redirect the nodes' peer ports to it with nftables."""
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True, capture_output=True)
         nodes = [(cluster, node) for cluster in self.clusters for node in range(1, len(cluster.addresses) + 1)]
         ports = [str(port) for cluster, node in nodes for port in cluster.peer_ports(node)]
@@ -94,7 +95,7 @@ class PeerNetwork:
         self.send_command(msgspec.json.encode(relay.RelaySpec(port=RELAY_PORT, delay_ms=self.delay_ms)), "ready")
 
     def tear_down(self) -> None:
-        """Stop the relay and return to the original network namespace."""
+        """Stop the TCP relay process, and return this thread to its original network namespace."""
         if self.process is not None:
             assert self.process.stdin is not None and self.process.stdout is not None
             self.process.stdin.close()
@@ -108,7 +109,7 @@ class PeerNetwork:
         os.close(self.outside)
 
     def send_command(self, line: bytes, wanted: str) -> None:
-        """Send a line to the relay, and wait for the event `wanted`. Raises ClusterError if it does not come."""
+        """Send a JSON line to the TCP relay process. Raises ClusterError unless it answers with the event `wanted`."""
         assert self.process is not None and self.process.stdin is not None and self.process.stdout is not None
         self.process.stdin.write(line + b"\n")
         self.process.stdin.flush()
@@ -122,5 +123,5 @@ class PeerNetwork:
         self.send_command(json.dumps({"cut": pids, "ports": list(cluster.peer_ports(node))}).encode(), "done")
 
     def heal(self) -> None:
-        """End the partition, and deliver the traffic that was held back."""
+        """End the network partition, and deliver the traffic that was held back during it."""
         self.send_command(b'{"heal": true}', "done")

@@ -1,7 +1,7 @@
 """Three Loggos nodes that each run `loggos node --config FILE`, for the recovery benchmark and the tour.
 
-Each node runs in its own session, so that Ctrl-C reaches only the parent, which then stops the nodes in order. If the parent is
-killed, the `reaper` process stops them.
+Each node runs in its own Unix session, so that Ctrl-C reaches only the parent, which then stops the nodes in order. If the parent
+is killed, a watchdog process (reaper.py) kills them.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class NodeProcesses(ProcessPerNode):
         return "\n".join(lines) + "\n"
 
     def spawn(self) -> None:
-        """Start the reaper and all nodes."""
+        """Start all nodes, and a watchdog process that kills them if this process dies."""
         command = [sys.executable, "-m", "loggos.bench.reaper"]
         self._orphan_killer = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
         for node in range(1, NODES + 1):
@@ -64,7 +64,7 @@ class NodeProcesses(ProcessPerNode):
             self.restart(node)
 
     def restart(self, node: int) -> None:
-        """Start one node, and register its pid with the reaper."""
+        """Start one node, and pass its pid to the watchdog process that kills the nodes if this process dies."""
         assert self.log is not None
         self.processes[node] = subprocess.Popen(
             [sys.executable, "-m", "loggos.cli.main", "node", "--config", str(self.config_path(node))],
@@ -108,7 +108,7 @@ class NodeProcesses(ProcessPerNode):
         return ",".join(f"{host}:{port}" for host, port in self.addresses)
 
     def status(self, node: int) -> dict[str, Any]:
-        """Return the status from a node's console, or {} if the node does not respond."""
+        """Return the JSON of a node's /status page, or {} if the node does not respond."""
         return self._get_page(node, "status")
 
     def _get_page(self, node: int, page: str) -> dict[str, Any]:
@@ -128,8 +128,10 @@ class NodeProcesses(ProcessPerNode):
         return {node: answer for node, answer in answers.items() if answer}
 
     def full_digests(self) -> dict[int, dict[str, Any]]:
-        """Request a full state digest from every node, and return the responses. A node computes it in the background, so poll
-        again.
+        """Ask every node for a checksum of its whole replicated state, and return the responses by node.
+
+        A node computes the checksum in the background, so a response may hold an earlier one. Call this again until it is
+        current.
         """
         answers = {node: self._get_page(node, "digest") for node in range(1, NODES + 1)}
         return {node: answer for node, answer in answers.items() if answer}

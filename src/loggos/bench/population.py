@@ -37,7 +37,7 @@ def title_suffix(size: int) -> str:
 
 @contextmanager
 def populated(cluster: Cluster, size: int, children: int = ZNODES_PER_PARENT) -> Iterator[dict[str, Any]]:
-    """Create `size` znodes, `children` per parent, and keep one session per 100 znodes open during the block.
+    """Create `size` znodes, `children` per parent, and keep one session per 100 znodes open during the `with` block.
 
     The yielded dict has the creation times and the numbers of reconnects and leader changes. The number of expired sessions is
     added after the block. Raises LoadError if the creation fails.
@@ -90,9 +90,9 @@ def current_leader(cluster: Cluster) -> int:
 def all_populated(
     clusters: Iterable[Cluster], size: int, report: Report, progress: Callable[[str], None], title: str = TITLE
 ) -> Iterator[None]:
-    """Populate each cluster in turn for the duration of the block, and add a table to the report.
+    """Fill each cluster with `size` znodes and keep its sessions open during the `with` block.
 
-    It does nothing if `size` is 0.
+    Afterwards, a table of the creation rates is added to the report. Nothing is created if `size` is 0.
     """
     creations: list[tuple[Cluster, dict[str, Any]]] = []
     with ExitStack() as stack:
@@ -105,13 +105,13 @@ def all_populated(
 
 
 def progress_line(cluster: Cluster, creation: dict[str, Any]) -> str:
-    """Return the progress line for a populated cluster."""
+    """Return a progress message saying how many znodes were created in the cluster, and how long that took."""
     changes = f"; its leader changed {creation['leader_changes']} times" if creation["leader_changes"] else ""
     return f"{cluster.label}: {creation['znodes']:,} znodes in {creation['znodes_s']:.0f} s{changes}"
 
 
 def fill_report(report: Report, creations: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
-    """Add a row per populated cluster to the table with this title, creating the table if needed."""
+    """Add each cluster's znode and session creation rates to the report's table `title`, which is created if needed."""
     rows: list[tuple[str, ...]] = []
     for cluster, creation in creations:
         rates = [f"{creation[what] / max(creation[f'{what}_s'], 0.001):,.0f}" for what in ("znodes", "sessions")]

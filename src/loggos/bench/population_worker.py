@@ -53,7 +53,7 @@ class PopulateError(Exception):
 
 
 def waiter_path(root: bytes, number: int) -> bytes:
-    """Return the path of a waiter's znode in the lock queue."""
+    """Return the path of the ephemeral znode with which the session `number` queues for a lock."""
     return b"%s/row/%09d" % (root, number)
 
 
@@ -63,7 +63,10 @@ def znode_path(spec: PopulationSpec, number: int) -> bytes:
 
 
 class ZnodeCreator(asyncio.Protocol):
-    """Creates the znodes first, first + CREATORS, and so on, reconnecting whenever its connection breaks."""
+    """One of CREATORS connections that create the znodes in parallel. It reconnects whenever its connection breaks.
+
+    It creates the znodes with the numbers `first`, `first` + CREATORS, and so on.
+    """
 
     def __init__(self, spec: PopulationSpec, first: int) -> None:
         self.spec = spec
@@ -179,7 +182,10 @@ class IdleSession(asyncio.Protocol):
                 self.join_lock_queue()
 
     def join_lock_queue(self) -> None:
-        """Create this session's ephemeral znode and watch the previous one. Watches must be set again on each connection."""
+        """Queue for a lock: create this session's ephemeral znode, and watch that of the previous session.
+
+        This is repeated on each connection, because watches do not survive a reconnect.
+        """
         root = self.spec.root.encode()
         self.transport.write(
             wire.request(1, wire.OP_CREATE, wire.create(waiter_path(root, self.number), b"", wire.EPHEMERAL))
@@ -213,7 +219,7 @@ def make_parents(spec: PopulationSpec) -> None:
 
 
 async def watch_progress(creators: list[ZnodeCreator]) -> None:
-    """Raise PopulateError as soon as the creators stop making progress."""
+    """Run until cancelled, and raise PopulateError if no create request is answered for a long time."""
     seen = -1
     while (now := sum(creator.oldest for creator in creators)) != seen:
         seen = now
@@ -278,7 +284,7 @@ async def serve_stdin(spec: PopulationSpec) -> None:
 
 
 def main() -> int:
-    """Create the population that stdin specifies, and return the exit code."""
+    """Read a `PopulationSpec` as JSON from stdin, create its znodes and sessions, and return the exit code."""
     raise_descriptor_limit()
     spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=PopulationSpec)
     failed: list[str] = []

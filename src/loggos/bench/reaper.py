@@ -15,7 +15,10 @@ import psutil
 
 
 def read_processes(lines: Iterable[str]) -> list[psutil.Process]:
-    """Return a handle for each pid as soon as it is read, omitting processes that have already exited."""
+    """Read one pid per line until the input ends, and return those processes, except any that had already exited.
+
+    Each pid is looked up as soon as it is read, so that psutil can detect its reuse by another process.
+    """
     processes = []
     for line in lines:
         try:
@@ -26,7 +29,7 @@ def read_processes(lines: Iterable[str]) -> list[psutil.Process]:
 
 
 def main() -> int:
-    """Wait until stdin closes, then kill the listed processes."""
+    """Read pids from stdin until it closes, then kill those processes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     for process in read_processes(iter(sys.stdin.readline, "")):
         try:

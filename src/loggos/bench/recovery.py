@@ -60,7 +60,7 @@ class RecoveryOptions:
 
 @dataclass(slots=True)
 class Recovery:
-    """One recovery: its duration, the resident memory before it, and the peak memory during it."""
+    """One recovery of a follower: its duration, the node's resident memory before it, and the peak memory during it."""
 
     what: str
     seconds: float
@@ -70,7 +70,7 @@ class Recovery:
 
 @dataclass(slots=True)
 class RecoveryResult:
-    """All measurements of one system."""
+    """All measurements of the recovery benchmark for one system, Loggos or ZooKeeper."""
 
     cluster: ProcessPerNode
     creation: dict[str, Any] = field(default_factory=dict)
@@ -116,7 +116,7 @@ def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
 
 
 def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
-    """Start and populate one cluster, and measure a follower's recovery from each disruption."""
+    """Start one cluster and fill it with znodes, then measure how a follower recovers from a restart, a wipe and a long pause."""
     cluster = item.cluster
     with workspace.cleanup_on_exit([cluster]):
         cluster.start()
@@ -131,7 +131,7 @@ def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
 
 
 def measure_recovery(cluster: ProcessPerNode, node: int, what: str, disrupt: Callable[[ProcessPerNode, int], None]) -> Recovery:
-    """Disrupt a node that has caught up, and measure it until it has caught up again."""
+    """Call `disrupt` on an up-to-date follower, and measure the time and peak memory that it needs to catch up again."""
     wait_caught_up(cluster, node)
     before = rss_bytes(process_of(cluster, node))
     began = time.monotonic()

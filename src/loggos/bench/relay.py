@@ -40,7 +40,7 @@ class RelaySpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Switch:
-    """The relay's state: the partitioned processes and ports, and all open connections."""
+    """The TCP relay's state: all open connections, and the processes and ports that a network partition has cut off."""
 
     def __init__(self, delay_s: float) -> None:
         self.delay_s = delay_s
@@ -49,13 +49,13 @@ class Switch:
         self.links: list[RelayedConnection] = []
 
     def is_cut(self, source_port: int, target_port: int) -> bool:
-        """Return whether a connection between these ports crosses the partition."""
+        """Return whether the current network partition blocks a connection between these ports."""
         if target_port in self.ports:
             return True
         return any(source_port in local_ports(pid) for pid in self.pids)
 
     def set(self, pids: list[int], ports: list[int]) -> None:
-        """Replace the partitioned processes and ports. Traffic that is no longer blocked is delivered immediately."""
+        """Set the processes and ports that are cut off from the network. Traffic that this unblocks is delivered immediately."""
         self.pids = pids
         self.ports = ports
         for link in self.links:
@@ -87,7 +87,7 @@ class Pipe:
         self.reverse: Pipe | None = None  # the other direction
 
     def put(self, data: bytes | None) -> None:
-        """Queue a chunk for delivery after the delay. Reading pauses while too much is queued."""
+        """Queue received bytes for delivery after the configured network delay. Reading pauses while too much is queued."""
         self.queue.append((time.monotonic() + self.switch.delay_s, data))
         self.queued_bytes += len(data or b"")
         if self.queued_bytes > BENCH_RELAY_BYTES_MAX and self.source is not None:
@@ -131,7 +131,7 @@ class Pipe:
 
 
 class Endpoint(asyncio.Protocol):
-    """One socket of a relayed connection, which puts what it receives into its pipe."""
+    """One socket of a relayed connection. It queues the bytes that it receives for delivery to the other socket."""
 
     def __init__(self, pipe: Pipe) -> None:
         self.pipe = pipe
@@ -148,7 +148,7 @@ class Endpoint(asyncio.Protocol):
 
 
 class RelayedConnection(Endpoint):
-    """A connection from a node, the relay's connection to its original destination, and the two pipes between them."""
+    """A relayed connection: the socket from a node, a socket to the node's intended destination, and a queue each way."""
 
     def __init__(self, switch: Switch) -> None:
         self.switch = switch
@@ -174,13 +174,16 @@ class RelayedConnection(Endpoint):
         return socket.inet_ntoa(packed), port
 
     def outgoing(self) -> socket.socket:
-        """Return a socket that the redirect rule ignores. asyncio disables Nagle's algorithm only if the protocol is explicit."""
+        """Return a TCP socket that is marked so that nftables does not redirect it back to this relay.
+
+        The socket names IPPROTO_TCP, because asyncio disables Nagle's algorithm only then.
+        """
         sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         sock.setsockopt(socket.SOL_SOCKET, SO_MARK, MARK)
         return sock
 
     async def dial(self) -> None:
-        """Connect to the original destination, or close the node's connection if that fails."""
+        """Connect to the address that the node meant to reach, or close the node's connection if that fails."""
         loop = asyncio.get_running_loop()
         sock = self.outgoing()
         sock.setblocking(False)
@@ -206,7 +209,7 @@ class RelayedConnection(Endpoint):
 
 
 def apply_command(switch: Switch, line: bytes) -> None:
-    """Apply one command from stdin, and confirm it on stdout."""
+    """Apply one JSON command from stdin, which starts or ends a network partition, and confirm it on stdout."""
     command: dict[str, Any] = json.loads(line)
     switch.set(command.get("cut", []), command.get("ports", []))
     print(json.dumps({"event": "done"}), flush=True)
@@ -226,7 +229,7 @@ async def relay(spec: RelaySpec) -> None:
 
 
 def main() -> int:
-    """Run the relay that stdin specifies, and return the exit code."""
+    """Read a `RelaySpec` as JSON from stdin, run the relay, and return the exit code."""
     with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as raw:  # unbuffered, because the event loop reads the rest
         spec = msgspec.json.decode(raw.readline(), type=RelaySpec)
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:

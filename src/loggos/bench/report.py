@@ -122,12 +122,12 @@ def replay_command(arguments: Sequence[str]) -> list[str]:
 
 
 def section_key(command: Sequence[str]) -> list[str]:
-    """Return a key that is equal for commands that measure the same thing, whatever their duration options."""
+    """Return a key that identifies a benchmark command's section in the results file, ignoring options such as --seconds."""
     return sorted(without_options(command, DURATION_OPTIONS))
 
 
 def record(report: Report, path: Path, command: Sequence[str], today: date | None = None) -> None:
-    """Write the report into a results file, replacing the sections whose command has the same `section_key`."""
+    """Write the report into a Markdown results file, replacing any earlier section for the same benchmark command."""
     section = to_markdown(report, " ".join(command), today or date.today())
     text = path.read_text(encoding="utf-8") if path.exists() else HEADER
     opening, *sections = re.split(r"^(?=## )", text, flags=re.MULTILINE)
@@ -139,6 +139,6 @@ def record(report: Report, path: Path, command: Sequence[str], today: date | Non
 
 
 def command_of(section: str) -> list[str]:
-    """Return the command of a section, which is its first line in backticks, or an empty list if it has none."""
+    """Return the words of the benchmark command that a section of the results file quotes in backticks, or an empty list."""
     found = re.search(r"^`([^`]+)`$", section, flags=re.MULTILINE)
     return found[1].split() if found else []

@@ -151,7 +151,7 @@ class Session:
             raise WireError(f"{self.address}: create {path.decode()} failed with {err}")
 
     def detach(self) -> socket.socket:
-        """Return the socket for an event loop to take over. This object must not be used afterwards."""
+        """Return the session's socket, for an event loop to take over. The session object must not be used afterwards."""
         self.sock.settimeout(None)
         return self.sock
 

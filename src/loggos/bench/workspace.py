@@ -32,7 +32,7 @@ class Systems:
 
 @dataclass(frozen=True, slots=True)
 class SuiteOptions:
-    """The settings of the files and jobs benchmarks. `only` selects one part, and `share` scales the default data sizes."""
+    """The settings of the files and jobs benchmarks. `only` selects one workload, and `share` scales the default data sizes."""
 
     has_peers: bool
     only: str | None
@@ -50,7 +50,7 @@ def check_disk(parent: Path, kind: str) -> None:
 
 @contextmanager
 def directory(systems: Systems) -> Iterator[Path]:
-    """Create a temporary directory on a real disk for the block. Raises ConfigError on a memory-backed file system."""
+    """Create a temporary directory on a real disk for the `with` block. Raises ConfigError on a memory-backed file system."""
     parent = systems.data or Path(tempfile.gettempdir())
     if systems.data is None and host_probe.file_system(parent) in MEMORY_FILE_SYSTEMS:
         parent = Path.cwd()
@@ -75,7 +75,7 @@ def make_clusters(systems: Systems, home: Path, *, revive: bool = False) -> list
 
 @contextmanager
 def cleanup_on_exit(clusters: list[Cluster]) -> Iterator[None]:
-    """Stop the clusters and remove their data at the end of the block, even after an exception."""
+    """Stop the clusters and remove their data at the end of the `with` block, even after an exception."""
     with ExitStack() as stack:
         for cluster in clusters:
             stack.callback(cluster.remove)

@@ -31,7 +31,7 @@ WORK_PATH: Final = "/work"
 
 
 class PolicyUnderTest(NamedTuple):
-    """A policy's display title, and the name and options that create it."""
+    """A load balancing policy to compare: its title in the report, and the name and options that create it."""
 
     title: str
     policy: str
@@ -48,9 +48,9 @@ POLICIES_UNDER_TEST: Final = (
 
 @dataclass(frozen=True, slots=True)
 class LoadSpec:
-    """The load and the servers for each policy.
+    """The request rate and the servers with which each load balancing policy is measured.
 
-    `utilisation` assumes that work is shared in proportion to the servers' speeds.
+    `utilisation` is the servers' busy share if the work is divided in proportion to their speeds.
     """
 
     clients: int = 8  # Each client has its own pool, which sees only that client's requests.
@@ -84,7 +84,7 @@ class LoadSpec:
 
 @dataclass(slots=True)
 class PolicyResult:
-    """The measurements for one policy."""
+    """The request counts and latencies that were measured for one load balancing policy."""
 
     variant: PolicyUnderTest
     speeds: list[float]
@@ -159,7 +159,7 @@ class SimulatedServer:
 
 
 def verdict(answer: ResponseHead) -> Verdict:
-    """Convert a response into the outcome and load report that the pool expects."""
+    """Convert an HTTP response into what the load balancer's pool needs: whether it succeeded, and the server's reported load."""
     return Verdict(ok=answer.status == 200, report=parse_report(answer.headers.get(HEADER)))
 
 

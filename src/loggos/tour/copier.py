@@ -1,4 +1,4 @@
-"""The copier of the streams chapter. It copies one topic to another with exactly-once semantics, even if it is killed.
+"""A program of the tour that copies one topic to another with exactly-once semantics, even if it is killed.
 
     python -m loggos.tour.copier SERVERS SOURCE TARGET
 

@@ -1,7 +1,7 @@
 """The chapter on files and jobs. It stores text with three replicas, and counts and indexes its words under faults.
 
-A block is corrupted, a worker is killed, and a node is killed. The kills are triggered by entries of a job's ledger, and not by
-timers.
+A block is corrupted, a worker is killed, and a node is killed. The kills are triggered by a job's progress (a task starts or
+commits), and not by timers.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def _expected_index(files: dict[str, bytes]) -> Lines:
 
 
 class JobChapter:
-    """One run of the chapter, in an empty directory."""
+    """One run of the tour's chapter on files and jobs, with its cluster in an empty directory."""
 
     def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
         self.directory = directory
@@ -80,7 +80,7 @@ class JobChapter:
         self._victim = 0
 
     def run(self) -> JobHistory:
-        """Run the chapter and return its history. Raises TourError if a step times out."""
+        """Run the chapter, and return what it observed for the checks. Raises TourError if a step times out."""
         history = self.history
         environment = dict(os.environ)
         os.environ.update(LOGGOS_JOBS=str(self.directory / "jobs"), HADOOP_USER_NAME="tour")
@@ -127,7 +127,7 @@ class JobChapter:
         self._event(f"{self.history.files:,} files, {self.history.size / 1e6:.1f} MB, are on three nodes")
 
     def _corrupt(self) -> tuple[Path, bytes]:
-        """Corrupt a replica on node 1. Returns its path and its original content."""
+        """Corrupt a block replica on node 1's disk. Returns the replica file's path and its original content."""
         self.history.block = str(
             self._fs.api.get("GET_BLOCK_LOCATIONS", min(self._files))["locatedBlocks"][0]["block"]["blockId"]
         )

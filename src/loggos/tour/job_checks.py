@@ -14,7 +14,10 @@ Lines = dict[bytes, bytes]  # output lines by word
 
 @dataclass
 class JobHistory:
-    """What the chapter observed. `counts` and `index` hold the actual and the expected output. `words` is the job's counter."""
+    """What the tour's chapter on files and jobs observed.
+
+    `counts` and `index` each hold a job's actual and expected output. `words` is the word count job's counter of all words.
+    """
 
     files: int = 0
     size: int = 0
@@ -35,7 +38,7 @@ def _equal(title: str, found: Lines, right: Lines) -> CheckResult:
 
 
 def run_checks(history: JobHistory) -> list[CheckResult]:
-    """Check all claims of the chapter."""
+    """Check that both jobs' outputs and the word counter are exact, and that the corrupted block was repaired."""
     total = sum(map(int, history.counts[1].values()))
     counted = f"{history.words:,} words of {total:,}; attempts that failed: {history.failed}"
     repaired = f"block {history.block} on node 1 {'has' if history.is_repaired else 'does not have'} its original bytes again"
@@ -50,7 +53,7 @@ def run_checks(history: JobHistory) -> list[CheckResult]:
 
 
 def job_body(history: JobHistory, checks: Sequence[CheckResult]) -> str:
-    """Return the chapter as HTML."""
+    """Return the HTML report's chapter on files and jobs."""
     intro = (
         f"{history.files:,} files of text, {history.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
         "inverted index ran over them while a block was corrupted on disk, and a worker and a node were killed."

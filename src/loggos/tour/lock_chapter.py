@@ -3,8 +3,8 @@
 Three nodes and eight workers run as separate processes. The leader is killed twice and paused once. One lock holder is paused
 with a prepared write until another worker has held the lock.
 
-No step relies on timing: each waits for its precondition, with a timeout. The workers get their work in portions, so that each
-fault occurs while work remains.
+No step relies on timing: each waits for its precondition, with a timeout. The limit up to which the workers may count is
+raised in steps, so that each fault occurs while work remains.
 """
 
 from __future__ import annotations
@@ -54,8 +54,10 @@ STARTS: Final = (0.10, 0.30, 0.50, 0.70)  # the share of the work after which ea
 
 
 class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The size of the chapter. `holding_max` limits the increments per lock hold, and `session_s` is the workers' session
-    timeout.
+    """The size of the lock chapter's workload.
+
+    `total` is the number of counter increments. A worker makes at most `holding_max` of them each time that it holds the lock.
+    `session_s` is the workers' session timeout.
     """
 
     total: int = 2_000
@@ -65,7 +67,7 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LockChapter:
-    """One run of the chapter. `directory` must be empty, and receives the data, logs and records."""
+    """One run of the tour's lock chapter. `directory` must be empty, and receives the nodes' data and all logs."""
 
     def __init__(self, directory: Path, options: LockOptions, screen: TourScreen) -> None:
         self.options = options
@@ -89,7 +91,7 @@ class LockChapter:
 
     # --- records from the workers -----------------------------------------------------------------------------------------------
     def receive(self, record: Record) -> None:
-        """Add a worker's record to the history and to records.jsonl."""
+        """Add an event that a worker reported, such as an increment, to the chapter's history and to records.jsonl."""
         self._records.write(encode_record(record) + b"\n")
         self._lists_by_type[type(record)].append(record)
         if isinstance(record, Increment):
@@ -98,7 +100,7 @@ class LockChapter:
 
     # --- the run ---
     def run(self) -> LockHistory:
-        """Run the chapter and return its history. Raises TourError if a step times out."""
+        """Run the chapter, and return what it observed for the checks. Raises TourError if a step times out."""
         try:
             seconds = self.nodes.start()
             leader = self.wait(self.nodes.find_leader, "a leader")
@@ -137,7 +139,7 @@ class LockChapter:
             client.create(COUNTER_PATH, encode_record(Counter(value=0)))
 
     def start_workers(self) -> None:
-        """Start the worker processes, which wait for their first portion of work."""
+        """Start the worker processes. They make no increment until `raise_limit` allows it."""
         options = self.options
         self.history.began = time.monotonic()
         for number in range(1, options.workers + 1):
@@ -146,13 +148,13 @@ class LockChapter:
             self.workers.start(number, arguments)
 
     def raise_limit(self, faults_left: int) -> None:
-        """Raise the workers' limit, holding back a portion for each remaining fault."""
+        """Let the workers count higher, but hold back some increments for each remaining fault, so that it occurs under load."""
         self.limit = self.options.total - int(faults_left * PORTION * self.options.total)
         for number in self.workers.numbers():
             self.workers.send_command(number, f"limit {self.limit}")
 
     def wait(self, condition: Callable[[], T], what: str) -> T:
-        """Process worker records until `condition` returns a true value, and return that. Raises TourError after TOUR_WAIT_S."""
+        """Process the workers' events until `condition` returns a true value, and return it. Raises TourError on timeout."""
         deadline = time.monotonic() + TOUR_WAIT_S
         while not (found := condition()):
             self.nodes.check_alive()
@@ -190,7 +192,10 @@ class LockChapter:
         self.wait_for_workers(fault)
 
     def pause_holder(self) -> None:
-        """Pause a lock holder with a prepared write until another worker has held the lock, then let it send the stale write."""
+        """Pause a worker that holds the lock and is about to write, until another worker has acquired the lock.
+
+        The paused worker is then resumed and sends its stale write, which the cluster must reject.
+        """
         number = self.history.increments[-1].worker
         self.workers.send_command(number, "hold")
         self.wait(lambda: self.history.prepared, f"the holding of worker {number}")
@@ -211,7 +216,7 @@ class LockChapter:
         self.wait_for_workers(fault)
 
     def record_leader_fault(self, kind: str, node: int) -> Fault:
-        """Record and return the start of a fault that hits the leader."""
+        """Add a fault of this kind, which starts now on the leader `node`, to the chapter's history, and return it."""
         fault = Fault(kind=kind, target=f"node {node}", at=time.monotonic(), leader_before=node)
         self.history.faults.append(fault)
         return fault
@@ -236,7 +241,7 @@ class LockChapter:
         return bool(mine["index"] >= wanted) and self.nodes.is_serving(node)
 
     def wait_for_workers(self, fault: Fault) -> None:
-        """Wait until every worker has made an increment since the fault ended, or all assigned work is done."""
+        """Wait until every worker has incremented the counter since the fault ended, or the counter is at its current limit."""
 
         def all_work() -> bool:
             if len(self.history.increments) >= self.limit:
@@ -248,9 +253,9 @@ class LockChapter:
 
     # --- the final state --------------------------------------------------------------------------------------------------------
     def read_replicas(self) -> None:
-        """Read the counter from each node, wait until the nodes' log digests and full state digests agree, and record them.
+        """Record each node's final counter value and checksums, after waiting until the nodes' checksums agree.
 
-        A remaining difference is recorded too, and fails a check later.
+        If they still differ after the timeout, they are recorded as they are, and a check fails later.
         """
         counters = {}
         for node in range(1, NODES + 1):
@@ -281,12 +286,12 @@ class LockChapter:
 
 
 def state_of(status: dict[str, Any]) -> tuple[int, int, str]:
-    """Return the slot, index and log digest from a node's status."""
+    """Return three values of a node's status: its Paxos slot, its number of applied operations, and the checksum of its log."""
     return status.get("slot", -1), status.get("index", -1), status.get("digest", "none")
 
 
 def full_digest_of(status: dict[str, Any]) -> tuple[int, str]:
-    """Return the slot and value of the latest full state digest from a node's status."""
+    """Return the latest checksum of a node's whole state from its status, as (the log slot that it covers, its value)."""
     return status.get("full_slot", 0), status.get("full_digest", "none")
 
 

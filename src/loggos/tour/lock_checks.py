@@ -21,7 +21,7 @@ SHOWN_MAX: Final = 3  # problems that a failed check prints
 
 
 class CheckResult(NamedTuple):
-    """The result of checking one claim: whether it holds, the evidence, and what to inspect if it does not."""
+    """The result of one of the tour's checks: whether it passed, the evidence, and what to inspect if it failed."""
 
     title: str
     holds: bool
@@ -30,13 +30,13 @@ class CheckResult(NamedTuple):
 
 
 def in_order(history: LockHistory) -> list[Increment]:
-    """Return the accepted increments, ordered by the value that they wrote."""
+    """Return the counter increments that the cluster accepted, ordered by the value that they wrote."""
     return sorted(history.increments, key=lambda record: (record.after, record.at))
 
 
 # --- no stale increment was accepted ---
 def tokens_that_went_back(history: LockHistory) -> Iterator[str]:
-    """Yield a problem for each increment with a lower fencing token than the increment before it."""
+    """Yield an error message for each counter increment with a lower fencing token than the increment before it."""
     ordered = in_order(history)
     for earlier, later in pairwise(ordered):
         if later.token < earlier.token:
@@ -47,7 +47,7 @@ def tokens_that_went_back(history: LockHistory) -> Iterator[str]:
 
 
 def commits_out_of_order(history: LockHistory) -> Iterator[str]:
-    """Yield a problem wherever the zxids of the writes contradict the order of their values."""
+    """Yield an error message wherever the zxids of the counter's writes contradict the order of their values."""
     ordered = [record for record in in_order(history) if record.mzxid]
     for earlier, later in pairwise(ordered):
         if later.mzxid <= earlier.mzxid:
@@ -55,7 +55,7 @@ def commits_out_of_order(history: LockHistory) -> Iterator[str]:
 
 
 def stale_writes_accepted(history: LockHistory) -> Iterator[str]:
-    """Yield a problem unless each paused holder's write was really stale and was rejected."""
+    """Yield an error message if a paused lock holder's late write was accepted, or if that worker never lost the lock."""
     for stale in history.stale:
         who = f"worker {stale.worker} with token {stale.token:#x}"
         if stale.applied:
@@ -78,7 +78,7 @@ def no_stale_increment(history: LockHistory) -> CheckResult:
 
 
 def describe_stale(stale: StaleWrite) -> str:
-    """Describe how a stale write was rejected."""
+    """Return a sentence saying how the cluster rejected the write of a worker that had lost its lock."""
     return (
         f"worker {stale.worker} woke with token {stale.token:#x} and its write of {stale.after:,} ready: refused "
         f"({', then '.join(stale.answers)}); the counter was at {stale.counter_value:,} with token {stale.counter_token:#x}"
@@ -87,7 +87,7 @@ def describe_stale(stale: StaleWrite) -> str:
 
 # --- none lost, none doubled ---
 def values_not_once(history: LockHistory) -> Iterator[str]:
-    """Yield a problem for each counter value that was not written exactly once."""
+    """Yield an error message for each counter value that was not written exactly once."""
     seen = Tally(record.after for record in history.increments)
     for value in range(1, history.total + 1):
         if seen[value] != 1:
@@ -97,23 +97,21 @@ def values_not_once(history: LockHistory) -> Iterator[str]:
 
 
 def steps_not_one(history: LockHistory) -> Iterator[str]:
-    """Yield a problem for each write that did not add exactly 1."""
+    """Yield an error message for each write that did not add exactly 1 to the counter."""
     for record in history.increments:
         if record.after != record.before + 1:
             yield f"worker {record.worker} went from {record.before} to {record.after}"
 
 
 def sequences_twice(history: LockHistory) -> Iterator[str]:
-    """Yield a problem for each write that a worker reported more than once."""
+    """Yield an error message for each write that a worker reported as accepted more than once."""
     for (worker, sequence), count in Tally((record.worker, record.sequence) for record in history.increments).items():
         if count > 1:
             yield f"worker {worker} counted its write {sequence} {count} times"
 
 
 def final_values_wrong(history: LockHistory) -> Iterator[str]:
-    """Yield a problem for each node whose final value or znode version, which counts all applied writes, differs
-    from the total.
-    """
+    """Yield an error message for each node whose final counter value or znode version differs from the planned total."""
     for replica in history.replicas:
         if (replica.value, replica.version) != (history.total, history.total):
             yield f"node {replica.node} holds {replica.value} after {replica.version} writes, not {history.total} after as many"
@@ -135,7 +133,7 @@ def none_lost(history: LockHistory) -> CheckResult:
 
 # --- tokens strictly increase ---
 def tokens_shared(history: LockHistory) -> Iterator[str]:
-    """Yield a problem for each use of a fencing token by a second worker."""
+    """Yield an error message for each use of a fencing token by a second worker."""
     owners: dict[int, int] = {}
     for record in in_order(history):
         if owners.setdefault(record.token, record.worker) != record.worker:
@@ -143,7 +141,7 @@ def tokens_shared(history: LockHistory) -> Iterator[str]:
 
 
 def handovers_not_upward(history: LockHistory) -> Iterator[str]:
-    """Yield a problem wherever the next lock holder's token is not greater than the previous holder's."""
+    """Yield an error message wherever a lock holder's fencing token is not greater than the previous holder's."""
     order = list(dict.fromkeys((record.worker, record.token) for record in in_order(history)))
     for (worker, token), (next_worker, next_token) in pairwise(order):
         if next_token <= token:
@@ -179,14 +177,14 @@ def replicas_equal(history: LockHistory) -> CheckResult:
 
 
 def describe_state(replica: Replica) -> str:
-    """Describe a node's log position, its rolling log digest and its full state digest."""
+    """Describe a node's position in the log, the checksum of its log, and the checksum of its whole state."""
     log = f"slot {replica.slot:,}, index {replica.index:,}, digest of the log {replica.digest}"
     return f"{log}, of the whole state at slot {replica.full_slot:,} {replica.full_digest}"
 
 
 # --- the faults were real ---
 def faults_missing(history: LockHistory) -> Iterator[str]:
-    """Yield a problem for each fault that is missing, did not occur under load, or did not change the leader."""
+    """Yield an error message for each planned fault that is missing, did not occur under load, or did not change the leader."""
     caused = Tally(fault.kind for fault in history.faults)
     for kind, wanted in FAULTS_WANTED.items():
         if caused[kind] != wanted:
@@ -214,7 +212,7 @@ def faults_occurred(history: LockHistory) -> CheckResult:
 
 
 def failed(title: str, problems: list[str], look_at: str) -> CheckResult:
-    """Return a failed proof that lists the first problems."""
+    """Return a failed check result whose evidence is the first few error messages in `problems`."""
     more = f"; and {len(problems) - SHOWN_MAX} more" if len(problems) > SHOWN_MAX else ""
     return CheckResult(title, False, "; ".join(problems[:SHOWN_MAX]) + more, look_at)
 
@@ -229,5 +227,5 @@ CHECKS: Final[tuple[Callable[[LockHistory], CheckResult], ...]] = (
 
 
 def run_checks(history: LockHistory) -> list[CheckResult]:
-    """Check all claims of the chapter, in the order in which they are shown."""
+    """Run all checks of the lock chapter on its recorded history, and return the results in the order in which they are shown."""
     return [check(history) for check in CHECKS]

@@ -16,7 +16,7 @@ LEADER_FAULTS = ("kill", "pause leader")
 
 
 class Gap(NamedTuple):
-    """The longest time between two accepted increments around a fault, in seconds."""
+    """A fault, and the longest time in seconds between two accepted counter increments while the cluster recovered from it."""
 
     fault: Fault
     seconds: float
@@ -42,7 +42,7 @@ def increment_times(history: LockHistory) -> list[float]:
 
 
 def waits(history: LockHistory) -> list[float]:
-    """Return the seconds from requesting the lock to acquiring it, for each hold that made an increment."""
+    """Return the seconds that each lock acquisition took, for those after which the worker incremented the counter."""
     return [holding.acquired - holding.asked for holding in history.holdings if holding.increments]
 
 
@@ -59,18 +59,18 @@ def longest_gap(times: Sequence[float], begin: float, end: float) -> float:
 
 
 def gaps(history: LockHistory) -> list[Gap]:
-    """Return the gap around each fault, in order."""
+    """Return, for each injected fault in order, the longest time without a counter increment."""
     times = increment_times(history)
     return [Gap(fault, longest_gap(times, fault.at, fault.workers_resumed_at)) for fault in history.faults]
 
 
 def failover_gaps(history: LockHistory) -> list[Gap]:
-    """Return the gaps around the faults that hit the leader."""
+    """Return the longest time without a counter increment for each fault that killed or paused the leader."""
     return [gap for gap in gaps(history) if gap.fault.kind in LEADER_FAULTS]
 
 
 def rates(history: LockHistory, step_s: float) -> list[tuple[float, float]]:
-    """Return the increments per second for each time step."""
+    """Return (start in seconds, counter increments per second) for each interval of `step_s` seconds."""
     return per_second([at - history.began for at in increment_times(history)], step_s)
 
 

@@ -1,5 +1,4 @@
-"""The records of the lock chapter: what workers report, as one JSON object per line, and what the tour observes about the
-cluster.
+"""The data types of the tour's lock chapter: the events that workers print as JSON lines, and observations of the cluster.
 
 Times are `time.monotonic()` in seconds, which all processes of a machine share and which never jumps. A fencing token is the
 creation zxid of the holder's znode.
@@ -22,8 +21,8 @@ RESOLVED: Final = "resolved"  # The response was lost, and reading back showed t
 class Counter(msgspec.Struct, frozen=True):
     """The content of the counter's znode.
 
-    `last` maps each worker to the sequence number of its last accepted write. That resolves an unknown outcome exactly, however
-    many other writes have followed.
+    `last` maps each worker to the sequence number of its last accepted write. A worker that lost a response reads it to learn
+    whether its write was applied, however many other writes have followed.
     """
 
     value: int
@@ -33,7 +32,10 @@ class Counter(msgspec.Struct, frozen=True):
 
 
 class Increment(msgspec.Struct, frozen=True, tag=True):
-    """An accepted increment. `mzxid` is 0 if it is unknown, because the outcome was resolved after later writes."""
+    """A counter increment that the cluster accepted.
+
+    `mzxid` is the write's zxid. It is 0 if the response was lost and other writes followed before the worker read the counter.
+    """
 
     worker: int
     sequence: int
@@ -58,7 +60,7 @@ class RejectedWrite(msgspec.Struct, frozen=True, tag="Refusal"):
 
 
 class LockHold(msgspec.Struct, frozen=True, tag="Holding"):
-    """One hold of the lock by a worker, from the request to the release."""
+    """One acquisition of the lock by a worker, with the times of the request, the acquisition and the release."""
 
     worker: int
     token: int
@@ -69,7 +71,7 @@ class LockHold(msgspec.Struct, frozen=True, tag="Holding"):
 
 
 class PreparedWrite(msgspec.Struct, frozen=True, tag="Prepared"):
-    """A lock holder has read the counter and prepared its write, and is waiting to be paused."""
+    """A worker's report that it holds the lock and has its write ready, so that the tour can pause it before it sends it."""
 
     worker: int
     token: int
@@ -78,7 +80,10 @@ class PreparedWrite(msgspec.Struct, frozen=True, tag="Prepared"):
 
 
 class StaleWrite(msgspec.Struct, frozen=True, tag="Stale"):
-    """The outcome of the prepared write after the pause. `counter_value` and `counter_token` show the counter at that time."""
+    """The outcome of a write that a worker sent after it was paused and had lost the lock.
+
+    `counter_value` and `counter_token` are the counter's value and its last writer's fencing token just after that write.
+    """
 
     worker: int
     token: int
@@ -91,7 +96,7 @@ class StaleWrite(msgspec.Struct, frozen=True, tag="Stale"):
 
 
 class WorkerFinished(msgspec.Struct, frozen=True, tag="Finished"):
-    """A worker has seen the counter reach the total. `sessions` is the number of sessions that it used."""
+    """A worker's report that the counter has reached its final value. `sessions` is the number of sessions that it used."""
 
     worker: int
     at: float
@@ -119,7 +124,7 @@ class Fault(msgspec.Struct, kw_only=True):
 
 
 class Replica(msgspec.Struct, frozen=True):
-    """A node's final state: the status from its console, and the counter as a client reads it from this node."""
+    """A node's final state: its log position and checksums, and the counter as a client reads it from this node."""
 
     node: int
     slot: int
@@ -133,7 +138,7 @@ class Replica(msgspec.Struct, frozen=True):
 
 
 class LockHistory(msgspec.Struct, kw_only=True):
-    """The history of the lock chapter, which the checks evaluate."""
+    """Everything that the lock chapter recorded: the workers' events, the injected faults and the nodes' final states."""
 
     total: int
     workers: int

@@ -79,23 +79,23 @@ class WorkerCommands:
         os._exit(EXIT_ABANDONED)
 
     def allows(self, value: int) -> bool:
-        """Return whether the counter may be incremented from this value."""
+        """Return whether `value` is below the limit up to which the tour currently lets the workers count."""
         return value < self._limit
 
     def wait_for_more(self, value: int) -> None:
-        """Wait until the limit is above `value`."""
+        """Wait until the tour has raised the limit of the counter above `value`."""
         with self._changed:
             self._changed.wait_for(lambda: self.allows(value))
 
     def take_hold(self) -> bool:
-        """Return True once for each `hold` command."""
+        """Return True once for each `hold` command, by which the tour asks the worker to stop before its next write."""
         with self._changed:
             wanted = self._hold
             self._hold = False
             return wanted
 
     def wait_for_go(self) -> None:
-        """Wait for the command `go`."""
+        """Wait until the tour sends `go`, which lets the worker send the write that it has held back."""
         with self._changed:
             self._changed.wait_for(lambda: self._go)
             self._go = False
@@ -103,7 +103,7 @@ class WorkerCommands:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A prepared increment. `guard` is the holder's lock znode, and `before` is the counter as it was read."""
+    """A counter increment that is ready to be sent. `guard` is the holder's lock znode, and `before` is the counter as read."""
 
     guard: str
     guard_version: int
@@ -116,7 +116,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class WriteOutcome:
-    """The final outcome of a write. `answers` describes each attempt."""
+    """The final outcome of a write. `answers` has the server's response or the connection error of each attempt."""
 
     applied: bool
     outcome: str
@@ -125,7 +125,7 @@ class WriteOutcome:
 
 
 class Worker:
-    """Increments the counter under the lock, up to `holding_max` times per hold."""
+    """A client that increments a shared counter under a lock, up to `holding_max` times per acquisition."""
 
     def __init__(self, client: KazooClient, number: int, total: int, commands: WorkerCommands, holding_max: int) -> None:
         self.client = client
@@ -142,7 +142,7 @@ class Worker:
             self.sessions += 1
 
     def report(self, record: Record) -> None:
-        """Write a record to stdout for the tour."""
+        """Print an event, such as an accepted increment, to stdout as one line of JSON, which the tour's process reads."""
         os.write(sys.stdout.fileno(), encode_record(record) + b"\n")
 
     def read(self) -> tuple[Counter, Any]:
@@ -152,7 +152,7 @@ class Worker:
 
     # --- the work ---
     def run(self) -> None:
-        """Acquire the lock repeatedly until the counter reaches the total."""
+        """Acquire the lock and increment the counter repeatedly, until the counter reaches `total`."""
         value = 0
         while value < self.total:
             self.commands.wait_for_more(value)
@@ -178,7 +178,10 @@ class Worker:
         return value
 
     def increment_under(self, guard: str, guard_version: int, token: int) -> tuple[int, int]:
-        """Make up to `holding_max` increments. Returns the last counter value that was seen, and the number of increments."""
+        """Make up to `holding_max` increments, each conditional on the lock znode `guard` still existing.
+
+        Returns the last counter value that was seen, and the number of increments.
+        """
         hold = self.commands.take_hold()
         value = done = 0
         while done < self.holding_max:
@@ -203,7 +206,10 @@ class Worker:
         return Write(guard, guard_version, token, self.sequence, counter, counter_version, encode_record(after))
 
     def write_after_pause(self, write: Write) -> bool:
-        """Report the prepared write, wait for `go`, then send it and report the outcome. Returns whether it was applied."""
+        """Hold back a write while the tour pauses this process, then send it and report its outcome.
+
+        Returns whether the write was applied.
+        """
         after = write.before.value + 1
         self.report(PreparedWrite(self.number, write.token, after, time.monotonic()))
         self.commands.wait_for_go()
@@ -241,7 +247,7 @@ class Worker:
         return results
 
     def read_back(self, write: Write, answers: tuple[str, ...]) -> WriteOutcome:
-        """Read the counter to find out whether an earlier copy of a rejected write was applied."""
+        """Read the counter to find out whether a write whose retry was rejected had been applied by an earlier attempt."""
         self.client.retry(self.client.sync, COUNTER_PATH)
         counter, stat = self.read()
         if counter.last.get(str(self.number)) != write.sequence:

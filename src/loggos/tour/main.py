@@ -38,7 +38,7 @@ Facts = Mapping[str, str]  # facts about the machine, collected before the first
 
 
 class TourSizes(NamedTuple):
-    """The size of each chapter's workload. Tests use smaller ones."""
+    """The size of the workload of each chapter of the tour. Tests use smaller sizes."""
 
     lock: LockOptions = LockOptions()
     load: LoadSpec = LoadSpec()
@@ -55,7 +55,7 @@ class ChapterResult(NamedTuple):
 
     @property
     def outcome(self) -> str:
-        """One sentence for the report's summary."""
+        """One sentence for the report's summary, saying whether the chapter passed, failed or was skipped."""
         if not self.checks:
             return "Skipped: an optional package is missing." if self.code == EXIT_OK else "FAILED: the chapter did not finish."
         failed = [check.title for check in self.checks if not check.holds]
@@ -121,7 +121,7 @@ def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes
 
 
 def in_directory(screen: TourScreen, run_chapter: Callable[[Path], ChapterOutput]) -> ChapterResult:
-    """Run a chapter in a temporary directory, which is kept if the chapter fails."""
+    """Call `run_chapter` with a temporary directory, which is kept for inspection if the chapter fails."""
     directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
     code = EXIT_FAILED
     body = ""
@@ -220,7 +220,7 @@ def software() -> dict[str, str]:
 
 
 def show(screen: TourScreen, history: LockHistory, checks: list[CheckResult]) -> None:
-    """Print the lock chapter's measurements, and one line per proof."""
+    """Print the lock chapter's measurements, and one line per check."""
     waits = lock_metrics.percentiles(lock_metrics.waits(history))
     gaps = lock_metrics.failover_gaps(history)
     failovers = lock_metrics.percentiles([gap.seconds for gap in gaps])
@@ -241,7 +241,7 @@ def show(screen: TourScreen, history: LockHistory, checks: list[CheckResult]) ->
 
 
 def fault_row(history: LockHistory, gap: lock_metrics.Gap) -> tuple[str, str, str]:
-    """Return the table row for one fault."""
+    """Return the terminal table's row for one fault: its kind and target, its time, and the longest outage that it caused."""
     fault, seconds = gap
     return f"{fault.kind} ({fault.target})", f"{fault.at - history.began:.1f} s", ms(seconds)
 

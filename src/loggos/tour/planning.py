@@ -2,7 +2,7 @@
 policies.
 
 The chapter needs no cluster. Each claim is checked independently: the plan by simulating one of its nodes, the policies against
-the theory of the supermarket model, and the load against the servers' own counts.
+the theory of the power of d choices, and the load against the servers' own counts.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ NODE_MARGIN: Final = 0.05  # the relative error allowed for the formula of a lat
 
 
 class TheoryComparison(NamedTuple):
-    """The simulated and the theoretical mean response time, in service times, with `choices` choices at THEORY_LOAD."""
+    """The simulated and the theoretical mean response time when each request goes to the best of `choices` random servers.
+
+    Both are in multiples of the mean service time, at the utilisation THEORY_LOAD.
+    """
 
     choices: int
     simulated: float
@@ -48,7 +51,10 @@ class TheoryComparison(NamedTuple):
 
 
 class NodeLatency(NamedTuple):
-    """The latency quantile of one planned node after the tolerated failures, simulated and by formula, in ms."""
+    """The latency quantile in ms of one node of a capacity plan, by simulation and by formula.
+
+    The load is what the node gets after the failures that the plan must tolerate.
+    """
 
     scenario: str
     load_per_s: float
@@ -68,12 +74,12 @@ class PlanningResults:
 
 
 def sample_advice() -> Advice:
-    """Return the advice for the sample application."""
+    """Return what `loggos plan advise` recommends for its built-in sample application."""
     return advise(sample_needs())
 
 
 def sample_plan() -> Plan:
-    """Return the capacity plan for the sample intent."""
+    """Return the capacity plan that `loggos plan make` computes for its built-in sample requirements."""
     plan = plan_text(SAMPLE_INTENT, "the sample intent")
     assert isinstance(plan, Plan), plan
     return plan
@@ -98,7 +104,7 @@ def against_theory() -> list[TheoryComparison]:
 
 
 def simulated_node(plan: Plan) -> NodeLatency:
-    """Simulate one node under the plan's binding scenario, after the failures that the plan must tolerate."""
+    """Simulate one node of a capacity plan at the load that determined the plan's size, after the failures it must tolerate."""
     intent = plan.intent
     chosen = plan.chosen
     service = intent.demand.service
@@ -128,7 +134,7 @@ def surviving_nodes(plan: Plan, nodes: int) -> int:
 
 
 def run_checks(results: PlanningResults) -> list[CheckResult]:
-    """Check all claims of the chapter."""
+    """Check the load balancing experiment against its own counts and theory, and the capacity plan against a simulation."""
     return [answered(results), fits_theory(results), keeps_objective(results), no_node_too_many(results)]
 
 
@@ -149,7 +155,7 @@ def answered(results: PlanningResults) -> CheckResult:
 
 
 def fits_theory(results: PlanningResults) -> CheckResult:
-    """Check that the simulated response times are within THEORY_MARGIN of theory."""
+    """Check that the simulated power-of-d-choices response times are within THEORY_MARGIN of the theoretical ones."""
 
     def problems() -> Iterator[str]:
         for one in results.compared:
@@ -162,7 +168,7 @@ def fits_theory(results: PlanningResults) -> CheckResult:
 
 
 def keeps_objective(results: PlanningResults) -> CheckResult:
-    """Check that the simulated node meets the latency objective, and agrees with the formula."""
+    """Check that a simulated node of the capacity plan meets the latency objective, and agrees with the planner's formula."""
     objective = results.plan.intent.objective
     node = results.node
 
@@ -199,6 +205,6 @@ def no_node_too_many(results: PlanningResults) -> CheckResult:
 
 
 def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> CheckResult:
-    """Return a proof that holds if there are no problems, and otherwise lists them as its evidence."""
+    """Return a check result that passes if `problems` is empty, and otherwise has those messages as its evidence."""
     found = list(problems)
     return CheckResult(title, not found, "; ".join(found) or evidence, look_at)

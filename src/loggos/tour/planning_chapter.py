@@ -14,7 +14,7 @@ from loggos.tour.screen import TourScreen
 
 
 def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[CheckResult]]:
-    """Run the chapter, and return its results and proofs."""
+    """Run the tour's planning chapter, and return its measurements and the results of its checks."""
     advice = planning.sample_advice()
     screen.line(f"  an application: {advice.needs.name}, {', '.join(advice.needs.uses)}", "dim")
     screen.event(f"advice: {advice.summary}")
@@ -33,7 +33,7 @@ def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[Check
 
 
 async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
-    """Run the load. The first Ctrl-C cancels it, and further ones are ignored so that the shutdown can finish."""
+    """Run the load balancing experiment. The first Ctrl-C cancels it, and further ones are ignored during the shutdown."""
     task = asyncio.current_task()
     assert task is not None
     loop = asyncio.get_running_loop()
@@ -57,7 +57,7 @@ async def run_interruptibly(load: LoadSpec) -> list[PolicyResult]:
 
 
 def show(screen: TourScreen, results: PlanningResults, checks: list[CheckResult]) -> None:
-    """Print the result tables, and one line per proof."""
+    """Print the planning chapter's result tables, and one line per check."""
     screen.line()
     screen.table(planning_report.COLUMNS, planning_report.policy_rows(results.policy_results))
     screen.line()

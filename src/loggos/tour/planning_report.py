@@ -20,7 +20,7 @@ COLUMNS: Final = ("policy", "mean", "p50", "p99", "at slow servers")
 
 
 def policy_rows(policy_results: Sequence[PolicyResult]) -> list[tuple[str, ...]]:
-    """Return one table row per policy, for the terminal and the report."""
+    """Return one table row of latencies per load balancing policy, for the terminal and the report."""
     rows = []
     for result in policy_results:
         percentiles = lock_metrics.percentiles(result.latencies_s)
@@ -31,7 +31,7 @@ def policy_rows(policy_results: Sequence[PolicyResult]) -> list[tuple[str, ...]]
 
 
 def latency_plot(policy_results: Sequence[PolicyResult]) -> str:
-    """Return a plot of each policy's mean latency per second."""
+    """Return an SVG plot of each load balancing policy's mean latency in each second of the experiment."""
     drawn = []
     for result in policy_results:
         by_step: dict[int, list[float]] = {}
@@ -43,7 +43,7 @@ def latency_plot(policy_results: Sequence[PolicyResult]) -> str:
 
 
 def theory_rows(results: PlanningResults) -> list[tuple[str, ...]]:
-    """Return the table rows that compare the simulation with theory."""
+    """Return the table rows that compare simulated power-of-d-choices response times with the theoretical ones."""
     return [
         (str(one.choices), f"{one.simulated:.3f}", f"{one.theory:.3f}", f"{100 * (one.simulated / one.theory - 1):+.1f} %")
         for one in results.compared
@@ -51,12 +51,12 @@ def theory_rows(results: PlanningResults) -> list[tuple[str, ...]]:
 
 
 def planner_report_html(report: Report) -> str:
-    """Render one of the planner's reports as a part of this page."""
+    """Return a report of `loggos plan`, such as a capacity plan, as HTML for the tour's page."""
     return f"<h1>{escape(report.title)}</h1><p>{escape(report.answer)}</p>" + "".join(map(html.render_section, report.sections))
 
 
 def planning_body(results: PlanningResults, checks: Sequence[CheckResult]) -> str:
-    """Return the chapter as HTML."""
+    """Return the HTML report's chapter on planning and load balancing."""
     result = results.policy_results[0]
     slow = [speed for speed in result.speeds if speed < max(result.speeds)]
     intro = (

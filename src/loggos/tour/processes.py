@@ -1,7 +1,7 @@
 """Manages the tour's lock workers, which are child processes that communicate over pipes.
 
 Only processes that were started here are signalled, and only by pid. Every wait has a timeout, and `stop` always ends them all.
-Each process runs in its own session, so that Ctrl-C reaches only the tour, which then stops them in order.
+Each process runs in its own Unix session, so that Ctrl-C reaches only the tour, which then stops them in order.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class _Worker:
 
 
 class WorkerProcesses:
-    """The lock workers. `read_records` reads their output and passes each record to `receive`."""
+    """The lock chapter's worker processes. `read_records` passes each event that they print to the callback `receive`."""
 
     def __init__(self, directory: Path, receive: Callable[[Record], None]) -> None:
         self.directory = directory
@@ -86,7 +86,7 @@ class WorkerProcesses:
             pass  # The worker has exited. `check` reports that if it failed.
 
     def read_records(self, timeout_s: float) -> None:
-        """Read and dispatch the workers' records, waiting at most `timeout_s` for them."""
+        """Wait up to `timeout_s` for output from the workers, and pass each event in it to the `receive` callback."""
         for key, _ in self._selector.select(timeout_s):
             worker: _Worker = key.data
             data = os.read(key.fd, READ_BYTES)

@@ -46,13 +46,13 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[str]], text_columns: S
 
 
 def section(title: str, note: str, inner: str) -> str:
-    """Return a section with a title, an optional note, and the HTML `inner` in a card."""
+    """Return an HTML section with a heading, an optional note, and the HTML `inner` in a framed box."""
     paragraph = f'<p class="soft">{escape(note)}</p>' if note else ""
     return f'<section><h2>{escape(title)}</h2>{paragraph}<div class="card">{inner}</div></section>'
 
 
 def tiles(history: LockHistory) -> str:
-    """Return the lock chapter's headline numbers as tiles."""
+    """Return HTML boxes with the lock chapter's headline numbers: increments, throughput, lock wait and failover time."""
     waits = lock_metrics.percentiles(lock_metrics.waits(history))
     failovers = [gap.seconds for gap in lock_metrics.failover_gaps(history)]
     shown = [
@@ -67,7 +67,7 @@ def tiles(history: LockHistory) -> str:
 
 
 def check_list(checks: Sequence[CheckResult]) -> str:
-    """Return the proofs as an HTML list."""
+    """Return the results of a chapter's checks as an HTML list."""
     items = []
     for check in checks:
         kind, mark = ("holds", "✓") if check.holds else ("fails", "✗")
@@ -90,7 +90,7 @@ def throughput_plot(history: LockHistory) -> str:
 
 
 def fault_rows(history: LockHistory) -> list[tuple[str, ...]]:
-    """Return one table row per fault."""
+    """Return one table row per injected fault, with its time, its duration and the outage that it caused."""
     rows: list[tuple[str, ...]] = []
     for number, gap in enumerate(lock_metrics.gaps(history), 1):
         fault: Fault = gap.fault
@@ -117,7 +117,7 @@ def wait_plot(history: LockHistory) -> str:
 
 
 def gap_plot(history: LockHistory) -> str:
-    """Return a bar chart of the longest gap around each fault."""
+    """Return a bar chart of the longest time without a counter increment after each fault."""
     rows = []
     for number, (fault, seconds) in enumerate(lock_metrics.gaps(history), 1):
         rows.append(
@@ -127,7 +127,7 @@ def gap_plot(history: LockHistory) -> str:
 
 
 def worker_rows(history: LockHistory) -> list[tuple[str, ...]]:
-    """Return one table row per worker."""
+    """Return one table row per lock worker, with its counts of increments, lock acquisitions, rejected writes and sessions."""
     made = Tally(record.worker for record in history.increments)
     resolved = Tally(record.worker for record in history.increments if record.outcome == RESOLVED)
     held = Tally(holding.worker for holding in history.holdings)
@@ -150,7 +150,7 @@ def percentile_rows(history: LockHistory) -> list[tuple[str, ...]]:
 
 
 def facts_list(facts: Mapping[str, str]) -> str:
-    """Return the facts as an HTML definition list."""
+    """Return names and values, such as the description of the machine, as an HTML definition list."""
     return "<dl>" + "".join(f"<dt>{escape(name)}</dt><dd>{escape(value)}</dd>" for name, value in facts.items()) + "</dl>"
 
 
@@ -179,7 +179,7 @@ def summary(chapters: Sequence[ChapterSummary]) -> str:
 
 
 def with_summary(chapters: Sequence[ChapterSummary]) -> list[str]:
-    """Return the summary followed by the chapters that it links to, as `render` takes them."""
+    """Return the HTML of the report's summary, followed by that of each finished chapter, with the anchors that it links to."""
     bodies = [f'<div id="chapter-{chapter.number}">{chapter.body}</div>' for chapter in chapters if chapter.body]
     return [summary(chapters), *bodies]
 

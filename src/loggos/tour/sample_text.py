@@ -34,7 +34,7 @@ def files(source: Path | None) -> Iterator[Path]:
 
 
 def lines(source: Path | None, count_max: int) -> list[TextLine]:
-    """Return the first `count_max` lines of the input."""
+    """Return the first `count_max` lines of the file or directory `source`, or of Python's standard library if that is None."""
     return list(islice(_all_lines(source), count_max))
 
 

@@ -56,7 +56,7 @@ class TourScreen:
             self._bar.start()
 
     def advance(self, done: int) -> None:
-        """Set the number of completed items."""
+        """Move the progress bar to `done` completed items."""
         if self._bar is not None:
             self._bar.update(self._bar.task_ids[0], completed=done)
         elif self.rich is None and done * PLAIN_STEPS // self._total > self._steps_shown:

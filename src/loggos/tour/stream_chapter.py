@@ -61,7 +61,7 @@ class Brokers(NodeProcesses):
 
 
 class StreamChapter:
-    """One run of the chapter, in an empty directory."""
+    """One run of the tour's streams chapter, with its cluster in an empty directory."""
 
     def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
         self.directory = directory
@@ -78,7 +78,7 @@ class StreamChapter:
         self._copier: subprocess.Popen[bytes] | None = None
 
     def run(self) -> StreamHistory:
-        """Run the chapter and return its history. Raises TourError if a step times out."""
+        """Run the chapter, and return what it observed for the checks. Raises TourError if a step times out."""
         readers = [self._reader(TOPIC, "readers", self.history.read) for _ in range(READERS)]
         try:
             self.screen.event(f"three nodes serve after {self.brokers.start():.1f} s")
@@ -129,7 +129,7 @@ class StreamChapter:
         return found
 
     def _led_by(self, excluded: int = 0) -> dict[int, list[int]]:
-        """Return the partitions that each node leads."""
+        """Return the partitions that each node leads, asking any node except `excluded`."""
         found: dict[int, list[int]] = {}
         for partition in self._partitions(excluded):
             found.setdefault(partition.leader_id, []).append(partition.partition_index)
@@ -138,7 +138,7 @@ class StreamChapter:
     # --- sending, and faults -------------------------------------------------------------------------------------------------
 
     def _send(self) -> None:
-        """Produce all lines, and inject each fault once its share of the lines is acknowledged."""
+        """Produce all lines of the input text, killing a broker at KILL_AT of the lines and pausing one at PAUSE_AT."""
         settings = {"acks": "all", "enable.idempotence": True, "linger.ms": 5, "message.timeout.ms": int(TOUR_WAIT_S * 1000)}
         self._producer = Producer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
         self.screen.start_bar("lines", len(self.lines))
@@ -177,8 +177,9 @@ class StreamChapter:
             self.screen.advance(sum(map(len, self._acked.values())))
 
     def _inject_fault(self, what: str, inject: Callable[[int], None], recover: Callable[[int], None]) -> None:
-        """Inject a fault into the node that leads the most partitions. Producing continues until it is replaced, and back in
-        sync.
+        """Call `inject` on the node that leads the most partitions, and `recover` once other nodes lead them.
+
+        Lines are produced throughout, until the node is back in all ISRs.
         """
         led = self._led_by()
         node = max(led, key=lambda each: len(led[each]))
@@ -226,7 +227,7 @@ class StreamChapter:
         return threading.Thread(target=self._read, args=(topic, group, seen), daemon=True)
 
     def _read(self, topic: str, group: str, seen: dict[tuple[int, int], int]) -> None:
-        """Consume as one member of a group, and record the line number at each position."""
+        """Consume as one member of a group, and record in `seen` which input line is at each (partition, offset)."""
         settings = {"group.id": group, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
         consumer = Consumer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
         consumer.subscribe([topic])
@@ -247,7 +248,7 @@ class StreamChapter:
         self._copier = subprocess.Popen(command, stdout=subprocess.PIPE, env=child_environment(), start_new_session=True)
 
     def _finish_copy(self) -> None:
-        """Run the copier to completion, killing it while it works. Its uncommitted records must stay invisible."""
+        """Copy the topic with a transactional subprocess, killing and restarting that process while it works."""
         reader = self._reader(COPY, "check", self.history.copied)
         reader.start()
         try:
@@ -268,7 +269,10 @@ class StreamChapter:
         self.screen.event("the copy is complete")
 
     def _has_copied(self) -> bool:
-        """Wait until the copier reports a transaction. Returns False if the copy is complete or the copier has exited."""
+        """Wait until the subprocess that copies the topic reports a transaction, and return True.
+
+        Returns False if the copy is already complete, or the subprocess has exited.
+        """
         assert self._copier is not None and self._copier.stdout is not None
         output = self._copier.stdout
         self._wait(lambda: select.select([output], [], [], 0)[0] or self._is_copied(), "a transaction of the copier")

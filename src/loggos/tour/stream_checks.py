@@ -42,7 +42,7 @@ class StreamHistory(msgspec.Struct):
 
 
 def duplicated_or_missing(numbers: Mapping[RecordPosition, int], total: int) -> Iterator[str]:
-    """Yield a problem for each duplicated line, and one for all missing lines."""
+    """Yield an error message for each input line that is in the topic twice, and one for all missing lines."""
     seen: dict[int, RecordPosition] = {}
     for position, number in numbers.items():
         if number in seen:
@@ -54,14 +54,14 @@ def duplicated_or_missing(numbers: Mapping[RecordPosition, int], total: int) -> 
 
 
 def out_of_order(numbers: Mapping[RecordPosition, int]) -> Iterator[str]:
-    """Yield a problem wherever a partition's lines are not in the order in which they were produced."""
+    """Yield an error message wherever a partition's lines are not in the order in which they were produced."""
     for earlier, later in pairwise(sorted(numbers)):
         if earlier[0] == later[0] and numbers[earlier] > numbers[later]:
             yield f"line {numbers[earlier]} at {earlier} comes before line {numbers[later]}"
 
 
 def run_checks(history: StreamHistory) -> list[CheckResult]:
-    """Check all claims of the chapter."""
+    """Check that the topic and its copy hold every input line exactly once, and that each partition kept its order."""
     faults = ", ".join(fault.what for fault in history.faults)
     copied = f"{len(history.copied):,} lines, though the copier was killed {history.copier_kills} times during a transaction"
     claims = [

@@ -17,7 +17,7 @@ COLUMNS: Final = ("", "fault", "at", "downtime", "longest gap")
 
 
 def stream_body(history: StreamHistory, checks: Sequence[CheckResult]) -> str:
-    """Return the chapter as HTML."""
+    """Return the HTML report's chapter on streams."""
     intro = (
         f"{history.total:,} lines of text went through a topic that is stored on three nodes of this machine, and were read "
         "by a group of consumers. A second program copied them by transactions into another topic, and was killed "

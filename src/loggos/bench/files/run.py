@@ -28,7 +28,7 @@ DELETING_S: Final = 5  # the time that both systems need to delete a large file
 
 
 class Operation(NamedTuple):
-    """One measured operation. `floor` is the target ratio of Hadoop's CPU time to Loggos's, or 0 if there is none."""
+    """One measured WebHDFS operation. `floor` is the target ratio of Hadoop's CPU time to Loggos's, or 0 if there is none."""
 
     op: str
     floor: int = 0
@@ -51,10 +51,10 @@ class FileWorkload(NamedTuple):
 
 @dataclass
 class MeasuredSystem:
-    """A running system and its measurements.
+    """A running file system, Loggos or HDFS, and its measurements.
 
-    `one_node` lists the processes that one machine would run. `rounds` maps a row label to the CPU and wall seconds per file in
-    each round.
+    `one_node` lists the pids of the processes that one machine would run, for the memory comparison. `rounds` maps the label of a
+    table row to the CPU and wall seconds per file in each round.
     """
 
     label: str
@@ -68,7 +68,10 @@ class MeasuredSystem:
         return sum([cpu_seconds(process) for pid in self.pids for process in process_tree(pid)])
 
     def median(self, row: str, which: int) -> float:
-        """Return a row's median CPU seconds (`which` is 0) or wall seconds (1) per file, excluding the warm-up rounds."""
+        """Return the median seconds per file of the operation labelled `row`, without the warm-up rounds.
+
+        `which` is 0 for CPU time and 1 for wall time.
+        """
         return statistics.median([each[which] for each in self.rounds[row][WARM_UPS:]])
 
 

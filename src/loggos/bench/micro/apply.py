@@ -45,7 +45,7 @@ def delete(xid: int, path: bytes) -> bytes:
 
 
 class Driver:
-    """A state machine with one session, and the index and sequence number for its next command."""
+    """Applies commands directly to a coordination state machine in one session, and tracks the log index and sequence number."""
 
     def __init__(self) -> None:
         self.machine = CoordinationStateMachine()
@@ -57,7 +57,7 @@ class Driver:
         self.session = attached.session
 
     def commands(self, frames: list[bytes], size: int) -> list[bytes]:
-        """Group the frames into commands of `size` requests."""
+        """Pack encoded ZooKeeper requests into log commands of `size` requests each."""
         commands = []
         for at in range(0, len(frames), size):
             run = frames[at : at + size]
@@ -78,7 +78,7 @@ class Driver:
 
 
 def measure_operations() -> None:
-    """Print the time per operation, for long and short commands, with and without replies."""
+    """Print the CPU time per operation, for log commands of 64 requests and of 1, with and without building replies."""
     driver = Driver()
     paths = [b"/bench/node-%06d" % number for number in range(10_000)]
     driver.apply(driver.commands([create(1, b"/bench"), *(create(1, path) for path in paths)], 64), False)
@@ -103,7 +103,7 @@ def time_round(driver: Driver, name: str, make: object, paths: list[bytes], size
 
 
 def slice_times(chunks: Iterator[bytes]) -> tuple[list[bytes], list[float]]:
-    """Return the slices of a snapshot, and the CPU seconds that each took."""
+    """Consume a snapshot's iterator, and return its chunks and the CPU seconds that producing each one took."""
     slices: list[bytes] = []
     times: list[float] = []
     while True:
@@ -116,7 +116,7 @@ def slice_times(chunks: Iterator[bytes]) -> tuple[list[bytes], list[float]]:
 
 
 def step_times(machine: CoordinationStateMachine, slices: list[bytes]) -> list[float]:
-    """Return the CPU seconds of each step of a restore, including the last, which installs the state."""
+    """Restore `machine` from a snapshot's chunks, and return the CPU seconds of each incremental step, including the last."""
     steps = machine.restore_steps(slices)
     times: list[float] = []
     while True:
@@ -130,7 +130,7 @@ def step_times(machine: CoordinationStateMachine, slices: list[bytes]) -> list[f
 
 
 def build_tree(nodes: int) -> Driver:
-    """Build a tree of `nodes` znodes, about 1,000 per parent. Each call of `Driver.apply` uses its own timestamp."""
+    """Return a `Driver` whose state machine holds `nodes` znodes, about 1,000 per parent."""
     driver = Driver()
     parents = nodes // 1000 + 1
     driver.apply(driver.commands([create(1, b"/d%04d" % parent) for parent in range(parents)], 64), False)

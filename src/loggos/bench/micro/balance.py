@@ -47,7 +47,7 @@ def endpoints(count: int, weighted: bool) -> tuple[Endpoint, ...]:
 
 
 class PolicyDriver:
-    """Drives one policy with a constant number of requests in flight."""
+    """Feeds one load balancing policy with simulated requests, keeping a constant number in flight."""
 
     def __init__(self, policy: Policy, candidates: tuple[Endpoint, ...]) -> None:
         self.policy = policy
@@ -61,6 +61,7 @@ class PolicyDriver:
             self.send()
 
     def send(self) -> None:
+        """Let the policy pick an endpoint for one request, and answer the probes that it asks for."""
         policy = self.policy
         now_s = self.sent * GAP_S
         self.sent = sent = self.sent + 1
@@ -72,6 +73,7 @@ class PolicyDriver:
             policy.probed(name, now_s, self.reports[sent % 77])
 
     def decide(self, times: int) -> None:
+        """Start one request and finish the oldest one, `times` times."""
         finished = self.policy.finished
         reports = self.reports
         in_flight = self.in_flight
@@ -83,7 +85,7 @@ class PolicyDriver:
 
 
 class BalancerDriver:
-    """Drives a complete balancer with a constant number of requests in flight."""
+    """Feeds a `Balancer` (a policy with health filters and limits) with simulated requests, a constant number in flight."""
 
     def __init__(self, balancer: Balancer, candidates: tuple[Endpoint, ...]) -> None:
         self.balancer = balancer
@@ -94,6 +96,7 @@ class BalancerDriver:
             self.send()
 
     def send(self) -> None:
+        """Let the balancer choose an endpoint for one request."""
         balancer = self.balancer
         now_s = self.sent * GAP_S
         self.sent += 1
@@ -105,6 +108,7 @@ class BalancerDriver:
         self.in_flight.append((chosen.name, now_s))
 
     def decide(self, times: int) -> None:
+        """Start one request and finish the oldest one, `times` times."""
         for _ in range(times):
             self.send()
             name, sent_s = self.in_flight.popleft()
@@ -113,7 +117,7 @@ class BalancerDriver:
 
 
 def per_second(decide: Callable[[int], None], seconds: float, rounds: int) -> float:
-    """Return the decisions per CPU second in the best of `rounds` rounds of `seconds` each."""
+    """Return the load balancing decisions per CPU second, in the best of `rounds` rounds of `seconds` each."""
     best = 0.0
     for _ in range(rounds):
         done = 0
@@ -126,7 +130,7 @@ def per_second(decide: Callable[[int], None], seconds: float, rounds: int) -> fl
 
 
 def whole_balancer() -> Balancer:
-    """Return a p2c balancer with every filter and guard enabled."""
+    """Return a power-of-two-choices balancer with all options: outlier ejection, breakers, retries, hedging and a limit."""
     return Balancer(
         make("p2c", Random(1)),
         Random(2),
@@ -139,7 +143,7 @@ def whole_balancer() -> Balancer:
 
 
 def update_ms(name: str, options: dict[str, object]) -> float:
-    """Return the milliseconds that `update` and the next `pick` take when the last of 1,000 endpoints joins."""
+    """Return the CPU milliseconds that the policy `name` needs to add a 1,000th endpoint and pick for the next request."""
     all_endpoints = endpoints(1_000, False)
     policy = make(name, Random(1), **options)
     policy.update(all_endpoints[:-1], 0.0)

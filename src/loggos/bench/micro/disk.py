@@ -27,7 +27,7 @@ Timings = tuple[float, float, float]
 
 
 class SeparateCalls(SystemCalls):
-    """System calls that write and sync separately."""
+    """Makes the disk layer use separate write and fdatasync calls instead of one combined system call."""
 
     has_write_sync = False
 
@@ -43,6 +43,7 @@ class Spinner:
         self.is_on = True
 
     def spin(self) -> None:
+        """Compute for SPIN_S, and schedule the same for the next iteration of the event loop."""
         until = time.perf_counter() + SPIN_S
         while time.perf_counter() < until:
             pass
@@ -69,7 +70,10 @@ async def measure(disk: Disk, batches: int) -> Timings:
 
 
 async def measure_variant(calls: SystemCalls, root: Path, batches: int, is_busy: bool) -> Timings:
-    """Measure one variant with an idle or a busy event loop."""
+    """Measure one way of writing and syncing (`calls`) with an idle or a busy event loop.
+
+    Returns the CPU time per batch and the p50 and p99 latency, in microseconds.
+    """
     loop = asyncio.get_running_loop()
     disk = HostDisk(root, loop, calls)
     spinner = Spinner(loop)

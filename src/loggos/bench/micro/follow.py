@@ -43,7 +43,10 @@ def fatal(error: BaseException) -> None:
 
 
 async def follow(path: str) -> None:
-    """Mirror the state, and print the wall and CPU seconds, the longest loop iteration and the number of znodes."""
+    """Copy a node's znode tree over the Unix socket `path`, as a data process copies state.
+
+    Prints the wall and CPU seconds, the longest event loop iteration in seconds, and the number of znodes.
+    """
     with tempfile.TemporaryDirectory() as directory:
         machine = CoordinationStateMachine()
         stalls = StallMonitor()
@@ -73,7 +76,7 @@ class StallMonitor:
 
 
 async def serve(nodes: int) -> None:
-    """Run the node, start the following process, and print the results."""
+    """Run a node with `nodes` znodes, start a second process that copies its state, and print the transfer speed."""
     machine = build_tree(nodes).machine
     size_bytes = sum(map(len, machine.snapshot()))
     freeze_gc()

@@ -27,7 +27,7 @@ ONE_BY_ONE = 500
 
 
 def nodes(count: int) -> list[Event]:
-    """Return the join events of a fleet in which a third of the nodes have no GPU and the others have eight."""
+    """Return the events that add `count` nodes to the scheduler. A third of the nodes have no GPU, and the others have eight."""
     found: list[Event] = []
     for number in range(count):
         cpu, memory, gpus = ((64_000, 262_144, 0), (96_000, 393_216, 8), (96_000, 393_216, 8))[number % 3]
@@ -37,7 +37,7 @@ def nodes(count: int) -> list[Event]:
 
 
 def shapes(rng: random.Random) -> list[tuple[ResourceRequest, tuple[Constraint, ...]]]:
-    """Return 40 resource requests with their constraints."""
+    """Return 40 different resource requests (CPU, memory, GPUs), each with its placement constraints."""
     found: list[tuple[ResourceRequest, tuple[Constraint, ...]]] = []
     for number in range(40):
         amounts = {"cpu_milli": 500 * rng.randrange(2, 18), "memory_mib": 1_024 * rng.randrange(2, 33)}
@@ -61,7 +61,7 @@ def jobs(tasks: int) -> list[Job]:
 
 
 def all_at_once(score: str, joins: list[Event], submitted: list[Job]) -> tuple[Scheduler, int, float]:
-    """Schedule all jobs in one round, and return the scheduler, the number of placed tasks and the CPU seconds."""
+    """Submit all jobs in one scheduler step, and return the scheduler, the number of placed tasks and the CPU seconds."""
     scheduler = Scheduler(SchedulingPolicy(score), QUEUES)
     scheduler.step(joins, 0.0)
     gc.collect()
@@ -74,7 +74,7 @@ def all_at_once(score: str, joins: list[Event], submitted: list[Job]) -> tuple[S
 
 
 def one_by_one(scheduler: Scheduler, submitted: list[Job]) -> float:
-    """Return the CPU seconds of ONE_BY_ONE rounds, in each of which one task ends and a job of one task arrives."""
+    """Return the CPU seconds of ONE_BY_ONE scheduler steps, in each of which one task ends and a job of one task arrives."""
     rng = random.Random(2)
     took = 0.0
     for number in range(ONE_BY_ONE):

@@ -5,8 +5,8 @@ write.
 
 The network and the disk are in memory, and complete in the next event loop iteration. What remains is Loggos's own code on
 three nodes: listeners, service, group commit, consensus, journal records and state machines. The script prints the CPU
-microseconds per write and per slot for all nodes together, best of several rounds. Sockets, the disk and the journal's thread
-add to this; `loggos bench coordination` includes them.
+microseconds per write and per Paxos slot for all nodes together, best of several rounds. Sockets, the disk and the journal's
+thread add to this; `loggos bench coordination` includes them.
 """
 
 from __future__ import annotations
@@ -192,7 +192,7 @@ class MemoryDisk:
 
 
 class MemorySpawner:
-    """Starts tasks, and keeps a reference to each."""
+    """Starts asyncio tasks for an in-memory node, and keeps a reference to each so that it is not garbage collected."""
 
     def __init__(self) -> None:
         self.tasks: list[asyncio.Task[None]] = []
@@ -242,6 +242,7 @@ class Writer(asyncio.Protocol):
         self._group.joined(self)
 
     def write(self) -> None:
+        """Send one setData request."""
         self._transport.write(self._frame)
 
     def data_received(self, data: bytes) -> None:
@@ -266,6 +267,7 @@ class WriterGroup:
         self.event = asyncio.Event()
 
     def joined(self, writer: Writer) -> None:
+        """Register a writer that has its session and znode. Once all are registered, `wait` returns."""
         self.writers.append(writer)
         self._not_joined -= 1
         if not self._not_joined:
@@ -282,16 +284,18 @@ class WriterGroup:
         return False
 
     def failed(self, reason: str) -> None:
+        """Record why a writer failed, so that `wait` raises."""
         self._failure = reason
         self.event.set()
 
     async def wait(self) -> None:
-        """Wait until the current phase ends. Raises SystemExit if a writer lost its connection."""
+        """Wait until all writers are connected or, during `run`, have finished. Raises SystemExit if one lost its connection."""
         await self.event.wait()
         if self._failure:
             raise SystemExit(f"micro.slot: {self._failure}")
 
     async def run(self, writes: int) -> None:
+        """Start all writers, and wait until about `writes` writes have been acknowledged."""
         self.event.clear()
         self.left, self._in_flight = writes, len(self.writers)
         for writer in self.writers:

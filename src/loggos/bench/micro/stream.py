@@ -42,7 +42,7 @@ BROKERS = (1, 2, 3)
 
 
 class BufferedPipe(Pipe):
-    """A pipe that also supports protocols that provide their own receive buffer."""
+    """One end of an in-memory connection that also supports `asyncio.BufferedProtocol`."""
 
     def _deliver(self) -> None:
         protocol: Any = self.other._protocol
@@ -156,6 +156,7 @@ class Producer(asyncio.Protocol):
         self._transport = transport
 
     def send(self) -> None:
+        """Send the Produce request once."""
         self._transport.write(self._frame)
 
     def data_received(self, data: bytes) -> None:
@@ -182,6 +183,7 @@ class ProducerGroup:
         return False
 
     async def run(self, batches: int) -> None:
+        """Start all producers, and wait until `batches` batches have been acknowledged."""
         self._done.clear()
         self.left, self._in_flight = batches - len(self.producers), len(self.producers)
         for producer in self.producers:

@@ -24,7 +24,7 @@ SAMPLE = 200_000
 
 
 class Partition(Record, frozen=True):
-    """A typical table row with five fields."""
+    """A sample record with five fields, modelled on a Kafka partition's metadata."""
 
     number: int
     topic: str
@@ -41,7 +41,7 @@ class SetLeader(Command, tag=1, frozen=True):
 
 
 class Partitions(TableStateMachine):
-    """A state machine with one table."""
+    """A sample replicated state machine that holds one table of `Partition` records."""
 
     ID = 99
 
@@ -71,7 +71,10 @@ def timed(name: str, count: int, work: Callable[[], object]) -> None:
 
 
 def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
-    """Run all steps, print the time per row and the longest steps, and return the yielded values and the return value."""
+    """Run an incremental operation on `count` rows to its end, and print its CPU time per row and its longest steps.
+
+    Returns the values that the generator `steps` yielded, followed by its return value.
+    """
     pieces = []
     durations_ms = []
     is_over = False

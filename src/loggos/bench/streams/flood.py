@@ -29,9 +29,9 @@ RETENTION: Final = {"retention.bytes": str(32 << 20), "segment.bytes": str(16 <<
 
 @contextmanager
 def flooded(servers: str) -> Iterator[dict[str, float]]:
-    """Run the producer during the block.
+    """Run a producer that saturates the brokers during the `with` block.
 
-    The yielded dict is filled with its statistics afterwards. Raises LoadError if it fails.
+    After the block, the yielded dict holds the number of records sent and the elapsed seconds. Raises LoadError if it fails.
     """
     command = [sys.executable, "-m", "loggos.bench.streams.flood", servers]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())

@@ -33,7 +33,7 @@ class LoadError(LoggosError):
 
 
 class RoundResult(NamedTuple):
-    """The records that a round processed, its duration, and the servers' CPU time."""
+    """The result of one timed measurement: the number of records, its duration, and the brokers' CPU seconds."""
 
     records: int
     seconds: float

@@ -1,8 +1,8 @@
 """Starts three brokers of Loggos or of Apache Kafka on this machine.
 
 Kafka runs with its defaults and the JVM flags of its start script, except for a heap of 512 MB instead of 1 GB. By default it
-acknowledges before it syncs to disk, whereas Loggos syncs first. All processes stay in one session, because Linux divides CPU
-time among sessions and a system with three would get more.
+acknowledges before it syncs to disk, whereas Loggos syncs first. All processes stay in one Unix session, because Linux divides
+CPU time among sessions (autogroups), and a system with three would get more.
 """
 
 from __future__ import annotations

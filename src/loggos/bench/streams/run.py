@@ -102,7 +102,10 @@ def _measure(measured: list[StreamsResult], options: StreamsOptions) -> None:
 
 
 def _alternate(measured: list[StreamsResult], options: StreamsOptions) -> Iterator[tuple[StreamsResult, bool]]:
-    """Yield each system in alternating order once the servers are idle, with a flag that is false in the warm-up round."""
+    """Yield (system, is_counted) for each round, alternating the systems' order and waiting until all brokers are idle.
+
+    `is_counted` is false in the first round, which is a warm-up.
+    """
     for number in range(1 + options.repeats):
         for item in measured if number % 2 else reversed(measured):
             host_probe.wait_until_idle(lambda: sum([each.brokers.cpu_s() for each in measured]))
