@@ -30,7 +30,7 @@ from loggos.bench.micro.slot import HOST, MemoryEnvironment, MemoryNetwork, Pipe
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.registrations.state_machine import Address, MembersStateMachine, Registration, RegistrationState
-from loggos.protocols.kafka.codec import writer
+from loggos.protocols.kafka.codec import put_varint, writer
 from loggos.streams.broker import REPLICAS, Broker
 from loggos.streams.kafka.server import KafkaServer
 from loggos.streams.log.batch import HEADER
@@ -39,6 +39,7 @@ from loggos.streams.topics.creation import TopicSpec
 
 STAMPS = Stamps(0, 0, 4)
 BROKERS = (1, 2, 3)
+ERROR_CODE = slice(17, 19)  # its position in a Produce response of version 9 about one partition of the topic "t"
 
 
 class BufferedPipe(Pipe):
@@ -138,9 +139,21 @@ async def start(shared_log: SharedLog, network: MemoryNetwork) -> None:
         await network.listen(HOST, 200 + node, broker.accept_leader)
 
 
+def record(offset_delta: int, size: int) -> bytes:
+    """Encode a Kafka record without key or headers, whose value is `size` zero bytes."""
+    fields = bytearray(2)  # the attributes and the timestamp delta
+    put_varint(fields, 2 * offset_delta)  # the varints of a record are zigzag-encoded
+    put_varint(fields, 1)  # the key's length, -1
+    put_varint(fields, 2 * size)
+    fields += bytes(size + 1)  # the value and the number of headers
+    length = bytearray()
+    put_varint(length, 2 * len(fields))
+    return bytes(length + fields)
+
+
 def batch(records: int, size: int) -> bytes:
-    """Encode a record batch as a producer would. The records are zero bytes, because nothing decodes them here."""
-    body = bytes(records * size)
+    """Encode a record batch as a producer would, with `records` values of `size` bytes."""
+    body = b"".join([record(offset_delta, size) for offset_delta in range(records)])
     checked = HEADER.pack(0, 0, 0, 2, 0, 0, records - 1, 0, 0, -1, -1, -1, records)[21:] + body
     return struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c(checked)) + checked
 
@@ -160,6 +173,8 @@ class Producer(asyncio.Protocol):
         self._transport.write(self._frame)
 
     def data_received(self, data: bytes) -> None:
+        if data[ERROR_CODE] != b"\0\0":  # a rejection costs much less than a write, and must not be measured as one
+            raise SystemExit(f"micro.stream: a batch was rejected with the error code {int.from_bytes(data[ERROR_CODE])}")
         if self._group.acknowledge():
             self._transport.write(self._frame)
 
