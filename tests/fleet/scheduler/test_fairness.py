@@ -126,6 +126,14 @@ def test_a_guarantee_is_not_preempted_by_others() -> None:
     assert len(plan.evicted) == 2 and len(scheduler.fleet.jobs["low"].running) == 2
 
 
+def test_a_guarantee_holds_when_the_victims_are_several_jobs_of_one_queue() -> None:
+    scheduler = Scheduler(SchedulingPolicy("first_fit"), [Queue("a", guaranteed={"cpu": 1}), Queue("b")])
+    low = [JobSubmitted(job(name, 1, 0, 1, queue="a")) for name in ("one", "two")]
+    scheduler.step([NodeJoined(node("n", 2, 1)), *low], 0.0)
+    plan = scheduler.step([JobSubmitted(job("high", 2, 0, 1, queue="b", priority=9))], 1.0)
+    assert not plan.evicted
+
+
 def test_who_got_less_is_served_when_something_ends() -> None:
     scheduler = Scheduler(SchedulingPolicy("first_fit"), [Queue("a"), Queue("b")])
     scheduler.step([NodeJoined(node("n", 4, 1)), JobSubmitted(job("ja", 1, 0, 9, queue="a"))], 0.0)

@@ -79,11 +79,11 @@ class QueueTree:
         for name, amount in [*node.amounts.items(), (GPU, node.gpus * 1_000)]:
             self.capacity[name] = self.capacity.get(name, 0) + sign * amount
 
-    def charge(self, queue: str, shape: TaskShape, sign: int) -> None:
-        """Add (`sign` 1) or subtract (`sign` -1) a task's resources from the usage of the queue and its ancestors."""
+    def charge(self, queue: str, shape: TaskShape, tasks: int) -> None:
+        """Add the resources of this many tasks to the usage of the queue and its ancestors. A negative number subtracts."""
         for share in self.ancestry(queue):
             for name, amount in shape.totals:
-                share.used[name] = share.used.get(name, 0) + sign * amount
+                share.used[name] = share.used.get(name, 0) + tasks * amount
                 assert share.used[name] >= 0
 
     def ancestry(self, queue: str) -> list[QueueShare]:

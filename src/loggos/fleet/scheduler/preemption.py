@@ -133,15 +133,24 @@ def _permitted(fleet: Fleet, state: JobState, units: Sequence[EvictionUnit]) -> 
         lost[unit.tasks[0].job] = lost.get(unit.tasks[0].job, 0) + unit.size
     if any(count > fleet.jobs[name].disruptions_allowed() for name, count in lost.items()):
         return False
-    return all(_above_guarantee(fleet, state, name, count) for name, count in lost.items())
+    return _keeps_guarantees(fleet, state, lost)
 
 
-def _above_guarantee(fleet: Fleet, state: JobState, victim: str, count: int) -> bool:
-    other = fleet.jobs[victim]
-    if other.job.queue == state.job.queue:
-        return True
-    # Usage within a queue's guarantee is protected.
-    return not fleet.queues.guaranteed(other.job.queue, other.shape, 1 - count)
+def _keeps_guarantees(fleet: Fleet, state: JobState, lost: dict[str, int]) -> bool:
+    """Return whether evicting these numbers of tasks, by job, takes no usage that another queue's guarantee protects.
+
+    Several victims may share a queue, so each is checked against the usage that the earlier ones leave.
+    """
+    victims = [(fleet.jobs[name], count) for name, count in lost.items() if fleet.jobs[name].job.queue != state.job.queue]
+    deducted = []
+    for victim, count in victims:
+        if fleet.queues.guaranteed(victim.job.queue, victim.shape, 1 - count):
+            break
+        fleet.queues.charge(victim.job.queue, victim.shape, -count)
+        deducted.append((victim, count))
+    for victim, count in deducted:
+        fleet.queues.charge(victim.job.queue, victim.shape, count)
+    return len(deducted) == len(victims)
 
 
 def _free_after_eviction(fleet: Fleet, node_state: NodeState, units: Sequence[EvictionUnit]) -> FreeResources:
