@@ -213,6 +213,20 @@ def test_why_it_is_unhealthy_is_told_and_panic_uses_everybody() -> None:
     virtual(scenario)
 
 
+def test_a_check_without_a_message_or_an_address_fails_only_its_endpoint() -> None:
+    class Odd(Check):
+        async def ask(self, endpoint: Endpoint) -> None:
+            if endpoint.name != "c:3":
+                raise EOFError if endpoint.name == "a:1" else ConfigError("no address")
+
+    async def scenario() -> None:
+        async with pool_of("a:1", "b:2", "c:3", health=Odd(interval_s=1.0, fall=2)) as pool:
+            await asyncio.sleep(2.5)
+            assert [status.why for status in pool.status()][:2] == ["health check: EOFError", "health check: no address"]
+
+    virtual(scenario)
+
+
 def test_checks_are_checked() -> None:
     with pytest.raises(ConfigError, match="must be above 0"):
         TcpCheck(interval_s=0.0)

@@ -20,6 +20,7 @@ from loggos.balance.pool.error_attribution import is_local_error
 from loggos.balance.pool.errors import NoEndpointError
 from loggos.balance.pool.health_checks import Check, Probe
 from loggos.balance.types import Endpoint
+from loggos.base.errors import ConfigError
 from loggos.base.limits import (
     HEALTH_IN_FLIGHT_MAX,
     POOL_FIRST_MEMBERS_TIMEOUT_S,
@@ -185,7 +186,9 @@ class PoolMaintenance:
                 if is_local_error(error):
                     log.warning("pool %s: cannot check %s because of a local error: %s", self._core.name, endpoint.name, error)
                     return
-                reason = f"health check: {error or type(error).__name__}"
+                reason = f"health check: {str(error) or type(error).__name__}"
+            except ConfigError as error:  # the name of this endpoint is no address; the others must still be checked
+                reason = f"health check: {error}"
         if self._core.record_check(endpoint.name, reason, rise=self._check.rise, fall=self._check.fall):
             log.warning(
                 "pool %s: %s is %s", self._core.name, endpoint.name, f"unhealthy: {reason}" if reason else "healthy again"
