@@ -22,6 +22,7 @@ from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
 from loggos.host.prefork import PreforkedProcess, prefork
 from loggos.host.processes import is_running
+from loggos.host.signals import describe_exit_code
 
 pytestmark = pytest.mark.process
 DEADLINE_S = 300
@@ -156,3 +157,7 @@ def play_ahead(directory: Path) -> None:
         await world.close()
 
     run(main)
+
+
+def test_a_signal_without_a_name_is_described_by_its_number() -> None:
+    assert [describe_exit_code(code) for code in (3, -9, -40)] == ["exit code 3", "killed by SIGKILL", "killed by signal 40"]

@@ -20,6 +20,7 @@ import signal
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -143,7 +144,19 @@ def lock_holders(directory: str) -> list[int]:
         lines = [line.split() for line in Path("/proc/locks").read_text("ascii").splitlines()]
     except OSError:
         return []
-    return [int(line[4]) for line in lines if line[1] == "FLOCK" and line[5].endswith(number)]
+    # Another file system may have the same inode number, and the device that is listed is not always the one that stat reports.
+    candidates = [int(line[4]) for line in lines if line[1] == "FLOCK" and line[5].endswith(number)]
+    return [pid for pid in candidates if _has_open(pid, directory)]
+
+
+def _has_open(pid: int, directory: str) -> bool:
+    """Return whether the process has a file descriptor of the directory. This needs Linux."""
+    with suppress(OSError):
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(OSError):  # it was closed meanwhile
+                if descriptor.samefile(directory):
+                    return True
+    return False
 
 
 def fail(task: str, error: BaseException) -> None:

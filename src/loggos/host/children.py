@@ -19,6 +19,7 @@ from typing import Final, Protocol
 from loggos import __released__, __version__
 from loggos.base.interfaces import Program, Spawner
 from loggos.base.limits import CHILD_OUTPUT_BYTES_KEPT
+from loggos.host.signals import describe_exit_code
 
 RELEASE: Final = f"{__version__} of {__released__}"
 _READ_BYTES: Final = 64 << 10
@@ -59,7 +60,7 @@ class HostChildProcess:
         code = await self._process.wait()
         lines = self._output.decode(errors="replace").split("\n")
         last_line = next((line.strip() for line in reversed(lines) if line.strip()), "")
-        status = f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
+        status = describe_exit_code(code)
         self._exit_reason = f"{last_line} ({status})" if last_line else status
         self._exited.set()
 

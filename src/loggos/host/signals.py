@@ -30,3 +30,13 @@ def exit_on_stop_signals(*, is_graceful: bool) -> None:
 
 def _exit_as_killed(number: int, _: FrameType | None) -> None:
     os._exit(128 + number)
+
+
+def describe_exit_code(code: int) -> str:
+    """Describe how a process ended, such as "exit code 1" or "killed by SIGKILL". A negative code is a signal's number."""
+    if code >= 0:
+        return f"exit code {code}"
+    try:
+        return f"killed by {signal.Signals(-code).name}"
+    except ValueError:  # real-time signals have no names
+        return f"killed by signal {-code}"
