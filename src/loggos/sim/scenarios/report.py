@@ -99,8 +99,8 @@ def command_for(task: SeedTask, schedule_file: str = "") -> str:
     words = ["loggos sim", f"--seeds {task.seed}..{task.seed}", f"--scenario {task.effective_scenario.name}"]
     if task.plant:
         words.append(f"--plant {task.plant}")
-    if schedule_file:
-        words.append(f"--schedule {schedule_file}")
+    if schedule_file or task.schedule is not None:
+        words.append(f"--schedule {schedule_file or 'THE_SAME_FILE'}")
     return " ".join([*words, "--trace"])
 
 

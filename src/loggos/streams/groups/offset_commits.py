@@ -105,9 +105,10 @@ def _split(commit: OffsetCommit) -> Iterator[OffsetCommit]:
     size = 0
     first = 0
     for at, position in enumerate(commit.positions):
-        size += 100 + len(position.metadata)
+        position_bytes = 100 + len(position.metadata)
+        size += position_bytes
         if size > OFFSET_COMMIT_BYTES_MAX:
             yield replace(commit, positions=commit.positions[first:at])
-            size = 0
+            size = position_bytes
             first = at
     yield replace(commit, positions=commit.positions[first:])
