@@ -111,7 +111,8 @@ def round_ticks(low: float, high: float, wanted: int = 5) -> list[float]:
     span = span if span > TINY else 1.0
     size = 10.0 ** floor(log10(span / wanted))
     step = next(factor * size for factor in (1, 2, 5, 10) if factor * size * wanted >= span * (1 - 1e-9))
-    first, last = floor(low / step + 1e-9), ceil(high / step - 1e-9)
+    first = floor(low / step + 1e-9)
+    last = ceil(high / step - 1e-9)
     digits = max(0, -floor(log10(step)))
     return [round(index * step, digits) for index in range(first, max(last, first + 1) + 1)]
 
@@ -129,7 +130,8 @@ def downsample(points: Sequence[Point], columns: int = COLUMNS_MAX) -> list[Poin
     edges = [len(points) * index // columns for index in range(columns + 1)]
     for begin, end in pairwise(edges):
         column = range(begin, end)
-        lowest, highest = min(column, key=lambda i: points[i][1]), max(column, key=lambda i: points[i][1])
+        lowest = min(column, key=lambda i: points[i][1])
+        highest = max(column, key=lambda i: points[i][1])
         kept += [points[index] for index in sorted({lowest, highest}) if points[index][0] > kept[-1][0]]
     return kept if kept[-1] == points[-1] else [*kept, points[-1]]
 
@@ -138,9 +140,11 @@ def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Seq
     """Return the x and y axes for these values. The y axis includes 0, and the x ticks default to round values."""
     assert all(isfinite(value) for value in (*x_values, *y_values)), "a plot of what is not finite"
     y_marks = round_ticks(min([0.0, *y_values]), max([0.0, *y_values]), 4)
-    x_low, x_high = min(x_values, default=0.0), max(x_values, default=1.0)
+    x_low = min(x_values, default=0.0)
+    x_high = max(x_values, default=1.0)
     if x_low == x_high:
-        x_low, x_high = x_low - 0.5, x_high + 0.5
+        x_low = x_low - 0.5
+        x_high = x_high + 0.5
     x_marks = [mark for mark in x_ticks or round_ticks(x_low, x_high, 6) if x_low <= mark <= x_high]
     return Axis(x_low, x_high, 0.0, X_UNITS, x_marks), Axis(y_marks[0], y_marks[-1], BOTTOM, TOP, y_marks)
 
@@ -168,7 +172,9 @@ def text(x: str, y: float, content: str, kind: str = "tick", anchor: str = "midd
 def inward_anchor(x: Axis, value: float) -> str:
     """Return the text anchor that keeps a label at this x value inside the chart."""
     share = 100 * x.at(value) / X_UNITS
-    return "start" if share < EDGE_PERCENT else "end" if share > 100 - EDGE_PERCENT else "middle"
+    if share < EDGE_PERCENT:
+        return "start"
+    return "end" if share > 100 - EDGE_PERCENT else "middle"
 
 
 def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str) -> list[str]:
@@ -181,7 +187,8 @@ def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str)
         parts.append(
             text(x.share(mark), BOTTOM + 18, format_x(mark), "tick odd" if index % 2 else "tick", inward_anchor(x, mark))
         )
-    parts += [text("50%", HEIGHT - 6, x_label)] if x_label else []
+    if x_label:
+        parts.append(text("50%", HEIGHT - 6, x_label))
     parts.append(text("0", TOP - 28, y_label, anchor="start", shift=-44))
     return parts
 
@@ -285,7 +292,9 @@ def line_chart(
     names = {one.value: one.name for one in x_ticks}
     parts = draw_axes(x, y, lambda at: names.get(at) or format_x(at), x_label, y_label)
     parts += [*vertical_references(moments, x), *draw_lines(drawn, x, y, format_x, levels)]
-    return html_figure(label, HEIGHT if x_label else HEIGHT - 22, [line.name for line in drawn] if len(drawn) > 1 else [], parts)
+    height = HEIGHT if x_label else HEIGHT - 22
+    legend = [line.name for line in drawn] if len(drawn) > 1 else []
+    return html_figure(label, height, legend, parts)
 
 
 def scatter_chart(
@@ -305,12 +314,14 @@ def scatter_chart(
 
 def stacked_bar_chart(label: str, part_names: Sequence[str], rows: Sequence[StackedBar], unit: str = "") -> str:
     """Return a chart with one horizontal stacked bar per row. Each bar has its name, its total and its note above it."""
-    row_height, thick = 46, 16
+    row_height = 46
+    thick = 16
     longest = max((sum(row.parts) for row in rows), default=1.0) or 1.0
     parts = []
     for index, row in enumerate(rows):
         assert len(row.parts) == len(part_names) and all(isfinite(part) and part >= 0 for part in row.parts)
-        y, at = index * row_height, 0.0
+        y = index * row_height
+        at = 0.0
         parts.append(text("0", y + 14, f"{row.name}: {format_number(sum(row.parts))}{unit} {row.note}".rstrip(), "name", "start"))
         for colour, (name, value) in enumerate(zip(part_names, row.parts, strict=True)):
             wide = 100 * value / longest
@@ -347,7 +358,9 @@ def horizontal_grid(levels: Sequence[float], bottom: float, top: float) -> list[
 
 def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: float, marks: Sequence[TimeSpan]) -> str:
     """Return an area chart over seconds. `points` holds (start of the step, value), and each mark is a labelled band."""
-    top, bottom, height = 34.0, 236.0, 276
+    top = 34.0
+    bottom = 236.0
+    height = 276
     end = max([point[0] + step_s for point in points] + [mark.end for mark in marks] + [step_s])
     levels = ticks_from_zero(max((value for _, value in points), default=1.0))
 
@@ -359,7 +372,8 @@ def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: fl
 
     bands = []
     for mark in marks:
-        left, width = x(mark.begin), max(2.0, x(mark.end) - x(mark.begin))
+        left = x(mark.begin)
+        width = max(2.0, x(mark.end) - x(mark.begin))
         bands.append(f'<g class="{mark.kind}"><title>{escape(mark.title)}</title>')
         bands.append(f'<rect class="band" x="{left:.1f}" y="{top}" width="{width:.1f}" height="{bottom - top}"/>')
         bands.append(f'<line class="edge" x1="{left:.1f}" x2="{left:.1f}" y1="{top - 6}" y2="{bottom}"/>')
@@ -376,7 +390,9 @@ def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: fl
 
 def column_chart(label: str, names: Sequence[str], counts: Sequence[int], caption: str) -> str:
     """Return a chart with one vertical column per name, and each count above its column."""
-    top, bottom, height = 24.0, 196.0, 238
+    top = 24.0
+    bottom = 196.0
+    height = 238
     levels = ticks_from_zero(max(counts, default=1))
     slot = (WIDTH - RIGHT - LEFT) / max(1, len(names))
     parts = horizontal_grid(levels, bottom, top)
@@ -393,7 +409,9 @@ def column_chart(label: str, names: Sequence[str], counts: Sequence[int], captio
 
 def bar_chart(label: str, rows: Sequence[Bar]) -> str:
     """Return a chart with one horizontal bar per row, and each row's text at the end of its bar."""
-    left, row_height, thick = 210, 34, 18
+    left = 210
+    row_height = 34
+    thick = 18
     height = row_height * len(rows) + 8
     longest = max((row.value for row in rows), default=1.0) or 1.0
     parts = []

@@ -33,7 +33,7 @@ class Distribution:
 def deterministic(mean_s: float) -> Distribution:
     """Return a distribution that always gives `mean_s`."""
     _check_positive("mean", mean_s)
-    return Distribution("deterministic", mean_s, 0.0, lambda _dice: lambda: mean_s)
+    return Distribution("deterministic", mean_s, 0.0, lambda _rng: lambda: mean_s)
 
 
 def exponential(mean_s: float) -> Distribution:
@@ -41,7 +41,8 @@ def exponential(mean_s: float) -> Distribution:
     _check_positive("mean", mean_s)
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, log = rng.random, math.log
+        uniform = rng.random
+        log = math.log
         return lambda: -mean_s * log(1.0 - uniform())
 
     return Distribution("exponential", mean_s, 1.0, sampler)
@@ -54,7 +55,9 @@ def erlang(mean_s: float, phases: int) -> Distribution:
         raise InputError(f"an Erlang distribution needs 1 to 256 phases, not {phases}: use gamma or deterministic for more")
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, log, scale = rng.random, math.log, -mean_s / phases
+        uniform = rng.random
+        log = math.log
+        scale = -mean_s / phases
         counted = range(phases)
 
         def draw() -> float:
@@ -73,12 +76,14 @@ def hyperexponential(mean_s: float, cv2: float) -> Distribution:
     _check_positive("mean", mean_s)
     if not 1.0 <= cv2 < math.inf:
         raise InputError(f"a hyperexponential cv² of {cv2}: it must be at least 1 and finite; below 1 use gamma or Erlang")
-    often = 0.5 * (1.0 + math.sqrt((cv2 - 1.0) / (cv2 + 1.0)))
-    short_s, long_s = mean_s / (2.0 * often), mean_s / (2.0 * (1.0 - often))
+    short_probability = 0.5 * (1.0 + math.sqrt((cv2 - 1.0) / (cv2 + 1.0)))
+    short_s = mean_s / (2.0 * short_probability)
+    long_s = mean_s / (2.0 * (1.0 - short_probability))
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, log = rng.random, math.log
-        return lambda: (-short_s if uniform() < often else -long_s) * log(1.0 - uniform())
+        uniform = rng.random
+        log = math.log
+        return lambda: (-short_s if uniform() < short_probability else -long_s) * log(1.0 - uniform())
 
     return Distribution("hyperexponential", mean_s, cv2, sampler)
 
@@ -94,7 +99,8 @@ def gamma(mean_s: float, cv2: float) -> Distribution:
     scale_s = mean_s * cv2
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, normal = rng.random, _normal(rng)
+        uniform = rng.random
+        normal = _normal(rng)
 
         def draw() -> float:
             value = 0.0
@@ -120,7 +126,8 @@ def lognormal(mean_s: float, cv2: float) -> Distribution:
     mu = math.log(mean_s) - 0.5 * sigma * sigma
 
     def sampler(rng: RandomSource) -> Sampler:
-        normal, exp = _normal(rng), math.exp
+        normal = _normal(rng)
+        exp = math.exp
         return lambda: exp(mu + sigma * normal())
 
     return Distribution("lognormal", mean_s, cv2, sampler)
@@ -141,7 +148,8 @@ def bounded_pareto(low_s: float, high_s: float, shape: float) -> Distribution:
         return whole * (math.pow(low_s, k - shape) - math.pow(high_s, k - shape)) / (shape - k)
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, power = rng.random, -1.0 / shape
+        uniform = rng.random
+        power = -1.0 / shape
         return lambda: low_s * math.pow(1.0 - uniform() * rest, power)
 
     mean_s = moment(1.0)
@@ -165,7 +173,8 @@ def recorded(durations_s: Sequence[float]) -> Distribution:
     variance = math.fsum((value - mean_s) ** 2 for value in values) / len(values)
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, count = rng.random, len(values)
+        uniform = rng.random
+        count = len(values)
         return lambda: values[int(uniform() * count)]
 
     return Distribution("recorded", mean_s, variance / mean_s**2, sampler)

@@ -88,7 +88,8 @@ class Kernel:
         The clock then advances to `until_s`, unless that is infinite or the run was stopped. Raises InputError after `events_max`
         events, which catches models that never end.
         """
-        heap, pop = self._heap, heapq.heappop
+        heap = self._heap
+        pop = heapq.heappop
         self._is_stopped = False
         ran = 0
         while heap and heap[0][0] <= until_s and not self._is_stopped:
@@ -115,6 +116,7 @@ class Kernel:
 
 
 def _fire(timer: Timer) -> None:
-    action, timer.action = timer.action, None
+    action = timer.action
+    timer.action = None
     assert action is not None
     action(timer.argument)

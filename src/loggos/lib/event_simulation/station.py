@@ -95,7 +95,8 @@ class Station(ABC):
 
     def _update_integrals(self) -> None:
         """Advance both integrals to the current time. Call this before `in_system` changes."""
-        now_s, present = self._kernel.now_s, self.in_system
+        now_s = self._kernel.now_s
+        present = self.in_system
         if present:
             passed_s = now_s - self._since_s
             self._jobs_s += present * passed_s
@@ -153,8 +154,10 @@ class FifoStation(Station):
         self._done(job[1])
 
     def _change_speed(self, speed: float) -> None:
-        now_s, old_speed = self._kernel.now_s, self.speed
-        jobs, self._serving = self._serving, {}
+        now_s = self._kernel.now_s
+        old_speed = self.speed
+        jobs = self._serving
+        self._serving = {}
         self.speed = speed
         for work_s, token, since_s in jobs.values():
             self._serve(max(work_s - (now_s - since_s) * old_speed, 0.0), token)

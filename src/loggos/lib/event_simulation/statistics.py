@@ -102,7 +102,8 @@ def warm_up_length(values: Sequence[float]) -> int:
     MSER-5 averages groups of five values, and picks the truncation that minimises the standard error of the remaining mean.
     """
     groups = [mean(values[start : start + MSER_GROUP]) for start in range(0, len(values) - MSER_GROUP + 1, MSER_GROUP)]
-    best, least = 0, math.inf
+    best = 0
+    least = math.inf
     total = squares = 0.0
     for index in range(len(groups) - 1, -1, -1):
         total += groups[index]
@@ -110,16 +111,19 @@ def warm_up_length(values: Sequence[float]) -> int:
         remaining = len(groups) - index
         error = (squares - total * total / remaining) / (remaining * remaining)
         if index <= len(groups) // 2 and error <= least:
-            best, least = index, error
+            best = index
+            least = error
     return best * MSER_GROUP
 
 
 def student_t(confidence: float, dof: int) -> float:
     """Return the t with P(|T| ≤ t) = `confidence`, for Student's t distribution with `dof` degrees of freedom."""
     assert 0.0 < confidence < 1.0 and dof >= 1
-    low, high = 0.0, 1.0
+    low = 0.0
+    high = 1.0
     while _t_probability(high, dof) < confidence:
-        low, high = high, 2.0 * high
+        low = high
+        high = 2.0 * high
     for _ in range(80):
         middle = (low + high) / 2.0
         if _t_probability(middle, dof) < confidence:

@@ -137,7 +137,8 @@ def _with_quoting(dialect: Dialect, lines: Sequence[str]) -> Dialect:
     with _reader(lines, dialect._replace(quoted=True, strict=False, cell_chars_max=len(text))) as reader:
         quoted = [cells for cells in reader if cells]
     plain = [line.rstrip("\r\n").split("\t") for line in lines if line.rstrip("\r\n")]
-    if _misfits(quoted[:-1]) < _misfits(plain) and len(quoted) > 1 and _splits_quoted_cell(quoted):
+    is_more_regular_quoted = len(quoted) > 1 and _misfits(quoted[:-1]) < _misfits(plain)
+    if is_more_regular_quoted and _splits_quoted_cell(quoted):
         return dialect._replace(quoted=True)
     if not _QUOTED_TSV.fullmatch(text):  # a writer that quotes leaves no quotation mark outside a quoted cell
         return dialect._replace(quoted=False)
@@ -192,12 +193,8 @@ def _after_preamble(rows: Sequence[Row], first: int) -> int:
         filled = sum(map(bool, row.cells))
         is_set_apart = index > first and row.line > rows[index - 1].line + 1 and rows[index + 1].line == row.line + 1
         has_line_breaks = any("\n" in cell or "\r" in cell for cell in row.cells)
-        if (
-            is_set_apart
-            and not has_line_breaks
-            and filled > most
-            and not any(is_number_or_date(cell.strip()) for cell in row.cells)
-        ):
+        could_be_header = is_set_apart and not has_line_breaks and filled > most
+        if could_be_header and not any(is_number_or_date(cell.strip()) for cell in row.cells):
             return index
         if filled == len(rows[-1].cells):
             break

@@ -115,18 +115,18 @@ def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
     """Return the number format of a table with these columns."""
     texts = ["\n".join(column).translate(_BLANKS) for column in columns]
     texts = [text for text in texts if "." in text or "," in text]
-    firm = [mark for mark in ".," if any(_UNAMBIGUOUS[mark].search(text) for text in texts)]
-    if firm:
-        return NumberFormat(firm[0])  # A stray cell in the other format is then reported as not a number.
+    certain = [mark for mark in ".," if any(_UNAMBIGUOUS[mark].search(text) for text in texts)]
+    if certain:
+        return NumberFormat(certain[0])  # A stray cell in the other format is then reported as not a number.
     for mark, other in ((".", ","), (",", ".")):
         doubtful = [text for text in texts if _AMBIGUOUS[mark].search(text)]
         if not doubtful:
             continue
         example = next(cell for cell in doubtful[0].split("\n") if _AMBIGUOUS[mark].match(cell))
-        parts_thousands = any(_HUNDREDS.search(text) and not _LONGER.search(text) for text in doubtful) or mark == ","
-        taken = "as a mark of thousands" if parts_thousands else "as a decimal mark"
+        separates_thousands = any(_HUNDREDS.search(text) and not _LONGER.search(text) for text in doubtful) or mark == ","
+        taken = "as a mark of thousands" if separates_thousands else "as a decimal mark"
         return NumberFormat(
-            other if parts_thousands else mark, f"{example.strip()} can be read in two ways: {mark!r} is taken {taken}"
+            other if separates_thousands else mark, f"{example.strip()} can be read in two ways: {mark!r} is taken {taken}"
         )
     return PLAIN
 
@@ -151,12 +151,12 @@ def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
             pass
     values = array("d")
     bad = []
-    for place, cell in enumerate(cells):
+    for index, cell in enumerate(cells):
         value = marks.number(cell)
         if value is None:
             value = _special_value(cell)
             if value is None:
-                bad.append(place)
+                bad.append(index)
                 value = math.nan
         values.append(value)
     return NumericColumn(values, bad)

@@ -88,13 +88,16 @@ class RecordReader:
         """Return the reader, and the line on which the header ends or an earlier line after the titles."""
         options = self._options
         if self._is_exact:
-            return CsvReader(Dialect(options.delimiter, options.quoted, False, True, self._cell_chars_max), self._source), 0
-        if delimiter := delimited.declared_delimiter(group[0]) if group else "":
+            return CsvReader(
+                Dialect(options.delimiter, options.quoted, strict=True, cell_chars_max=self._cell_chars_max), self._source
+            ), 0
+        delimiter = delimited.declared_delimiter(group[0]) if group else ""
+        if delimiter:
             group[0] = "\n"
         elif delimited.is_column_of_decimal_commas(group):
             advice = f"if the first line is a title above two columns, remove it; {_option(';')} avoids this warning"
             self._warn(f"{self._source} is read as one column of numbers with a decimal comma: {advice}")
-            return CsvReader(Dialect(";", True, False, True, self._cell_chars_max), self._source), 0
+            return CsvReader(Dialect(";", strict=True, cell_chars_max=self._cell_chars_max), self._source), 0
         delimiter = delimiter or delimited.delimiter_of(group, cell_chars_max=self._cell_chars_max)
         dialect = delimited.dialect_of(delimiter)._replace(cell_chars_max=self._cell_chars_max)
         sample = delimited.sample_rows(group, dialect)
@@ -141,18 +144,18 @@ class RecordReader:
 
     def _completed(self, names: list[str], body: Sequence[Row]) -> list[str]:
         """Name the unnamed columns by their position. The first keeps "", which is how pandas writes its index."""
-        filled = Counter(place for row in body for place, cell in enumerate(row.cells) if cell)
+        filled = Counter(position for row in body for position, cell in enumerate(row.cells) if cell)
         names = list(names)
         # A delimiter at the end of every line is no column, and a stray value there is a row that has slipped.
         while len(names) > 1 and not names[-1] and 2 * filled[len(names) - 1] <= len(body):
             names.pop()
-        unnamed = [place for place, name in enumerate(names) if place and not name]
+        unnamed = [position for position, name in enumerate(names) if position and not name]
         if unnamed and body and all(body[0].cells[: len(names)]) and delimited.is_header_of(body[0].cells, body[1:]):
             raise InputError(f"{self._source} has a column without a name in {names[:9]}: give it one row of header")
-        for place in unnamed:
-            names[place] = f"column {place + 1}"
-            if not filled[place]:
-                self._blank_names.append(names[place])
+        for position in unnamed:
+            names[position] = f"column {position + 1}"
+            if not filled[position]:
+                self._blank_names.append(names[position])
         return names
 
     def _records(self, rows: Sequence[Row], group: Sequence[str], first_line: int) -> list[CsvRecord]:

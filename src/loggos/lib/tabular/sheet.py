@@ -69,7 +69,7 @@ class PlainRows(NamedTuple):
         """Split the text into columns of cells."""
         cells = self.text.removesuffix("\n").replace("\n", delimiter).split(delimiter)
         width = len(cells) // len(self.lines)
-        return [cells[place::width] for place in range(width)]
+        return [cells[index::width] for index in range(width)]
 
 
 class Sheet:
@@ -110,9 +110,9 @@ class Sheet:
         if heading:
             self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
 
-    def without_unit(self, place: int, cells: Sequence[str]) -> Sequence[str]:
+    def without_unit(self, index: int, cells: Sequence[str]) -> Sequence[str]:
         """Return a column's cells without the unit that they all repeat. That unit is part of the column's name."""
-        unit = self._units.get(place)
+        unit = self._units.get(index)
         return cells if unit is None else [number_formats.normalize(cell).strip().removesuffix(unit) for cell in cells]
 
     @property
@@ -135,22 +135,28 @@ class Sheet:
         for at in range(0, len(rows), BLOCK_ROWS):
             yield self._without_headers(lines[at : at + BLOCK_ROWS], rows[at : at + BLOCK_ROWS])
         while group := list(islice(self._lines, BLOCK_ROWS)):
-            even = self._as_plain_rows(group)
-            if even is not None:
+            plain = self._as_plain_rows(group)
+            if plain is not None:
                 self._reader.lines_read += len(group)
-                yield even
+                yield plain
             elif parsed := list(self._parse_rows(group)):
                 yield self._without_headers([line for line, _ in parsed], [row for _, row in parsed])
 
     def _as_plain_rows(self, group: Sequence[str]) -> PlainRows | None:
         """Return the lines as PlainRows, or None if any of them needs the CSV reader."""
-        mark = self.delimiter
-        others = len(self.names) - 1
-        if {*map(str.count, group, repeat(mark))} != {others}:
+        delimiter = self.delimiter
+        delimiters_per_line = len(self.names) - 1
+        if {*map(str.count, group, repeat(delimiter))} != {delimiters_per_line}:
             return None
         text = "\n" + "".join(group)
-        begins = [mark, *_COMMENTS, *filter(None, self._heading_cells[:1])]
-        if '"' in text or mark + " " in text or any("\n" + begin in text for begin in begins) or (not others and "\n\n" in text):
+        special_prefixes = [delimiter, *_COMMENTS, *filter(None, self._heading_cells[:1])]
+        needs_reader = (
+            '"' in text
+            or delimiter + " " in text
+            or any("\n" + prefix in text for prefix in special_prefixes)
+            or (not delimiters_per_line and "\n\n" in text)  # an empty line in a table of one column
+        )
+        if needs_reader:
             return None
         first = self._reader.lines_read + 1
         return PlainRows(range(first, first + len(group)), text[1:])
@@ -158,8 +164,8 @@ class Sheet:
     def _without_headers(self, lines: list[int], rows: list[list[str]]) -> RowBlock:
         heading = self._heading_cells
         if heading and heading in rows:
-            kept = [place for place, row in enumerate(rows) if row != heading]
-            return RowBlock([lines[place] for place in kept], [rows[place] for place in kept])
+            kept = [index for index, row in enumerate(rows) if row != heading]
+            return RowBlock([lines[index] for index in kept], [rows[index] for index in kept])
         return RowBlock(lines, rows)
 
     def _parse_rows(self, group: list[str]) -> Iterator[tuple[int, list[str]]]:
@@ -193,47 +199,48 @@ class Sheet:
         if self._hints.header is not None:
             return 0 if self._hints.header else None
         data_above = 0
-        for place, row in enumerate(sample[:_SAMPLE_ROWS]):
-            is_above_data = place + 1 < len(sample) and row.names(sample[place + 1])
+        for index, row in enumerate(sample[:_SAMPLE_ROWS]):
+            is_above_data = index + 1 < len(sample) and row.names(sample[index + 1])
             if row.is_data and not is_above_data:
                 data_above += 1
                 if data_above > _ABOVE_MAX:
                     return None
                 continue
-            if row.filled >= 2 and (is_above_data or place + 1 == len(sample) or place + 2 == len(sample) == 2):
-                return place if not data_above or self._is_above(sample, place) else None
+            has_no_data_below = index + 1 == len(sample) or index + 2 == len(sample) == 2
+            if row.filled >= 2 and (is_above_data or has_no_data_below):
+                return index if not data_above or self._is_above(sample, index) else None
         single = all(row.filled <= 1 for row in sample[:_SAMPLE_ROWS])
         return 0 if single and not sample[0].is_data else None
 
-    def _is_above(self, sample: Sequence[_Row], place: int) -> bool:
+    def _is_above(self, sample: Sequence[_Row], index: int) -> bool:
         """Return whether the rows above this one are a title: they have fewer cells than it or the next row, or an empty line
         follows them.
         """
-        if place + 1 >= len(sample):
+        if index + 1 >= len(sample):
             return False
-        most = max(row.filled for row in sample[place : place + 2])
-        return all(row.filled < most for row in sample[:place]) or sample[place].line > sample[place - 1].line + 1
+        most = max(row.filled for row in sample[index : index + 2])
+        return all(row.filled < most for row in sample[:index]) or sample[index].line > sample[index - 1].line + 1
 
     def _take_units(self) -> dict[int, str]:
         """Return the unit of each column whose cells all have the same one, and add that unit to the column's name."""
         units = {}
         rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
-        for place, cells in enumerate(zip(*rows, strict=True)):
+        for index, cells in enumerate(zip(*rows, strict=True)):
             unit = number_formats.common_unit(cells)
             if unit == "%":
-                self.percentages.add(place)
+                self.percentages.add(index)
             elif unit and not any(map(is_date, map(str.strip, cells))):
-                units[place] = unit
-                if not self.names[place].endswith((")", "]")):
-                    self.names[place] += f" ({unit})"
+                units[index] = unit
+                if not self.names[index].endswith((")", "]")):
+                    self.names[index] += f" ({unit})"
         return units
 
     def _column_names(self, heading: Sequence[str], body: Sequence[_Row]) -> list[str]:
         width = max((len(row.cells) for row in body[:_SAMPLE_ROWS]), default=len(heading))
-        names = [number_formats.normalize(cell).strip() or f"column {place + 1}" for place, cell in enumerate(heading)]
+        names = [number_formats.normalize(cell).strip() or f"column {index + 1}" for index, cell in enumerate(heading)]
         while len(names) > width and names[-1] == f"column {len(names)}":
             names.pop()
-        names += [f"column {place + 1}" for place in range(len(names), width)]
+        names += [f"column {index + 1}" for index in range(len(names), width)]
         twice = next((name for name in names if names.count(name) > 1), None)
         if twice is not None:
             raise InputError(f"{self.source}:{self.line}: two columns have the same name, {twice!r}; rename one")
@@ -245,7 +252,7 @@ class Sheet:
         width = len(self.names)
         rows = self.first.rows
         even = [row for row in rows if len(row) == width]
-        columns = [self.without_unit(place, cells) for place, cells in enumerate(zip(*even, strict=True))]
+        columns = [self.without_unit(index, cells) for index, cells in enumerate(zip(*even, strict=True))]
         marks = number_formats.detect_number_format(
             [cells for cells in columns if any(map(number_formats.looks_like_number, map(str.strip, cells[:_SAMPLE_ROWS])))]
         )
@@ -286,14 +293,14 @@ class _Row:
 
 def _join_units(sample: list[_Row]) -> None:
     """Merge a row of units below the header into the header."""
-    for place in range(1, min(len(sample) - 1, _ABOVE_MAX)):
-        above, row, below = sample[place - 1 : place + 2]
+    for index in range(1, min(len(sample) - 1, _ABOVE_MAX)):
+        above, row, below = sample[index - 1 : index + 2]
         if above.filled < 2 or not above.names(below):
             continue
         if all(not cell.strip("- ") or number_formats.is_unit(cell) for cell in row.cells):
             pairs = zip(above.cells, row.cells, strict=False)
             above.cells = [_with_unit(name.strip(), unit.strip("- ")) for name, unit in pairs]
-            del sample[place]
+            del sample[index]
             return
 
 
@@ -303,11 +310,11 @@ def _with_unit(name: str, unit: str) -> str:
 
 def _uncommented(lines: list[str], delimiter: str) -> str:
     """Uncomment the first comment that has as many names as the next row has cells. Returns that line, or "" if there is none."""
-    for place, line in enumerate(lines[:_SAMPLE_ROWS]):
+    for index, line in enumerate(lines[:_SAMPLE_ROWS]):
         if line.startswith("#") and _are_names(line, delimiter):
-            below = next((row for row in lines[place + 1 : place + _SAMPLE_ROWS] if row.strip() and row[0] != "#"), "")
+            below = next((row for row in lines[index + 1 : index + _SAMPLE_ROWS] if row.strip() and row[0] != "#"), "")
             if len(_cells(line, delimiter)) == len(_cells(below, delimiter)):
-                lines[place] = line.lstrip("#")
+                lines[index] = line.lstrip("#")
                 return line
     return ""
 

@@ -37,7 +37,9 @@ class ServiceVerdict:
         """The alternative to use, or an empty string if this service is recommended."""
         if self.answer == "use it":
             return ""
-        return self.service.beyond if self.answer == "use something else" and self.service.beyond else self.service.instead
+        if self.answer == "use something else" and self.service.beyond:
+            return self.service.beyond
+        return self.service.instead
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,19 +63,20 @@ class Advice:
     @property
     def summary(self) -> str:
         """The advice in one or two sentences."""
-        by_answer = {answer: [v for v in self.verdicts if v.answer == answer] for answer in ANSWERS}
+        by_answer = {answer: [verdict for verdict in self.verdicts if verdict.answer == answer] for answer in ANSWERS}
         parts = []
         for answer, verdicts in by_answer.items():
             if verdicts:
-                names = [f"{v.service.name} ({v.instead} today)" if v.instead else v.service.name for v in verdicts]
+                names = [
+                    f"{verdict.service.name} ({verdict.instead} today)" if verdict.instead else verdict.service.name
+                    for verdict in verdicts
+                ]
                 parts.append(f"{ANSWERS[answer]} {', '.join(names)}")
         text = "; ".join(parts)
         if not self.meets:
             why = voter_layouts.explain_infeasible(self.needs)
-            text += (
-                f". {why[:1].upper()}{why[1:]}" if why else ". No voter layout has the requested fault tolerance and availability"
-            )
-            text += "; the layouts below come closest"
+            why = why or "no voter layout has the requested fault tolerance and availability"
+            text += f". {why[:1].upper()}{why[1:]}; the layouts below come closest"
         return text[:1].upper() + text[1:] + "."
 
 
@@ -87,24 +90,25 @@ ANSWERS: Final[dict[Answer, str]] = {
 def advise(needs: Needs) -> Advice:
     """Return the advice for these requirements. Raises InputError if they contradict each other."""
     check(needs)
-    found = voter_layouts.ranked_layouts(needs)
-    situation = RuleContext(needs, found[0])
+    layouts = voter_layouts.ranked_layouts(needs)
+    context = RuleContext(needs, layouts[0])
     wanted = [service for service in SERVICES if needs.uses_any(*USES_BY_SERVICE[service.name])]
-    verdicts = tuple(evaluate_service(service, situation) for service in wanted)
-    needs_cluster = any(v.service.name == "coordination" for v in verdicts)
-    shown = tuple(voter_layouts.select_alternatives(needs, found)) if needs_cluster else ()
-    return Advice(needs, verdicts, shown, not needs_cluster or voter_layouts.meets_needs(needs, found[0]))
+    verdicts = tuple(evaluate_service(service, context) for service in wanted)
+    needs_cluster = any(verdict.service.name == "coordination" for verdict in verdicts)
+    shown = tuple(voter_layouts.select_alternatives(needs, layouts)) if needs_cluster else ()
+    meets = not needs_cluster or voter_layouts.meets_needs(needs, layouts[0])
+    return Advice(needs, verdicts, shown, meets)
 
 
-def evaluate_service(service: CatalogEntry, situation: RuleContext) -> ServiceVerdict:
+def evaluate_service(service: CatalogEntry, context: RuleContext) -> ServiceVerdict:
     """Apply the rules of one service and return its verdict."""
-    parts: dict[str, list[str]] = {kind: [] for kind in RULE_KINDS}
+    texts: dict[str, list[str]] = {kind: [] for kind in RULE_KINDS}
     for rule in RULES:
-        if rule.service == service.name and rule.when(situation):
-            parts[rule.kind].append(rule.text(situation))
+        if rule.service == service.name and rule.when(context):
+            texts[rule.kind].append(rule.text(context))
     answer: Answer = "use it"
-    if parts["limit"]:
+    if texts["limit"]:
         answer = "use something else"
     elif service.state == "planned":
         answer = "use it when it is built"
-    return ServiceVerdict(service, answer, *(tuple(parts[kind]) for kind in RULE_KINDS))
+    return ServiceVerdict(service, answer, *(tuple(texts[kind]) for kind in RULE_KINDS))

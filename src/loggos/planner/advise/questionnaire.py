@@ -85,7 +85,9 @@ def parse_answer(question: Question, answer: str) -> Any:
     if question.key in COUNTS and not text.isdigit():
         raise InputError(f"{question.key}: {text!r} is not a whole number: write for example {question.default}")
     try:
-        return int(text) if question.key in COUNTS else float(text) if question.key in NUMBERS else text
+        if question.key in COUNTS:
+            return int(text)
+        return float(text) if question.key in NUMBERS else text
     except ValueError:
         raise InputError(f"{question.key}: {text!r} is not a number: write for example {question.default}") from None
 

@@ -87,7 +87,7 @@ class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def assumed_rtt_pairs(self) -> list[tuple[str, str]]:
         """Return the pairs of regions for which no round-trip time was given."""
         pairs = combinations(self.regions, 2)
-        return [pair for pair in pairs if f"{pair[0]}-{pair[1]}" not in self.rtt_ms and f"{pair[1]}-{pair[0]}" not in self.rtt_ms]
+        return [(a, b) for a, b in pairs if f"{a}-{b}" not in self.rtt_ms and f"{b}-{a}" not in self.rtt_ms]
 
 
 def parse(text: str, where: str = "needs") -> Needs:

@@ -50,16 +50,16 @@ def ranked_layouts(needs: Needs) -> list[VoterLayout]:
     Layouts that meet the requirements come first. Ties are broken by write latency from the home region, then by the number of
     voters, then by write latency from the farthest region.
     """
-    found = []
-    shares: dict[tuple[int, ...], float] = {}  # regions are alike, so availability depends only on the split
+    layouts = []
+    availabilities: dict[tuple[int, ...], float] = {}  # regions are alike, so availability depends only on the split
     for total in range(1, VOTERS_MAX + 1, 2):
         for voters in voter_splits(total, len(needs.regions)):
             split = tuple(sorted(voters, reverse=True))
-            if split not in shares:
-                shares[split] = majority_availability(needs, split)
+            if split not in availabilities:
+                availabilities[split] = majority_availability(needs, split)
             leaders = [region for region, count in zip(needs.regions, voters, strict=True) if count]
-            found += [evaluate_layout(needs, voters, leader, shares[split]) for leader in leaders]
-    return sorted(found, key=lambda layout: rank_key(needs, layout))
+            layouts += [evaluate_layout(needs, voters, leader, availabilities[split]) for leader in leaders]
+    return sorted(layouts, key=lambda layout: rank_key(needs, layout))
 
 
 def rank_key(needs: Needs, layout: VoterLayout) -> tuple[int, float, int, float, float, tuple[int, ...]]:
@@ -67,11 +67,11 @@ def rank_key(needs: Needs, layout: VoterLayout) -> tuple[int, float, int, float,
 
     Layouts that miss the requirements rank by how large a failure they survive.
     """
-    missing = (
-        0 if meets_needs(needs, layout) else 1 + max(0, LOSS_LEVELS.index(needs.survive) - LOSS_LEVELS.index(layout.survives))
-    )
+    shortfall = 0
+    if not meets_needs(needs, layout):
+        shortfall = 1 + max(0, LOSS_LEVELS.index(needs.survive) - LOSS_LEVELS.index(layout.survives))
     speed = (round(layout.write_home_ms, 6), layout.total, round(layout.write_far_ms, 6))
-    return (missing, *speed, -layout.availability, tuple(-count for count in layout.voters))
+    return (shortfall, *speed, -layout.availability, tuple(-count for count in layout.voters))
 
 
 LOSS_LEVELS: Final = ("nothing", "node", "zone", "region")
@@ -79,7 +79,8 @@ LOSS_LEVELS: Final = ("nothing", "node", "zone", "region")
 
 def meets_needs(needs: Needs, layout: VoterLayout) -> bool:
     """Return whether the layout has the requested fault tolerance and availability."""
-    return LOSS_LEVELS.index(layout.survives) >= LOSS_LEVELS.index(needs.survive) and layout.availability >= needs.availability
+    survives_failure = LOSS_LEVELS.index(layout.survives) >= LOSS_LEVELS.index(needs.survive)
+    return survives_failure and layout.availability >= needs.availability
 
 
 def voter_splits(total: int, region_count: int) -> Iterator[tuple[int, ...]]:
@@ -94,10 +95,10 @@ def voter_splits(total: int, region_count: int) -> Iterator[tuple[int, ...]]:
 
 def evaluate_layout(needs: Needs, voters: tuple[int, ...], leader: str, available: float) -> VoterLayout:
     """Compute the write latencies and fault tolerance of one placement of voters and leader."""
-    chosen = commit_ms(needs, voters, leader)
-    far = max(needs.rtt(region, leader) if region != leader else 0.0 for region in needs.regions)
-    home = needs.rtt(needs.home_region, leader) if needs.home_region != leader else 0.0
-    return VoterLayout(voters, leader, home + chosen, far + chosen, available, largest_loss_survived(needs, voters))
+    quorum_ms = commit_ms(needs, voters, leader)
+    far_ms = max(needs.rtt(region, leader) if region != leader else 0.0 for region in needs.regions)
+    home_ms = needs.rtt(needs.home_region, leader) if needs.home_region != leader else 0.0
+    return VoterLayout(voters, leader, home_ms + quorum_ms, far_ms + quorum_ms, available, largest_loss_survived(needs, voters))
 
 
 def commit_ms(needs: Needs, voters: Sequence[int], leader: str) -> float:
@@ -118,13 +119,13 @@ def split_over_zones(count: int, zones: int) -> list[int]:
 def largest_loss_survived(needs: Needs, voters: Sequence[int]) -> str:
     """Return the largest single failure that leaves a majority: "region", "zone", "node" or "nothing"."""
     total = sum(voters)
-    left_needed = total // 2 + 1
-    if len(needs.regions) > 1 and total - max(voters) >= left_needed:
+    quorum = total // 2 + 1
+    if len(needs.regions) > 1 and total - max(voters) >= quorum:
         return "region"
     fullest = max(max(split_over_zones(count, needs.zones)) for count in voters)
-    if needs.zones * len(needs.regions) > 1 and total - fullest >= left_needed:
+    if needs.zones * len(needs.regions) > 1 and total - fullest >= quorum:
         return "zone"
-    return "node" if total - 1 >= left_needed else "nothing"
+    return "node" if total - 1 >= quorum else "nothing"
 
 
 def majority_availability(needs: Needs, voters: Sequence[int]) -> float:
@@ -152,17 +153,19 @@ def explain_infeasible(needs: Needs) -> str:
     return ""
 
 
-def select_alternatives(needs: Needs, found: Sequence[VoterLayout]) -> list[VoterLayout]:
+def select_alternatives(needs: Needs, ranked: Sequence[VoterLayout]) -> list[VoterLayout]:
     """Return the best layout, followed by alternatives that tolerate more failures or have lower latency."""
-    if not found:
+    if not ranked:
         return []
-    shown = [found[0]]
-    for kind in ("zone", "region"):
-        shown += [layout for layout in sorted(found, key=latency_key) if layout.survives == kind][:1]
-    found = [layout for layout in found if layout.survives != "nothing"] if needs.survive != "nothing" else found
-    shown += sorted(found, key=lambda layout: (-LOSS_LEVELS.index(layout.survives), layout.write_far_ms, layout.total))[:1]
-    shown += [layout for layout in sorted(found, key=latency_key) if layout.survives != "nothing"][:1]
-    unique = dict.fromkeys(shown)
+    by_latency = sorted(ranked, key=latency_key)
+    fastest_for_zone = [layout for layout in by_latency if layout.survives == "zone"][:1]
+    fastest_for_region = [layout for layout in by_latency if layout.survives == "region"][:1]
+    fastest_redundant = [layout for layout in by_latency if layout.survives != "nothing"][:1]
+    eligible = [layout for layout in ranked if needs.survive == "nothing" or layout.survives != "nothing"]
+    most_tolerant = sorted(eligible, key=lambda layout: (-LOSS_LEVELS.index(layout.survives), layout.write_far_ms, layout.total))[
+        :1
+    ]
+    unique = dict.fromkeys([ranked[0], *fastest_for_zone, *fastest_for_region, *most_tolerant, *fastest_redundant])
     return list(unique)[:SHOWN_MAX]
 
 

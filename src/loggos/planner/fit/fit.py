@@ -100,15 +100,17 @@ class Fit:
         self._check_in_range(load, force)
         value = float(self.values([load])[0])
         noise *= value if self.relative else 1.0
-        half_width = self._t_multiplier() * math.hypot(
-            noise, self._standard_error(lambda parameters: self.model.curve(np.array([load]), parameters))
-        )
+        curve_error = self._standard_error(lambda parameters: self.model.curve(np.array([load]), parameters))
+        half_width = self._t_multiplier() * math.hypot(noise, curve_error)
         return Estimate(value, max(0.0, value - half_width), value + half_width, self.level)
 
     def _standard_error(self, function: Callable[[Floats], Floats]) -> float:
         """Return the standard error of a function of the parameters, by the delta method."""
-        at, low, high = self.regression.parameters, np.array(self.model.low), np.array(self.model.high(self.points))
-        slope = regress.jacobian(function, at, low, high, np.sqrt(np.diag(self.regression.covariance)))[0]
+        at = self.regression.parameters
+        low = np.array(self.model.low)
+        high = np.array(self.model.high(self.points))
+        standard_errors = np.sqrt(np.diag(self.regression.covariance))
+        slope = regress.jacobian(function, at, low, high, standard_errors)[0]
         variance = float(slope @ self.regression.covariance @ slope) if np.isfinite(slope).all() else math.inf
         return math.sqrt(max(0.0, variance))
 
@@ -145,22 +147,25 @@ def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: 
             f"{points.message_prefix}{points.load_name} is {points.load[0]:g} at all {len(points)} points: measure at other loads"
             " too, from a tenth of the expected peak up to saturation"
         )
-    rivals, fitted, first_error = [], {}, None
+    rivals = []
+    fitted = {}
+    first_error = None
     for model in candidates:
         try:
             found = _require_signal(model, points, regress.regress(model, points, relative))
             fitted[model.name] = model, found
             cv_error = held_back_error(model, points, relative, near=found.parameters)
             rivals.append(Candidate(model.name, cv_error, len(model.parameters)))
-        except InputError as trouble:
-            first_error = first_error or trouble
-            rivals.append(Candidate(model.name, math.inf, len(model.parameters), str(trouble)))
+        except InputError as error:
+            first_error = first_error or error
+            rivals.append(Candidate(model.name, math.inf, len(model.parameters), str(error)))
     if not fitted:
         assert first_error is not None
         raise first_error
     rivals.sort(key=lambda candidate: (candidate.name not in fitted, candidate.held_back_error))
     best = rivals[0].held_back_error
-    chosen = min((r for r in rivals if r.name in fitted and r.held_back_error <= best * TIE_FACTOR), key=lambda r: r.parameters)
+    tied = [candidate for candidate in rivals if candidate.name in fitted and candidate.held_back_error <= best * TIE_FACTOR]
+    chosen = min(tied, key=lambda candidate: candidate.parameters)
     return _build_fit(*fitted[chosen.name], points, chosen, tuple(rivals), relative, level)
 
 
@@ -175,9 +180,11 @@ def held_back_error(model: CurveModel, points: Points, relative: bool = False, n
             parameters, _ = regress.solve(model, points.subset(train), relative, near)
         except InputError:
             return math.inf
-        held = points.subset(test)
-        residuals = (model.curve(held.load, parameters) - held.value) / regress.residual_scales(held, relative)
-        squares.extend(float(miss) ** 2 for miss in residuals)
+        test_points = points.subset(test)
+        residuals = (model.curve(test_points.load, parameters) - test_points.value) / regress.residual_scales(
+            test_points, relative
+        )
+        squares.extend(float(residual) ** 2 for residual in residuals)
     return math.sqrt(sum(squares) / len(squares)) if squares else math.inf
 
 
@@ -194,11 +201,14 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
     alpha, beta, gamma = fitted.regression.parameters
     throughput = usl.peak(alpha, beta, gamma).throughput_per_s
     if fitted.parameters["beta"].low > 0:
-        most = fitted.derive(lambda p: usl.peak(*p).throughput_per_s)
+        peak_interval = fitted.derive(lambda p: usl.peak(*p).throughput_per_s)
     else:  # beta may be 0: the interval runs from a refit with the largest likely beta to infinity
-        bent, _ = regress.solve(_with_beta(fitted.parameters["beta"].high), fitted.points, fitted.relative)
-        most = Estimate(throughput, usl.peak(bent[0], fitted.parameters["beta"].high, bent[1]).throughput_per_s, math.inf)
-    return Estimate(load, low, high, fitted.level), Estimate(throughput, max(0.0, most.low), most.high, fitted.level)
+        beta_high = fitted.parameters["beta"].high
+        (refit_alpha, refit_gamma), _ = regress.solve(_with_beta(beta_high), fitted.points, fitted.relative)
+        peak_interval = Estimate(throughput, usl.peak(refit_alpha, beta_high, refit_gamma).throughput_per_s, math.inf)
+    return Estimate(load, low, high, fitted.level), Estimate(
+        throughput, max(0.0, peak_interval.low), peak_interval.high, fitted.level
+    )
 
 
 def _with_beta(beta: float) -> CurveModel:
@@ -223,18 +233,18 @@ def _folds(points: Points, parameter_count: int) -> Iterator[tuple[list[int], li
     """Yield the training rows and the test rows of each fold."""
     if points.ordered:
         first = max(parameter_count + 1, len(points) // 2)
-        origins = sorted({first + (len(points) - first) * part // PLANNER_FOLDS_MAX for part in range(PLANNER_FOLDS_MAX)})
+        origins = sorted({first + (len(points) - first) * fold // PLANNER_FOLDS_MAX for fold in range(PLANNER_FOLDS_MAX)})
         for origin, end in zip(origins, [*origins[1:], len(points)], strict=True):
             if origin < end:
                 yield list(range(origin)), list(range(origin, end))
         return
     loads = np.unique(points.load)
-    parts = min(PLANNER_FOLDS_MAX, loads.size)
-    turn = np.searchsorted(loads, points.load) % parts
-    for part in range(parts):
-        train = np.flatnonzero(turn != part).tolist()
+    fold_count = min(PLANNER_FOLDS_MAX, loads.size)
+    fold_of_point = np.searchsorted(loads, points.load) % fold_count
+    for fold in range(fold_count):
+        train = np.flatnonzero(fold_of_point != fold).tolist()
         if np.unique(points.load[train]).size >= parameter_count:
-            yield train, np.flatnonzero(turn == part).tolist()
+            yield train, np.flatnonzero(fold_of_point == fold).tolist()
 
 
 def _build_fit(
@@ -274,27 +284,28 @@ def _explain(
 ) -> str:
     """Explain in a few sentences why this model was chosen and where it is valid."""
 
-    def size(error: float) -> str:
+    def format_error(error: float) -> str:
         return f"{error:.1%}" if relative else f"{error:.4g}"
 
     others = [candidate for candidate in rivals if candidate.name != chosen.name]
-    way = "each was predicted from those before it" if points.ordered else "some were held back and predicted from the others"
+    method = "each was predicted from those before it" if points.ordered else "some were held back and predicted from the others"
     sentences = [f"{model.name} is {model.description}."]
     if math.isfinite(chosen.held_back_error):
+        chosen_error = format_error(chosen.held_back_error)
         sentences.append(
-            f"It was fitted to {len(points)} points; when {way}, its error was {size(chosen.held_back_error)} (root mean square)."
+            f"It was fitted to {len(points)} points; when {method}, its error was {chosen_error} (root mean square)."
         )
     for candidate in others:
+        error = format_error(candidate.held_back_error)
         if candidate.trouble:
             sentences.append(f"{candidate.name} could not be fitted: {candidate.trouble.split(';')[0]}.")
         elif candidate.held_back_error < chosen.held_back_error:
-            sentences.append(
-                f"{candidate.name} had an error of {size(candidate.held_back_error)}, about the same, but more parameters."
-            )
+            sentences.append(f"{candidate.name} had an error of {error}, about the same, but more parameters.")
         else:
-            sentences.append(f"{candidate.name} had an error of {size(candidate.held_back_error)}.")
+            sentences.append(f"{candidate.name} had an error of {error}.")
+    scatter = format_error(found.residual_standard_error)
     sentences.append(
-        f"It explains {found.r_squared:.1%} of the variation, points scatter by {size(found.residual_standard_error)} around it,"
+        f"It explains {found.r_squared:.1%} of the variation, points scatter by {scatter} around it,"
         f" and it is valid up to {RANGE_FACTOR:g} times the largest measured {points.load_name}, {points.load.max():g}."
     )
     end = model.saturation_load(found.parameters)

@@ -65,14 +65,14 @@ def points(load: Sequence[float] | Floats, value: Sequence[float] | Floats, valu
 
 def points_from_series(load: Series, value: Series) -> Points:
     """Build ordered points from the times that two series share. Raises InputError if they share none."""
-    _, here, there = np.intersect1d(load.times_s, value.times_s, assume_unique=True, return_indices=True)
+    _, load_rows, value_rows = np.intersect1d(load.times_s, value.times_s, assume_unique=True, return_indices=True)
     source = load.source if load.source == value.source else f"{load.source} and {value.source}"
-    if not here.size:
+    if not load_rows.size:
         raise InputError(
             f"{source}: {load.name} and {value.name} have no time in common: sample both at the same times,"
             " or resample both to the same step"
         )
-    return Points(load.values[here], value.values[there], load.name, value.name, ordered=True, source=source)
+    return Points(load.values[load_rows], value.values[value_rows], load.name, value.name, ordered=True, source=source)
 
 
 def rate(counter: Series) -> Series:

@@ -47,7 +47,8 @@ def solve(model: CurveModel, points: Points, relative: bool = False, near: Float
     converges.
     """
     weights = residual_scales(points, relative)
-    low, high = np.array(model.low), np.array(model.high(points))
+    low = np.array(model.low)
+    high = np.array(model.high(points))
 
     def residuals_at(parameters: Floats) -> Floats:
         return (model.curve(points.load, parameters) - points.value) / weights
@@ -78,12 +79,12 @@ def regress(model: CurveModel, points: Points, relative: bool = False) -> Regres
     parameters, slopes = solve(model, points, relative)
     residuals = (points.value - model.curve(points.load, parameters)) / weights
     dof = len(points) - len(model.parameters)
-    squares = float(residuals @ residuals)
-    variance = squares / dof
+    residual_squares = float(residuals @ residuals)
+    variance = residual_squares / dof
     centre = float((points.value / weights**2).sum() / (1 / weights**2).sum())
-    spread = float((((points.value - centre) / weights) ** 2).sum())
-    explained = 1 - squares / spread
-    adjusted = 1 - variance / (spread / (len(points) - 1))
+    total_squares = float((((points.value - centre) / weights) ** 2).sum())
+    explained = 1 - residual_squares / total_squares
+    adjusted = 1 - variance / (total_squares / (len(points) - 1))
     covariance = variance * _gram_inverse(model, points, slopes)
     return Regression(parameters, covariance, math.sqrt(variance), dof, explained, adjusted)
 
@@ -98,8 +99,10 @@ def jacobian(function: Callable[[Floats], Floats], parameters: Floats, low: Floa
     columns = []
     for index, value in enumerate(parameters):
         step = 1e-6 * max(abs(value), 1e-2 * typical[index], 1e-12)
-        up, down = parameters.copy(), parameters.copy()
-        up[index], down[index] = min(value + step, high[index]), max(value - step, low[index])
+        up = parameters.copy()
+        down = parameters.copy()
+        up[index] = min(value + step, high[index])
+        down[index] = max(value - step, low[index])
         columns.append((function(up) - function(down)) / (up[index] - down[index]))
     return np.column_stack(columns)
 
@@ -138,7 +141,8 @@ def _gram_inverse(model: CurveModel, points: Points, slopes: Floats) -> Floats:
     scaled = slopes / np.where(lengths > 0, lengths, 1.0)
     _, values, right = np.linalg.svd(scaled, full_matrices=False)
     if values[-1] < SINGULAR or (lengths == 0).any():
-        undetermined = model.parameters[int(np.abs(right[-1]).argmax() if (lengths > 0).all() else lengths.argmin())]
+        index = np.abs(right[-1]).argmax() if (lengths > 0).all() else lengths.argmin()
+        undetermined = model.parameters[int(index)]
         raise InputError(
             f"{points.message_prefix}these points do not determine {undetermined} of {model.name}: measure at loads further"
             " apart, up to saturation"

@@ -84,22 +84,27 @@ def fit_demands(
         raise InputError(
             f"utilisation {utilisation[index]:g} in interval {index + 1}: give a fraction from 0 to 1, not a percentage"
         )
-    table = np.column_stack([np.ones(busy.size), *(_checked_column(name, throughputs_per_s[name], busy.size) for name in names)])
+    columns = [_checked_column(name, throughputs_per_s[name], busy.size) for name in names]
+    table = np.column_stack([np.ones(busy.size), *columns])  # the first column is for the background load
     dof = busy.size - table.shape[1]
     if not names or dof < 1:
         raise InputError(f"{busy.size} intervals are too few for {len(names)} classes: measure {len(names) + 2} or more")
     inverse = _gram_inverse(table, names)
     values, residual_norm = optimize.nnls(table, busy)
     variance = residual_norm**2 / dof
-    spread = float(((busy - busy.mean()) ** 2).sum())
-    explained = 1 - residual_norm**2 / spread if spread > 0 else 0.0
-    if spread == 0 or 1 - variance / (spread / (busy.size - 1)) < SIGNAL_MIN:
+    total_squares = float(((busy - busy.mean()) ** 2).sum())
+    explained = 1 - residual_norm**2 / total_squares if total_squares > 0 else 0.0
+    adjusted = 1 - variance / (total_squares / (busy.size - 1)) if total_squares > 0 else 0.0
+    if adjusted < SIGNAL_MIN:
         raise InputError(
             f"noise is larger than signal: throughputs explain {max(0.0, explained):.0%} of the variation of utilisation; measure"
             " longer intervals, at loads further apart"
         )
     half_width = t_multiplier(level, dof) * np.sqrt(variance * np.diag(inverse))
-    estimates = [Estimate(float(v), max(0.0, float(v - w)), float(v + w), level) for v, w in zip(values, half_width, strict=True)]
+    estimates = [
+        Estimate(float(value), max(0.0, float(value - width)), float(value + width), level)
+        for value, width in zip(values, half_width, strict=True)
+    ]
     return ServiceDemands(
         demands_s=dict(zip(names, estimates[1:], strict=True)),
         background=estimates[0],

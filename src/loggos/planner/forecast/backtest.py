@@ -83,7 +83,8 @@ class Backtest:
 
     def beats_naive(self, model: str) -> bool:
         """Return whether a model's MASE is below that of the seasonal naive forecast."""
-        ours, naive = self.score(model), self.score(NAIVE)
+        ours = self.score(model)
+        naive = self.score(NAIVE)
         return ours is not None and naive is not None and ours.mase < naive.mase
 
 
@@ -118,7 +119,8 @@ def backtest(
     outcomes: dict[str, list[_OriginResult | None]] = {name: [] for name in fits}
     for origin in origins:
         training = prepare_training(history.values[:origin], periods, history.day)
-        actual, is_measured = history.values[origin : origin + test_length], history.measured[origin : origin + test_length]
+        actual = history.values[origin : origin + test_length]
+        is_measured = history.measured[origin : origin + test_length]
         for name, fit in fits.items():
             fitted = fit(training)
             outcomes[name].append(None if fitted is None else _evaluate(fitted, training, actual, is_measured, rng))
@@ -130,14 +132,15 @@ def backtest(
     return Backtest(_simplest_adequate_model(errors, independent), scores, test_length, fits)
 
 
-def _simplest_adequate_model(errors: dict[str, Floats], independent: float) -> str:
+def _simplest_adequate_model(errors: dict[str, Floats], independent_windows: float) -> str:
     """Return the simplest model that is not significantly worse than the best. `USUAL` is simplest, then the given order."""
     if not errors:
         return NAIVE
     best = min(errors, key=lambda name: float(errors[name].mean()))
     for name in sorted(errors, key=lambda name: name != USUAL):
-        more = errors[name] - errors[best]
-        if float(more.mean()) <= _TOLERANCE_STANDARD_ERRORS * float(more.std()) / math.sqrt(independent):
+        excess = errors[name] - errors[best]
+        tolerance = _TOLERANCE_STANDARD_ERRORS * float(excess.std()) / math.sqrt(independent_windows)
+        if float(excess.mean()) <= tolerance:
             return name
     return best
 
@@ -145,7 +148,8 @@ def _simplest_adequate_model(errors: dict[str, Floats], independent: float) -> s
 def _evaluate(
     fitted: FittedModel, training: TrainingData, actual: Floats, is_measured: NDArray[np.bool_], rng: Generator
 ) -> _OriginResult | None:
-    steps, season = len(actual), training.season
+    steps = len(actual)
+    season = training.season
     median = fitted.median(steps)
     paths = fitted.paths(steps, _PATHS, rng)
     if not (np.isfinite(median).all() and np.isfinite(paths).all()):
@@ -157,13 +161,16 @@ def _evaluate(
     scale = max(float(naive.mean()), 1e-9 * float(np.abs(training.raw).max()))
     if scale == 0:  # the load was 0 up to this origin, so no model can do better than another
         return _OriginResult(1.0, LEVELS, np.ones(1))
-    coverage, scaled_errors = [], np.ones(1)
+    coverage = []
+    scaled_errors = np.ones(1)
     ordered = np.sort(np.ascontiguousarray(paths.T), axis=1)
     for level in LEVELS:
-        low, high = ordered[:, round((1 - level) / 2 * (_PATHS - 1))], ordered[:, round((1 + level) / 2 * (_PATHS - 1))]
-        coverage.append(float(((actual >= low) & (actual <= high))[is_measured].mean()))
-        side = np.where(actual >= median, high - median, median - low)[is_measured]
-        scaled_errors = errors / np.maximum(side, 1e-12 * scale)
+        low = ordered[:, round((1 - level) / 2 * (_PATHS - 1))]
+        high = ordered[:, round((1 + level) / 2 * (_PATHS - 1))]
+        is_covered = (actual >= low) & (actual <= high)
+        coverage.append(float(is_covered[is_measured].mean()))
+        half_width = np.where(actual >= median, high - median, median - low)[is_measured]
+        scaled_errors = errors / np.maximum(half_width, 1e-12 * scale)
     return _OriginResult(float(errors.mean()) / scale, tuple(coverage), scaled_errors)
 
 
@@ -172,5 +179,6 @@ def _score(name: str, found: Sequence[_OriginResult | None], naive: Sequence[_Or
     wins = sum(a.mase < b.mase for a, b in zip(outcomes, naive, strict=True) if b is not None)
     coverage = tuple(float(np.mean([outcome.coverage[i] for outcome in outcomes])) for i in range(len(LEVELS)))
     scaled_errors = np.concatenate([outcome.scaled_errors for outcome in outcomes])
-    spread = math.sqrt(float(np.clip(np.quantile(scaled_errors, LEVELS[-1]), *_SCALE_RANGE)))
+    covering_factor = float(np.clip(np.quantile(scaled_errors, LEVELS[-1]), *_SCALE_RANGE))
+    spread = math.sqrt(covering_factor)
     return Score(name, float(np.mean([outcome.mase for outcome in outcomes])), coverage, wins, len(outcomes), spread)

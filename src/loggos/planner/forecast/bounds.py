@@ -60,13 +60,14 @@ def _implied_bound(series: Series) -> float:
         return 100.0
     if words & _FRACTION_WORDS:
         return 1.0
-    return 100.0 if words & _SHARE_WORDS and not words & _AMOUNT_WORDS else math.inf
+    is_utilisation = words & _SHARE_WORDS and not words & _AMOUNT_WORDS
+    return 100.0 if is_utilisation else math.inf
 
 
-def warn_if_fraction(series: Series, hold: float, given: float | None, finding_log: FindingLog) -> None:
+def warn_if_fraction(series: Series, forecast_peak: float, given: float | None, finding_log: FindingLog) -> None:
     """Warn if a series that was taken for a percentage may be a fraction of 1, and the capacity to hold exceeds 1."""
     is_percent_by_name = given is None and series.unit in ("", "1") and _implied_bound(series) == 100
-    if is_percent_by_name and hold > 1 and np.nanmax(series.values) <= 1:
+    if is_percent_by_name and forecast_peak > 1 and np.nanmax(series.values) <= 1:
         what = f"{series.name} never exceeded 1, but its forecast does: its name was taken to mean a percentage"
         finding_log.add(
             FindingKind.FORMAT, Severity.WARNING, what, advice="if it is a fraction of 1, use `plan forecast --max 1`"

@@ -60,23 +60,24 @@ def raise_record_peaks(futures: Floats, history: Floats, day: int, yearly_factor
     rows = np.arange(count)
     positions = futures.argmax(axis=1)
     peaks = futures[rows, positions]
-    usual = float(np.median(peaks))
-    if usual <= 0:
+    median_peak = float(np.median(peaks))
+    if median_peak <= 0:
         return
-    record = max(usual, yearly_factor * float(history[-_RECENT_HORIZONS * steps :].max()))
+    record = max(median_peak, yearly_factor * float(history[-_RECENT_HORIZONS * steps :].max()))
     margin = _MARGIN + _MARGIN_OF_TAIL * tail_index(history, day)
     share_above = 1 - (np.argsort(np.argsort(peaks)) + 0.5) / count
     rarity = np.minimum(np.log10(0.5 / share_above), _MARGINS_MAX)  # 0 at the median, 1 at the 95th percentile
-    tail = usual * (record / usual) ** np.minimum(rarity, 1.0) * np.exp(margin * rarity)
+    tail = median_peak * (record / median_peak) ** np.minimum(rarity, 1.0) * np.exp(margin * rarity)
     futures[rows, positions] = np.where(rarity > 0, np.maximum(peaks, tail), peaks)
 
 
 def tail_index(history: Floats, day: int) -> float:
     """Return Hill's estimator for the highest daily peaks: near 0 if they are alike, large if a few stand out."""
     width = day if day > 1 and len(history) >= 4 * day else max(1, len(history) // _BLOCKS)
-    peaks = np.sort(history[len(history) % width :].reshape(-1, width).max(axis=1))[::-1]
+    days = history[len(history) % width :].reshape(-1, width)
+    peaks = np.sort(days.max(axis=1))[::-1]
     if peaks[0] <= 0:
         return 0.0
-    upper = min(len(peaks) - 1, max(2, round(math.sqrt(len(peaks)))))
-    logs = np.log(np.maximum(peaks[: upper + 1], 0.05 * peaks[0]))  # idle days have a peak of 0
-    return min(float((logs[:upper] - logs[upper]).mean()), _TAIL_INDEX_MAX)
+    tail_size = min(len(peaks) - 1, max(2, round(math.sqrt(len(peaks)))))
+    logs = np.log(np.maximum(peaks[: tail_size + 1], 0.05 * peaks[0]))  # idle days have a peak of 0
+    return min(float((logs[:tail_size] - logs[tail_size]).mean()), _TAIL_INDEX_MAX)

@@ -26,17 +26,20 @@ def extrapolate_peaks(futures: Floats, size: int, day: int, rng: np.random.Gener
     """
     count, steps = futures.shape
     day = day if day > 1 else min(_STEPS, steps)
-    known = max(2, size // day)
-    upper = max(2, round(math.sqrt(known)))  # days of the history that are in the tail
-    above = max(2, round(count * min(upper / known, 0.5)))  # paths that are in the tail
-    scale_uncertainty = 2 * upper / rng.gamma(np.full(count, 2.0 * upper))  # counts each day twice, since the shape is fixed
+    history_days = max(2, size // day)
+    tail_days = max(2, round(math.sqrt(history_days)))  # days of the history that are in the tail
+    tail_paths = max(2, round(count * min(tail_days / history_days, 0.5)))  # paths that are in the tail
+    scale_uncertainty = (
+        2 * tail_days / rng.gamma(np.full(count, 2.0 * tail_days))
+    )  # counts each day twice, since the shape is fixed
     rows = np.arange(count)
     for start in range(0, steps, day):
-        part = futures[:, start : start + day]
-        positions = part.argmax(axis=1)
-        rise = part[rows, positions] - part.mean(axis=1)
-        order = np.argsort(rise)
-        threshold, high = float(rise[order[-above - 1]]), order[-above:]
-        scale = (1 - _SHAPE) * (float(rise[high].mean()) - threshold) * scale_uncertainty[high]
-        drawn = threshold + scale * (rng.random(above) ** -_SHAPE - 1) / _SHAPE
-        part[high, positions[high]] += drawn - rise[high]
+        one_day = futures[:, start : start + day]
+        positions = one_day.argmax(axis=1)
+        excess = one_day[rows, positions] - one_day.mean(axis=1)
+        order = np.argsort(excess)
+        threshold = float(excess[order[-tail_paths - 1]])
+        in_tail = order[-tail_paths:]
+        scale = (1 - _SHAPE) * (float(excess[in_tail].mean()) - threshold) * scale_uncertainty[in_tail]
+        drawn = threshold + scale * (rng.random(tail_paths) ** -_SHAPE - 1) / _SHAPE
+        one_day[in_tail, positions[in_tail]] += drawn - excess[in_tail]

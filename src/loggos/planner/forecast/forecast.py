@@ -117,13 +117,13 @@ class Forecast:
         score = next((score for score in self.scores if score.model == self.model), None)
         tested = f"MASE {score.mase:.2f} over {score.origins} origins" if score else "not tested"
         naive = next((score for score in self.scores if score.model == NAIVE), None)
-        bar = f", seasonal naive {naive.mase:.2f}" if naive and self.model != NAIVE else ""
+        baseline = f", seasonal naive {naive.mase:.2f}" if naive and self.model != NAIVE else ""
         if measured := self.measured:
             confidence = f"such a capacity was enough in {measured.held:.0%} of {measured.cuts} test forecasts of real series"
         else:
             confidence = f"quantile {self.peak.percentile:g} of the simulated peaks; how often it is enough was not measured"
         return (
-            f"{self.median.name}: {self.model} ({tested}{bar}); peak {self.peak.range} {self.median.unit}, "
+            f"{self.median.name}: {self.model} ({tested}{baseline}); peak {self.peak.range} {self.median.unit}, "
             f"hold {self.peak.hold} ({confidence})"
         )
 
@@ -193,12 +193,15 @@ def forecast(
 
 def _raise_record_peaks(futures: Floats, lead: int, history: History, yearly: Floats) -> None:
     """Calibrate the peak of the lead time and the peak of the horizon separately, because each is reported."""
-    for span in (slice(0, lead), slice(lead, None)) if lead else (slice(None),):
+    spans = [slice(0, lead), slice(lead, None)] if lead else [slice(None)]
+    for span in spans:
         raise_record_peaks(futures[:, span], history.values, history.day, float(yearly[span].max()))
 
 
 def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], percentile: float, paths: int) -> None:
-    if not (math.isfinite(horizon_s) and horizon_s > 0 and math.isfinite(lead_s) and lead_s >= 0):
+    is_horizon_valid = math.isfinite(horizon_s) and horizon_s > 0
+    is_lead_valid = math.isfinite(lead_s) and lead_s >= 0
+    if not (is_horizon_valid and is_lead_valid):
         raise InputError(
             f"a horizon of {horizon_s} s after a lead time of {lead_s} s; the horizon must be above 0,"
             " and the lead time at least 0"
@@ -213,30 +216,32 @@ def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], p
 def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log: FindingLog, force: bool) -> tuple[int, int]:
     """Return the number of steps to forecast, and how many of them belong to the lead time."""
     lead = math.ceil(lead_s / history.step_s - 1e-9)
-    wanted = lead_s + horizon_s
+    total_s = lead_s + horizon_s
     size = len(history.values)
-    if wanted / history.step_s > FORECAST_SIMULATED_MAX / _PATHS_MIN:
-        coarser = next((wide for wide in COARSER_S if wanted / wide <= FORECAST_SIMULATED_MAX / _PATHS_MIN), None)
+    if total_s / history.step_s > FORECAST_SIMULATED_MAX / _PATHS_MIN:
+        coarser = next((wide for wide in COARSER_S if total_s / wide <= FORECAST_SIMULATED_MAX / _PATHS_MIN), None)
         advice = "shorten the horizon" if coarser is None else f"use a coarser step: {every_option(coarser, 'max')}"
-        raise InputError(f"{format_duration(wanted)} are too many steps of {format_duration(history.step_s)}; {advice}")
+        raise InputError(f"{format_duration(total_s)} are too many steps of {format_duration(history.step_s)}; {advice}")
     steps = lead + max(1, math.ceil(horizon_s / history.step_s - 1e-9))
-    have = format_duration(size * history.step_s)
+    history_length = format_duration(size * history.step_s)
     if steps > _HORIZON_FACTOR_MAX * size:
         if not force:
             raise InputError(
-                f"{format_duration(wanted)} ahead of {have} of history: a horizon beyond twice the history cannot be tested; "
-                "measure longer, shorten the horizon, or force it"
+                f"{format_duration(total_s)} ahead of {history_length} of history: "
+                "a horizon beyond twice the history cannot be tested; measure longer, shorten the horizon, or force it"
             )
-        what = f"{format_duration(wanted)} ahead of {have} of history was forced: the intervals are untested"
+        what = f"{format_duration(total_s)} ahead of {history_length} of history was forced: the intervals are untested"
         finding_log.add(FindingKind.HORIZON, Severity.SERIOUS, what)
     return steps, lead
 
 
 def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, finding_log: FindingLog) -> None:
-    end_s, last_s = history.time_s(len(history.values) - 1), history.time_s(len(history.values) + steps)
+    end_s = history.time_s(len(history.values) - 1)
+    last_s = history.time_s(len(history.values) + steps)
     for event in events:
         factors = event.factor if isinstance(event.factor, Estimate) else (event.factor,)
-        if not all(math.isfinite(factor) and factor > 0 for factor in factors[:3]) or not 0 <= event.ramp_s < math.inf:
+        are_factors_valid = all(math.isfinite(factor) and factor > 0 for factor in factors[:3])  # value, low and high
+        if not are_factors_valid or not 0 <= event.ramp_s < math.inf:
             raise InputError(f"event {event.name}: a factor of {event.factor}; it must be more than 0: 1.2 means 20 % more")
         if isinstance(event.factor, Estimate) and not event.factor.low <= event.factor.value <= event.factor.high:
             raise InputError(f"event {event.name}: its factor {event.factor} is outside its own interval")
@@ -258,15 +263,17 @@ def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, f
 def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Generator) -> Floats:
     """Return an event's load multipliers: paths × steps, or 1 × steps if its factor has no interval."""
     if isinstance(event.factor, Estimate):
-        reach = NormalDist().inv_cdf((1 + min(event.factor.level, 0.999)) / 2)
-        spread = (math.log(event.factor.high) - math.log(event.factor.low)) / (2 * reach)
-        factor = event.factor.value * np.exp(spread * rng.standard_normal((count, 1)))
+        z_score = NormalDist().inv_cdf((1 + min(event.factor.level, 0.999)) / 2)
+        log_std = (math.log(event.factor.high) - math.log(event.factor.low)) / (2 * z_score)
+        factor = event.factor.value * np.exp(log_std * rng.standard_normal((count, 1)))
     else:
         factor = np.full((1, 1), float(event.factor))
-    share = (
-        np.clip((times - event.at_s) / event.ramp_s, 0.0, 1.0) if event.ramp_s > 0 else (times >= event.at_s).astype(np.float64)
-    )
-    growth: Floats = 1.0 + (factor - 1.0) * (share * (times < event.until_s))[None, :]
+    if event.ramp_s > 0:
+        progress = np.clip((times - event.at_s) / event.ramp_s, 0.0, 1.0)
+    else:
+        progress = (times >= event.at_s).astype(np.float64)
+    progress[times >= event.until_s] = 0.0
+    growth: Floats = 1.0 + (factor - 1.0) * progress[None, :]
     return growth
 
 
@@ -301,16 +308,19 @@ def _simulate_best_model(
 ) -> tuple[str, Floats, Floats]:
     """Return the name, median and paths of the best model whose paths are plausible. The block bootstrap is the fallback."""
     rejected: dict[str, str] = {}
-    best = [score.model for score in sorted(tested.scores, key=lambda score: score.mase)]
-    spreads = [(name, spread) for name in dict.fromkeys((tested.chosen, *best)) for spread in _spread_factors(tested.score(name))]
-    for name, spread in [*spreads, (WHOLE_DAYS, 1.0)]:
+    by_error = [score.model for score in sorted(tested.scores, key=lambda score: score.mase)]
+    names = dict.fromkeys((tested.chosen, *by_error))
+    attempts = [(name, spread) for name in names for spread in _spread_factors(tested.score(name))]
+    for name, spread in [*attempts, (WHOLE_DAYS, 1.0)]:
         fitted = fit_whole_days(training) if name == WHOLE_DAYS else tested.fits[name](training)
         if fitted is None:
             continue
-        median, futures = fitted.median(steps), fitted.paths(steps, count, rng, spread)
+        median = fitted.median(steps)
+        futures = fitted.paths(steps, count, rng, spread)
         if allow_negative:
             break
-        median, futures = np.maximum(median, 0.0), np.maximum(futures, 0.0)
+        median = np.maximum(median, 0.0)
+        futures = np.maximum(futures, 0.0)
         reason = find_implausibility(futures, training.raw)
         if reason is None or name == WHOLE_DAYS:
             break
@@ -326,7 +336,9 @@ def _simulate_best_model(
 
 def _spread_factors(score: Score | None) -> tuple[float, ...]:
     """Return the interval scale factors to try: the one from the backtest, and then 1 if that is narrower."""
-    return (1.0,) if score is None else (score.spread, 1.0) if score.spread > 1 else (score.spread,)
+    if score is None:
+        return (1.0,)
+    return (score.spread, 1.0) if score.spread > 1 else (score.spread,)
 
 
 def _note_backtest(tested: Backtest, model: str, history: History, steps: int, finding_log: FindingLog) -> None:
@@ -337,7 +349,8 @@ def _note_backtest(tested: Backtest, model: str, history: History, steps: int, f
         what = "no model beats the seasonal naive forecast significantly in the backtest: the last season is repeated"
         finding_log.add(FindingKind.MODEL, Severity.NOTE, what, advice="add planned growth as events")
     if 0 < tested.test_steps < steps:
-        span, ahead = format_duration(tested.test_steps * history.step_s), format_duration(steps * history.step_s)
+        span = format_duration(tested.test_steps * history.step_s)
+        ahead = format_duration(steps * history.step_s)
         what = f"models were tested {span} ahead, the forecast goes {ahead} ahead: its later intervals are untested"
         finding_log.add(FindingKind.HORIZON, Severity.WARNING, what, advice="shorten the horizon, or measure longer")
 
@@ -356,17 +369,17 @@ def _note_training(training: TrainingData, history: History, finding_log: Findin
 
 
 def estimate_peak(paths: Floats, times: Floats, percentile: float, level: float = 0.95) -> PeakForecast:
-    """Estimate the peak of simulated paths. The interval of `hold` is that of an order statistic, at confidence `level`."""
+    """Estimate the peak of simulated paths. The interval of `capacity` is that of an order statistic, at confidence `level`."""
     peaks = np.sort(paths.max(axis=1))
     count = len(peaks)
-    reach = NormalDist().inv_cdf((1 + level) / 2) * math.sqrt(count * percentile * (1 - percentile))
-    low, high = max(0, math.floor(count * percentile - reach)), min(count - 1, math.ceil(count * percentile + reach))
-    hold = Estimate(float(np.quantile(peaks, percentile)), float(peaks[low]), float(peaks[high]), level)
-    outer = np.quantile(peaks, [0.5, (1 - level) / 2, (1 + level) / 2])
-    when = np.bincount(paths.argmax(axis=1), minlength=len(times))
-    return PeakForecast(
-        percentile, hold, Estimate(float(outer[0]), float(outer[1]), float(outer[2]), level), float(times[int(when.argmax())])
-    )
+    rank_margin = NormalDist().inv_cdf((1 + level) / 2) * math.sqrt(count * percentile * (1 - percentile))
+    low_rank = max(0, math.floor(count * percentile - rank_margin))
+    high_rank = min(count - 1, math.ceil(count * percentile + rank_margin))
+    capacity = Estimate(float(np.quantile(peaks, percentile)), float(peaks[low_rank]), float(peaks[high_rank]), level)
+    median, lower, upper = np.quantile(peaks, [0.5, (1 - level) / 2, (1 + level) / 2]).tolist()
+    peaks_per_step = np.bincount(paths.argmax(axis=1), minlength=len(times))
+    likeliest_s = float(times[int(peaks_per_step.argmax())])
+    return PeakForecast(percentile, capacity, Estimate(median, lower, upper, level), likeliest_s)
 
 
 def _derived_series(like: Series, what: str, values: Floats, unit: str | None = None) -> Series:

@@ -22,7 +22,9 @@ from loggos.planner.types import Floats, Series
 POINTS_MIN = 12
 MISSING_SHARE_MAX = 0.2
 JITTER_STEPS_MAX = 0.25
-HOUR_S, DAY_S, WEEK_S = 3_600.0, 86_400.0, 604_800.0
+HOUR_S = 3_600.0
+DAY_S = 86_400.0
+WEEK_S = 604_800.0
 COARSER_S = (60.0, 300.0, HOUR_S, DAY_S)  # steps that divide an hour or a day
 _MONTH_S_MIN = 28 * DAY_S
 _BRIDGED_STEPS = 2.5  # in an irregular series, gaps up to this many steps are interpolated
@@ -60,7 +62,8 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
     """
     name = series_label(series.name, series.labels)
     is_finite = np.isfinite(series.values) & np.isfinite(series.times_s)
-    times, values = series.times_s[is_finite], series.values[is_finite]
+    times = series.times_s[is_finite]
+    values = series.values[is_finite]
     if len(values) < POINTS_MIN:
         raise InputError(
             f"{name} has {len(values)} point(s) with a value; a forecast needs at least {POINTS_MIN}, "
@@ -72,8 +75,10 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
         raise InputError(f"{name}: times do not increase after {at}; sort its rows by time first")
     _check_values(name, times, values, allow_negative)
     start_s, step_s, grid, highest = _to_grid(name, times, values, finding_log)
-    size, measured = len(grid), np.isfinite(grid)
-    if (missing := size - int(measured.sum())) > MISSING_SHARE_MAX * size:
+    size = len(grid)
+    measured = np.isfinite(grid)
+    missing = size - int(measured.sum())
+    if missing > MISSING_SHARE_MAX * size:
         wider = next((every_option(wide_s, "max") for wide_s in COARSER_S if wide_s >= 2 * step_s), "a longer step")
         raise InputError(f"{name}: {missing:,} of {size:,} steps have no value; use {wider}, or the part without gaps")
     if missing:
@@ -97,15 +102,16 @@ class _Grid(NamedTuple):
 
 def _to_grid(name: str, times: Floats, values: Floats, finding_log: FindingLog) -> _Grid:
     """Put the values on a regular grid, resampling them if they are irregular or too many."""
-    step_s, span_s = float(np.median(np.diff(times))), float(times[-1] - times[0])
+    step_s = float(np.median(np.diff(times)))
+    span_s = float(times[-1] - times[0])
     if step_s >= _MONTH_S_MIN:  # calendar months differ in length, so the median step does not divide the span
         step_s = span_s / float(np.maximum(np.round(np.diff(times) / step_s), 1).sum())
     step_s = span_s / round(span_s / step_s)
     if span_s / step_s >= _points_max(step_s):
         return _downsample(name, times, values, step_s, finding_log)
     positions = np.round((times - times[0]) / step_s)
-    off = np.abs((times - times[0]) / step_s - positions)
-    if off.max() > JITTER_STEPS_MAX or (np.diff(positions) == 0).any():
+    jitter = np.abs((times - times[0]) / step_s - positions)
+    if jitter.max() > JITTER_STEPS_MAX or (np.diff(positions) == 0).any():
         return _regularise(name, times, values, step_s, finding_log)
     grid = np.full(int(positions[-1]) + 1, np.nan)
     grid[positions.astype(np.int64)] = values
@@ -126,25 +132,26 @@ def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding
             f"more than {FORECAST_POINTS_MAX:,} days; is a time wrong?"
         )
     grid = _max_per_step(times, values, wide_s)
-    more = float(np.nanmean(grid.values)) / max(float(values.mean()), 1e-300) - 1
+    mean_increase = float(np.nanmean(grid.values)) / max(float(values.mean()), 1e-300) - 1
     what = (
         f"{name}: {len(values):,} values, {format_duration(step_s)} apart, are too many to forecast: "
         f"the maximum of each {format_duration(wide_s)} is used"
     )
-    advice = f"peaks are kept, and the mean is {more:.0%} higher: for means use {every_option(wide_s, 'mean')}"
+    advice = f"peaks are kept, and the mean is {mean_increase:.0%} higher: for means use {every_option(wide_s, 'mean')}"
     finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)
     return grid
 
 
 def _regularise(name: str, times: Floats, values: Floats, usual_s: float, finding_log: FindingLog) -> _Grid:
     """Resample an irregular series to its typical step, or to a similar one that divides a day. Short gaps are interpolated."""
-    in_day = round(DAY_S / usual_s)
-    step_s = DAY_S / in_day if in_day and abs(DAY_S / in_day - usual_s) <= 0.1 * usual_s else usual_s
+    steps_per_day = round(DAY_S / usual_s)
+    nearly_divides_day = steps_per_day and abs(DAY_S / steps_per_day - usual_s) <= 0.1 * usual_s
+    step_s = DAY_S / steps_per_day if nearly_divides_day else usual_s
     grid = _max_per_step(times, values, step_s)
     middles = grid.start_s + step_s * (np.arange(len(grid.values)) + 0.5)
     after = np.clip(np.searchsorted(times, middles), 1, len(times) - 1)
-    near = times[after] - times[after - 1] <= _BRIDGED_STEPS * step_s
-    empty = np.isnan(grid.values) & near
+    is_short_gap = times[after] - times[after - 1] <= _BRIDGED_STEPS * step_s
+    empty = np.isnan(grid.values) & is_short_gap
     grid.values[empty] = np.interp(middles[empty], times, values)
     what = f"{name} is unevenly sampled: it is resampled to steps of {format_duration(step_s)}, the highest value of each"
     advice = f"{int(empty.sum()):,} of {len(empty):,} steps had no value, and were interpolated"
@@ -155,7 +162,8 @@ def _regularise(name: str, times: Floats, values: Floats, usual_s: float, findin
 def _max_per_step(times: Floats, values: Floats, step_s: float) -> _Grid:
     """Return the maximum of each step, or NaN for an empty step. Steps start at multiples of their length."""
     positions = np.floor(times / step_s).astype(np.int64)
-    positions -= (first := int(positions[0]))
+    first = int(positions[0])
+    positions -= first
     starts = np.flatnonzero(np.concatenate(([True], np.diff(positions) > 0)))
     grid = np.full(int(positions[-1]) + 1, np.nan)
     grid[positions[starts]] = np.maximum.reduceat(values, starts)
@@ -178,17 +186,20 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
 
 def _fill_gaps(grid: Floats, step_s: float) -> Floats:
     """Fill missing steps from the same time one week or one day before and after, or else by linear interpolation."""
-    done = grid.copy()
+    filled = grid.copy()
     for span_s in (WEEK_S, DAY_S):
         period = round(span_s / step_s)
-        if period < 2 or abs(period * step_s - span_s) > 1e-6 * span_s or len(grid) < 2 * period:
+        is_whole_period = period >= 2 and abs(period * step_s - span_s) <= 1e-6 * span_s
+        if not is_whole_period or len(grid) < 2 * period:
             continue
-        before, after = np.full(len(grid), np.nan), np.full(len(grid), np.nan)
-        before[period:], after[:-period] = grid[:-period], grid[period:]
-        both = np.where(np.isnan(before), after, np.where(np.isnan(after), before, (before + after) / 2))
-        done = np.where(np.isnan(done), both, done)
-    left = np.isnan(done)
-    if left.any():
-        positions = np.arange(len(done), dtype=np.float64)
-        done[left] = np.interp(positions[left], positions[~left], done[~left])
-    return done
+        before = np.full(len(grid), np.nan)
+        after = np.full(len(grid), np.nan)
+        before[period:] = grid[:-period]
+        after[:-period] = grid[period:]
+        neighbours = np.where(np.isnan(before), after, np.where(np.isnan(after), before, (before + after) / 2))
+        filled = np.where(np.isnan(filled), neighbours, filled)
+    still_missing = np.isnan(filled)
+    if still_missing.any():
+        positions = np.arange(len(filled), dtype=np.float64)
+        filled[still_missing] = np.interp(positions[still_missing], positions[~still_missing], filled[~still_missing])
+    return filled

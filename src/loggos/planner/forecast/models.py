@@ -82,12 +82,13 @@ def prepare_training(values: Floats, periods: tuple[int, ...], day: int = 1) -> 
     An outlier is far from the moving average plus the season or, without a season, far from the median of its neighbours.
     """
     season = periods[-1] if periods else 1
-    flat = values - (moving_average(values, season) if season > 1 else median_filter(values, _NEIGHBOURS, mode="nearest"))
-    usual = np.resize(phase_medians(flat, season), len(flat)) if season > 1 and len(flat) >= 2 * season else np.zeros(len(flat))
-    rest = flat - usual
-    bound = _OUTLIER_DEVIATIONS * max(robust_std(rest), 1e-12)
-    off = rest - float(np.median(rest))
-    spikes = np.where(np.abs(off) > bound, off, 0.0)
+    trend = moving_average(values, season) if season > 1 else median_filter(values, _NEIGHBOURS, mode="nearest")
+    residuals = values - trend
+    if season > 1 and len(values) >= 2 * season:
+        residuals = residuals - np.resize(phase_medians(residuals, season), len(values))
+    bound = _OUTLIER_DEVIATIONS * max(robust_std(residuals), 1e-12)
+    deviations = residuals - float(np.median(residuals))
+    spikes = np.where(np.abs(deviations) > bound, deviations, 0.0)
     return TrainingData(values, values - spikes, spikes, periods, day)
 
 
@@ -100,8 +101,8 @@ class BootstrapBlocks(NamedTuple):
 
     def take(self, values: Floats) -> Floats:
         """Return the values of these blocks, as paths × steps."""
-        runs = np.lib.stride_tricks.sliding_window_view(values, self.width)[self.starts]
-        return runs.reshape(len(runs), -1)[:, : self.steps]
+        drawn_blocks = np.lib.stride_tricks.sliding_window_view(values, self.width)[self.starts]
+        return drawn_blocks.reshape(len(drawn_blocks), -1)[:, : self.steps]
 
 
 def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, day: int = 1) -> BootstrapBlocks:
@@ -110,9 +111,11 @@ def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, d
     If the window holds at least two days, blocks are whole days and every step keeps its time of day.
     """
     day = day if size >= 2 * day else 1
-    width = max(1, min(-(-width // day) * day, size // day * day))
-    blocks = -(-steps // width)
-    starts = size - width - day * rng.integers(0, (size - width) // day + 1, size=(count, blocks))
+    days_per_block = min(math.ceil(width / day), size // day)
+    width = max(1, days_per_block * day)
+    blocks = math.ceil(steps / width)
+    days_back = rng.integers(0, (size - width) // day + 1, size=(count, blocks))
+    starts = size - width - day * days_back
     return BootstrapBlocks(starts, width, steps)
 
 
@@ -135,23 +138,25 @@ class SeasonalNaive:
 
     def paths(self, steps: int, count: int, rng: Generator, spread: float = 1.0) -> Floats:
         season = len(self.last)
-        cycles = -(-steps // season)
+        cycles = math.ceil(steps / season)
         width = season if len(self.levels) >= _SEASONS_DRAWN * season else min(season, self.day)
-        runs = draw_blocks(len(self.levels), width, cycles * season, count, rng, self.day)
-        changes = runs.take(self.levels)[:, ::season]
+        drawn_blocks = draw_blocks(len(self.levels), width, cycles * season, count, rng, self.day)
+        changes = drawn_blocks.take(self.levels)[:, ::season]
         result = np.repeat(np.cumsum(changes, axis=1) - changes, season, axis=1)[:, :steps]
         result *= spread
-        result += runs.take(spread * self.differences + self.spikes)[:, :steps]
+        result += drawn_blocks.take(spread * self.differences + self.spikes)[:, :steps]
         result += np.resize(self.last_clean, steps)
         return result
 
 
 def fit_seasonal_naive(training: TrainingData) -> FittedModel:
     """Fit the seasonal naive model, which is possible for every window."""
-    season, clean = training.season, training.clean
+    season = training.season
+    clean = training.clean
     differences = clean[season:] - clean[:-season]
     differences = differences - float(np.median(differences))
-    sums, starts = np.concatenate(([0.0], np.cumsum(differences))), np.arange(len(differences))
+    sums = np.concatenate(([0.0], np.cumsum(differences)))
+    starts = np.arange(len(differences))
     ends = np.minimum(starts + season, len(differences))
     levels = (sums[ends] - sums[starts]) / (ends - starts)
     return SeasonalNaive(training.raw[-season:], clean[-season:], differences, levels, training.spikes[season:], training.day)
@@ -216,28 +221,28 @@ class TheilSen:
 
     def paths(self, steps: int, count: int, rng: Generator, spread: float = 1.0) -> Floats:
         ahead = np.arange(1, steps + 1, dtype=np.float64)
-        blocks = -(-steps // self.block)
+        blocks = math.ceil(steps / self.block)
         shocks = self.innovations[rng.integers(0, len(self.innovations), size=(count, blocks))]
         levels = np.empty((count, blocks))
         level = np.full(count, self.last_residual)
         for i in range(blocks):
             level = self.ar_coefficient * level + shocks[:, i]
             levels[:, i] = level
-        off = spread * self.slope_error * rng.standard_normal(count)
+        slope_deviations = spread * self.slope_error * rng.standard_normal(count)
         expected = self.last_residual * self.ar_coefficient ** np.arange(1, blocks + 1)
         levels = expected + spread * (levels - expected)
         result = np.repeat(levels, self.block, axis=1)[:, :steps]
         result += self.level + self.slope * ahead + np.resize(self.season, steps)
         if self.slope_error:
-            result += np.outer(off, ahead)
-        runs = draw_blocks(len(self.noise), self.block, steps, count, rng, self.day)
+            result += np.outer(slope_deviations, ahead)
+        drawn_blocks = draw_blocks(len(self.noise), self.block, steps, count, rng, self.day)
         if not self.logarithmic:
-            result += runs.take(spread * self.noise + self.spikes)
+            result += drawn_blocks.take(spread * self.noise + self.spikes)
             return result
-        result += runs.take(spread * self.noise)
+        result += drawn_blocks.take(spread * self.noise)
         np.exp(np.minimum(result, 700.0, out=result), out=result)
         if self.spikes.any():
-            result += runs.take(self.spikes)
+            result += drawn_blocks.take(self.spikes)
         return result
 
 
@@ -251,23 +256,25 @@ def fit_level_and_season(training: TrainingData) -> FittedModel | None:
 
     The smoothing factor is the one that best predicts each next block.
     """
-    values, season, size = training.clean, training.season, len(training.clean)
+    values = training.clean
+    season = training.season
+    size = len(training.clean)
     block = _block_steps(training.periods, size)
     if size < max(2 * season, 6 * block):
         return None
     profile = phase_levels(values - moving_average(values, season), season) if season > 1 else np.zeros(1)
     deseasonalised = values - np.resize(profile, size)
     blocks = _block_medians(deseasonalised, block)
-    shares = np.array(_SMOOTHING)
-    before = np.empty((len(blocks), len(shares)))  # each candidate's level before each block
-    level = np.full(len(shares), float(np.median(blocks)))
+    smoothing_factors = np.array(_SMOOTHING)
+    before = np.empty((len(blocks), len(smoothing_factors)))  # each candidate's level before each block
+    level = np.full(len(smoothing_factors), float(np.median(blocks)))
     for i, actual in enumerate(blocks):
         before[i] = level
-        level = level + shares * (actual - level)
+        level = level + smoothing_factors * (actual - level)
     errors = blocks[:, None] - before
     best = int(np.abs(errors).mean(axis=0).argmin())
     noise = deseasonalised[-len(blocks) * block :] - np.repeat(before[:, best], block)
-    innovations = shares[best] * errors[:, best]
+    innovations = smoothing_factors[best] * errors[:, best]
     return TheilSen(
         logarithmic=False,
         level=float(level[best]),
@@ -294,45 +301,49 @@ def fit_theil_sen_log(training: TrainingData) -> FittedModel | None:
 
 def _allows_log_model(training: TrainingData) -> bool:
     """Return whether the load is positive and rarely idle. In logarithms, a rise from idle would look like enormous growth."""
-    return bool(training.raw.min() > 0 and np.quantile(training.raw, _IDLE_SHARE) > _IDLE_OF_MEAN * float(training.raw.mean()))
+    idle_below = _IDLE_OF_MEAN * float(training.raw.mean())
+    return bool(training.raw.min() > 0 and np.quantile(training.raw, _IDLE_SHARE) > idle_below)
 
 
 def _theil_sen(training: TrainingData, values: Floats, logarithmic: bool) -> FittedModel | None:
-    size, season = len(values), training.season
+    size = len(values)
+    season = training.season
     block = _block_steps(training.periods, size)
     if size < max(2 * season, 6 * block):
         return None
-    flat = values - moving_average(values, season) if season > 1 else np.zeros(size)
-    profile = phase_medians(flat, season) if season > 1 else np.zeros(1)
+    detrended = values - moving_average(values, season) if season > 1 else np.zeros(size)
+    profile = phase_medians(detrended, season) if season > 1 else np.zeros(1)
     deseasonalised = values - np.resize(profile, size)
     slope, _ = _theil_sen_slope(deseasonalised, block)
     # The moving average is flat at both ends, so estimate the profile again from the detrended values.
-    ahead = np.arange(size, dtype=np.float64)
-    profile = phase_levels(values - slope * ahead, season) if season > 1 else np.zeros(1)
+    step_numbers = np.arange(size, dtype=np.float64)
+    profile = phase_levels(values - slope * step_numbers, season) if season > 1 else np.zeros(1)
     deseasonalised = values - np.resize(profile, size)
-    slope, off = _theil_sen_slope(deseasonalised, block)
-    line = slope * (ahead - (size - 1))
+    slope, detrended_medians = _theil_sen_slope(deseasonalised, block)
+    line = slope * (step_numbers - (size - 1))
     level = float(np.median(deseasonalised - line))
-    rest = deseasonalised - line - level
-    blocks = off - float(np.median(off))
-    lag = _lag_one_autocorrelation(blocks)
-    ar_coefficient = float(np.clip(lag + (2 + 4 * lag) / len(blocks), 0.0, 1.0))  # Kendall's small-sample bias correction
+    residuals = deseasonalised - line - level
+    blocks = detrended_medians - float(np.median(detrended_medians))
+    autocorrelation = _lag_one_autocorrelation(blocks)
+    ar_coefficient = float(
+        np.clip(autocorrelation + (2 + 4 * autocorrelation) / len(blocks), 0.0, 1.0)
+    )  # Kendall's small-sample bias correction
     innovations = blocks[1:] - ar_coefficient * blocks[:-1]
-    noise = rest[-len(blocks) * block :] - np.repeat(blocks, block)
+    noise = residuals[-len(blocks) * block :] - np.repeat(blocks, block)
     error = _slope_error(blocks, block) * math.sqrt((1 + ar_coefficient) / (1 - min(ar_coefficient, _AR_COEFFICIENT_MAX)))
     return TheilSen(
-        logarithmic,
-        level,
-        slope,
-        error,
-        np.roll(profile, -(size % season)),
-        block,
-        ar_coefficient,
-        float(blocks[-1]),
-        innovations - float(innovations.mean()),
-        _out_of_sample_noise(noise, size, season),
-        training.spikes[-len(noise) :],
-        training.day,
+        logarithmic=logarithmic,
+        level=level,
+        slope=slope,
+        slope_error=error,
+        season=np.roll(profile, -(size % season)),
+        block=block,
+        ar_coefficient=ar_coefficient,
+        last_residual=float(blocks[-1]),
+        innovations=innovations - float(innovations.mean()),
+        noise=_out_of_sample_noise(noise, size, season),
+        spikes=training.spikes[-len(noise) :],
+        day=training.day,
     )
 
 
@@ -352,7 +363,7 @@ def _block_medians(deseasonalised: Floats, block: int) -> Floats:
 def _block_steps(periods: tuple[int, ...], size: int) -> int:
     """Return the block length: the shortest season if the window holds 12, else 1 step. It grows to respect `_BLOCKS_MAX`."""
     unit = periods[0] if periods and size >= 12 * periods[0] else 1
-    return unit * max(1, -(-size // (unit * _BLOCKS_MAX)))
+    return unit * max(1, math.ceil(size / (unit * _BLOCKS_MAX)))
 
 
 def _theil_sen_slope(deseasonalised: Floats, block: int) -> tuple[float, Floats]:

@@ -20,38 +20,41 @@ _GROWTH_MAX = 10.0
 
 def find_implausibility(futures: Floats, history: Floats) -> str | None:
     """Describe how the paths (paths × steps) differ implausibly from the history, or return None if they do not."""
-    steps, size = futures.shape[1], len(history)
+    steps = futures.shape[1]
+    size = len(history)
     width = min(steps, size // 2)
     growth = _projected_growth(history, steps)
     highest, lowest = _peak_range(history, width)
     peaks = futures.max(axis=1)
     if not np.isfinite(peaks).all():
         return "infinite values"
-    usual, high = float(np.median(peaks)), float(np.quantile(peaks, 0.95))
-    if high > _EXCESS_FACTOR_MAX * max(growth, 1.0) * highest:
-        return f"peaks of {high:,.4g}, although the highest so far was {highest:,.4g}"
-    if usual < _PEAK_FACTOR_MIN * min(growth, 1.0) * lowest:
-        return f"peaks of {usual:,.4g}, although every past period of that length reached {lowest:,.4g}"
+    median_peak = float(np.median(peaks))
+    high_peak = float(np.quantile(peaks, 0.95))
+    if high_peak > _EXCESS_FACTOR_MAX * max(growth, 1.0) * highest:
+        return f"peaks of {high_peak:,.4g}, although the highest so far was {highest:,.4g}"
+    if median_peak < _PEAK_FACTOR_MIN * min(growth, 1.0) * lowest:
+        return f"peaks of {median_peak:,.4g}, although every past period of that length reached {lowest:,.4g}"
     sums = np.concatenate(([0.0], np.cumsum(history)))
     means = (sums[width:] - sums[:-width]) / width
     mean = float(np.median(futures.mean(axis=1)))
-    if (
-        not min(growth, 1.0) * float(means.min()) / _EXCESS_FACTOR_MAX
-        <= mean
-        <= _EXCESS_FACTOR_MAX * max(growth, 1.0) * float(means.max())
-    ):
+    mean_min = min(growth, 1.0) * float(means.min()) / _EXCESS_FACTOR_MAX
+    mean_max = _EXCESS_FACTOR_MAX * max(growth, 1.0) * float(means.max())
+    if not mean_min <= mean <= mean_max:
         return f"a mean of {mean:,.4g}, although it was {float(means.min()):,.4g} to {float(means.max()):,.4g}"
-    bound = _IDLE_OF_MEAN * float(np.abs(history).mean())
-    off, then = float((history <= bound).mean()), float((futures <= bound).mean())
-    if max(off, then) > _IDLE_SHARE_MIN and not off / 2 <= then <= 2 * off:
-        return f"no load for {then:.0%} of the time, compared with {off:.0%}"
+    idle_bound = _IDLE_OF_MEAN * float(np.abs(history).mean())
+    past_idle = float((history <= idle_bound).mean())
+    future_idle = float((futures <= idle_bound).mean())
+    is_idle_similar = past_idle / 2 <= future_idle <= 2 * past_idle
+    if max(past_idle, future_idle) > _IDLE_SHARE_MIN and not is_idle_similar:
+        return f"no load for {future_idle:.0%} of the time, compared with {past_idle:.0%}"
     return None
 
 
 def _projected_growth(history: Floats, steps: int) -> float:
     """Return the growth factor at the horizon, extrapolated from the first and the last third of the history."""
     third = len(history) // 3
-    first, last = float(history[:third].mean()), float(history[-third:].mean())
+    first = float(history[:third].mean())
+    last = float(history[-third:].mean())
     if first <= 0 or last <= 0:
         return 1.0
     return float(np.clip((last / first) ** (1.5 * steps / len(history)), 1 / _GROWTH_MAX, _GROWTH_MAX))

@@ -13,6 +13,7 @@ Andrews (1993), Econometrica 61(4), for the Chow-type test at an unknown positio
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -58,44 +59,46 @@ def find_seasons(history: History, wanted: Sequence[str | float] | None, finding
     """
     if wanted is not None:
         return tuple(sorted({_requested_period(history, season) for season in wanted}))
-    found: list[int] = []
-    left = history.values
+    periods: list[int] = []
+    remainder = history.values
     for name in DETECTED:
         period = _whole_steps(NAMED_S[name], history.step_s)
         if period is None:
             continue
-        few = len(left) < CYCLES_MIN * period
-        if len(left) < 2 * period or (few and not _is_obvious_season(left, period, _PARTS[name])):
-            if len(left) > period:
-                have = format_duration(len(left) * history.step_s)
-                what = f"{have} are too short to show whether load follows the {name}"
+        has_few_cycles = len(remainder) < CYCLES_MIN * period
+        if len(remainder) < 2 * period or (has_few_cycles and not _is_obvious_season(remainder, period, _PARTS[name])):
+            if len(remainder) > period:
+                history_length = format_duration(len(remainder) * history.step_s)
+                what = f"{history_length} are too short to show whether load follows the {name}"
                 finding_log.add(
                     FindingKind.SEASON, Severity.WARNING, what, advice=f"measure {CYCLES_MIN} {name}s, or name the season"
                 )
             continue
-        flat = _clipped(left - moving_average(left, period))
-        share = _strength(flat, period)
-        if few or (
-            share >= _STRENGTH_MIN
-            and share > 2 * _control_strength(flat, period)
-            and _p_value(left, period, _PARTS[name]) < _P_VALUE_MAX
-        ):
-            found.append(period)
-            left = left - np.resize(_phase_means(flat, period), len(left))
-    return tuple(found)
+        detrended = _clipped(remainder - moving_average(remainder, period))
+        strength = _strength(detrended, period)
+        # With few cycles, `_is_obvious_season` has already accepted the season.
+        is_season = has_few_cycles or (
+            strength >= _STRENGTH_MIN
+            and strength > 2 * _control_strength(detrended, period)
+            and _p_value(remainder, period, _PARTS[name]) < _P_VALUE_MAX
+        )
+        if is_season:
+            periods.append(period)
+            remainder = remainder - np.resize(_phase_means(detrended, period), len(remainder))
+    return tuple(periods)
 
 
-def _control_strength(flat: Floats, period: int) -> float:
-    return max(_strength(flat, max(2, round(period * factor))) for factor in _CONTROLS)
+def _control_strength(detrended: Floats, period: int) -> float:
+    return max(_strength(detrended, max(2, round(period * factor))) for factor in _CONTROLS)
 
 
 def _is_obvious_season(values: Floats, period: int, parts: int) -> bool:
     """Return whether a season is strong and significant enough to be accepted after only two cycles."""
-    flat = _clipped(values - moving_average(values, period))
-    share = _strength(flat, period)
+    detrended = _clipped(values - moving_average(values, period))
+    strength = _strength(detrended, period)
     return (
-        share >= _OBVIOUS_STRENGTH
-        and share > 1.5 * _control_strength(flat, period)
+        strength >= _OBVIOUS_STRENGTH
+        and strength > 1.5 * _control_strength(detrended, period)
         and _p_value(values, period, parts) < _P_VALUE_MAX
     )
 
@@ -143,7 +146,8 @@ def robust_std(values: Floats) -> float:
 
 
 def _clipped(values: Floats) -> Floats:
-    middle, spread = float(np.median(values)), robust_std(values)
+    middle = float(np.median(values))
+    spread = robust_std(values)
     return np.clip(values, middle - 6 * spread, middle + 6 * spread) if spread > 0 else values
 
 
@@ -155,7 +159,7 @@ def _phase_means(values: Floats, period: int) -> Floats:
 
 def phase_medians(values: Floats, period: int) -> Floats:
     """Return the median of each phase of a season, centred on 0."""
-    cycles = -(-len(values) // period)
+    cycles = math.ceil(len(values) / period)
     padded = np.concatenate((values, np.full(cycles * period - len(values), np.nan))).reshape(cycles, period)
     medians: Floats = np.nanmedian(padded, axis=0)
     return medians - float(np.median(medians))
@@ -168,18 +172,20 @@ def phase_levels(values: Floats, period: int) -> Floats:
     """
     cycles = len(values) // period
     trim = max(1, cycles // 10) if cycles >= 5 else 0
-    held = np.sort(values[len(values) - cycles * period :].reshape(cycles, period), axis=0)[trim : cycles - trim]
-    levels: Floats = np.roll(held.mean(axis=0), len(values) % period)
+    by_cycle = values[len(values) - cycles * period :].reshape(cycles, period)
+    trimmed = np.sort(by_cycle, axis=0)[trim : cycles - trim]
+    levels: Floats = np.roll(trimmed.mean(axis=0), len(values) % period)
     return levels - float(np.median(levels))
 
 
 def _strength(values: Floats, period: int) -> float:
     """Return the fraction of the variance that the phase means explain, adjusted for their number."""
-    size, total = len(values), float(values.var())
+    size = len(values)
+    total = float(values.var())
     if total == 0 or size <= 2 * period:
         return 0.0
-    left = float((values - np.resize(_phase_means(values, period), size)).var())
-    return 1.0 - left / total * (size - 1) / (size - period)
+    unexplained = float((values - np.resize(_phase_means(values, period), size)).var())
+    return 1.0 - unexplained / total * (size - 1) / (size - period)
 
 
 def _p_value(values: Floats, period: int, parts: int) -> float:
@@ -194,27 +200,30 @@ def _p_value(values: Floats, period: int, parts: int) -> float:
     positions = at // period * parts + at % period * parts // period
     means = np.bincount(positions, weights=values) / np.bincount(positions)
     changes = _clipped(np.diff(means))
-    size, total = len(changes), float(changes.var())
+    size = len(changes)
+    total = float(changes.var())
     if total == 0 or size <= 2 * parts:
         return 1.0
-    left = float((changes - np.resize(_phase_means(changes, parts), size)).var())
-    return float(fdtrc(parts - 1, size - parts, (total - left) / (parts - 1) / max(left / (size - parts), 1e-300)))
+    unexplained = float((changes - np.resize(_phase_means(changes, parts), size)).var())
+    f_statistic = (total - unexplained) / (parts - 1) / max(unexplained / (size - parts), 1e-300)
+    return float(fdtrc(parts - 1, size - parts, f_statistic))
 
 
 def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShift, ...]:
     """Return up to three level shifts, the clearest first. The result is empty if there are none or the history is too short."""
-    seasonal, flat = values, values - moving_average(values, periods[-1] if periods else 3)
+    deseasonalised = values
+    detrended = values - moving_average(values, periods[-1] if periods else 3)
     if periods:
-        seasonal = values - np.resize(phase_medians(flat, periods[-1]), len(values))
-    width = max(periods[0] if periods else 1, -(-len(values) // _SHIFT_BLOCKS[1]))
+        deseasonalised = values - np.resize(phase_medians(detrended, periods[-1]), len(values))
+    width = max(periods[0] if periods else 1, math.ceil(len(values) / _SHIFT_BLOCKS[1]))
     if periods and width > periods[0]:
-        width = -(-width // periods[0]) * periods[0]
+        width = math.ceil(width / periods[0]) * periods[0]
     count = len(values) // width
     if count < _SHIFT_BLOCKS[0]:
         return ()
     offset = len(values) - count * width
-    level: Floats = np.median(seasonal[offset:].reshape(count, width), axis=1)
-    found: list[LevelShift] = []
+    level: Floats = np.median(deseasonalised[offset:].reshape(count, width), axis=1)
+    shifts: list[LevelShift] = []
     for _ in range(_SHIFTS_MAX):
         step = _clearest_step(level)
         if step is None:
@@ -222,10 +231,10 @@ def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShif
         block, size, before = step
         ratio = (before + size) / before if before > 0 and before + size > 0 else 1.0
         at = offset + block * width
-        found.append(LevelShift(at, size, ratio, _is_multiplicative(flat, at, ratio)))
+        shifts.append(LevelShift(at, size, ratio, _is_multiplicative(detrended, at, ratio)))
         level = level.copy()
         level[:block] += size
-    return tuple(found)
+    return tuple(shifts)
 
 
 def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
@@ -234,30 +243,35 @@ def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
     t = np.linspace(-1.0, 1.0, count)
     basis, _ = np.linalg.qr(np.column_stack((np.ones(count), t, t * t)))
     steps = (np.arange(count)[:, None] >= np.arange(3, count - 2)[None, :]).astype(np.float64)
-    own = level - basis @ (basis.T @ level)
-    free = steps - basis @ (basis.T @ steps)
-    dots, norms = own @ free, (free * free).sum(axis=0)
+    level_residuals = level - basis @ (basis.T @ level)
+    step_residuals = steps - basis @ (basis.T @ steps)
+    dots = level_residuals @ step_residuals
+    norms = (step_residuals * step_residuals).sum(axis=0)
     gains = dots * dots / norms
     best = int(gains.argmax())
     size = float(dots[best] / norms[best])
-    rest = float(own @ own) - float(gains[best])
-    after_fit = own - size * free[:, best]
+    unexplained = float(level_residuals @ level_residuals) - float(gains[best])
+    after_fit = level_residuals - size * step_residuals[:, best]
     block = best + 3
     width = min(7, block, count - block)
     # Compare the step with how far the level drifts over a few blocks anyway.
-    rest_of_level = np.where(np.arange(count) >= block, level - size, level)
-    spread = max(robust_std(after_fit), robust_std(rest_of_level[width:] - rest_of_level[:-width]), 1e-12)
-    if float(gains[best]) * (count - 4) < _SHIFT_F * max(rest, 1e-300) or abs(size) < _SHIFT_DEVIATIONS * spread:
+    without_step = np.where(np.arange(count) >= block, level - size, level)
+    spread = max(robust_std(after_fit), robust_std(without_step[width:] - without_step[:-width]), 1e-12)
+    is_insignificant = float(gains[best]) * (count - 4) < _SHIFT_F * max(unexplained, 1e-300)
+    is_within_noise = abs(size) < _SHIFT_DEVIATIONS * spread
+    if is_insignificant or is_within_noise:
         return None
-    before, after = float(np.median(level[block - width : block])), float(np.median(level[block : block + width]))
+    before = float(np.median(level[block - width : block]))
+    after = float(np.median(level[block : block + width]))
     if (after - before) * np.sign(size) < 0.6 * abs(size):
         return None
     return block, size, before
 
 
-def _is_multiplicative(flat: Floats, at: int, ratio: float) -> bool:
+def _is_multiplicative(detrended: Floats, at: int, ratio: float) -> bool:
     """Return whether the variation after a shift is closer to `ratio` times the earlier variation than to the same amount."""
-    before, after = robust_std(flat[:at]), robust_std(flat[at:])
+    before = robust_std(detrended[:at])
+    after = robust_std(detrended[at:])
     if before <= 0 or after <= 0 or not 0.1 <= ratio <= 10:
         return False
     swing = np.log(after / before)

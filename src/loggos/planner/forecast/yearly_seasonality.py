@@ -68,7 +68,8 @@ def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_req
             raise InputError(f"{what}; leave the season out")
         finding_log.add(FindingKind.SEASON, Severity.WARNING, what, advice="add capacity for the yearly peaks that you know of")
         return None
-    low, high = float(factors.past.min()), float(factors.past.max())
+    low = float(factors.past.min())
+    high = float(factors.past.max())
     if not is_required and (explained < _EXPLAINED_MIN or high - low < _SWING_MIN):
         what = "the years have no common shape: only their peaks on the same dates are included in the forecast"
         finding_log.add(FindingKind.SEASON, Severity.NOTE, what)
@@ -112,14 +113,14 @@ def _trend(values: Floats, period: int) -> Floats | None:
 
 def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float) -> Floats:
     """Return for each place the median of `ratios` on the same date in the nearest other years."""
-    reach = math.ceil((int(positions[-1]) + 1) / period)
-    offsets = sorted((years for years in range(-reach, reach + 1) if years), key=abs)
+    years_spanned = math.ceil((int(positions[-1]) + 1) / period)
+    offsets = sorted((years for years in range(-years_spanned, years_spanned + 1) if years), key=abs)
     found = np.full((_YEARS_MAX, len(positions)), np.nan)
     counts = np.zeros(len(positions), dtype=np.int64)
     for years in offsets:
-        there = positions + round(years * period)
-        wanted = np.flatnonzero((there >= 0) & (there < len(ratios)) & (counts < _YEARS_MAX))
-        found[counts[wanted], wanted] = ratios[there[wanted]]
+        same_date = positions + round(years * period)
+        wanted = np.flatnonzero((same_date >= 0) & (same_date < len(ratios)) & (counts < _YEARS_MAX))
+        found[counts[wanted], wanted] = ratios[same_date[wanted]]
         counts[wanted] += 1
     found[0, counts == 0] = 1.0  # a day or two in a history just short of two years
     return np.asarray(np.nanmedian(found, axis=0))
@@ -128,7 +129,8 @@ def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float)
 def repeat_yearly_peaks(futures: Floats, median: Floats, history: History, rng: np.random.Generator) -> None:
     """Raise paths (paths × steps, changed in place) to the peaks of the same dates in an earlier year, scaled to the forecast
     level. Each path draws one of those years, or none."""
-    size, steps = len(history.values), len(median)
+    size = len(history.values)
+    steps = len(median)
     period = YEAR_S / history.step_s
     years = range(1, min(_YEARS_MAX, int((size + steps - 1) / period)) + 1)
     if not years or period < 3:
@@ -137,10 +139,10 @@ def repeat_yearly_peaks(futures: Floats, median: Floats, history: History, rng: 
     drawn = rng.integers(0, len(years) + 1, size=len(futures))
     window = max(1, round(_PEAK_WINDOW_S / history.step_s))
     for year in years:
-        then = size + np.arange(steps) - round(year * period)
-        known = np.flatnonzero((then >= 0) & (then < size))
-        known = known[level[then[known]] > _FACTOR_MIN * level[size + known]]
-        repeated = history.values[then[known]] * level[size + known] / level[then[known]]
+        same_date = size + np.arange(steps) - round(year * period)
+        known = np.flatnonzero((same_date >= 0) & (same_date < size))
+        known = known[level[same_date[known]] > _FACTOR_MIN * level[size + known]]
+        repeated = history.values[same_date[known]] * level[size + known] / level[same_date[known]]
         paths = np.flatnonzero(drawn == year)
         for start in range(0, len(known), window):
             highest = start + int(repeated[start : start + window].argmax())
@@ -154,4 +156,6 @@ def _half_year_level(values: Floats, step_s: float) -> Floats:
     weekly = values[: len(values) // week * week].reshape(-1, week).mean(axis=1)
     width = round(YEAR_S / 2 / (week * step_s)) | 1
     level = median_filter(weekly, width, mode="reflect")
-    return np.asarray(np.maximum(np.interp(np.arange(len(values)), week * (np.arange(len(weekly)) + 0.5) - 0.5, level), 0.0))
+    week_centres = week * (np.arange(len(weekly)) + 0.5) - 0.5
+    per_step = np.interp(np.arange(len(values)), week_centres, level)
+    return np.asarray(np.maximum(per_step, 0.0))

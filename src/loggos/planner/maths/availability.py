@@ -39,9 +39,9 @@ class FailureDomain:
 
 def up_distribution(members: Sequence[FailureDomain | float]) -> Floats:
     """Return the probability that exactly 0, 1, ... n of the nodes in these independent domains are up."""
-    shares = _up_distribution(tuple(members))
-    assert abs(float(shares.sum()) - 1) < 1e-9, shares
-    return shares
+    probabilities = _up_distribution(tuple(members))
+    assert abs(float(probabilities.sum()) - 1) < 1e-9, probabilities
+    return probabilities
 
 
 def k_of_n(needed: int, members: Sequence[FailureDomain | float]) -> float:
@@ -51,10 +51,11 @@ def k_of_n(needed: int, members: Sequence[FailureDomain | float]) -> float:
 
 def unavailability(needed: int, members: Sequence[FailureDomain | float]) -> float:
     """Return the fraction of time during which fewer than `needed` nodes are up. This is more precise than 1 - `k_of_n`."""
-    shares = up_distribution(members)
-    if checks.count("needed", needed, 0) > shares.size - 1:
-        raise InputError(f"{needed} nodes are needed and there are {shares.size - 1}: add nodes or need fewer")
-    return min(1.0, float(np.sort(shares[:needed]).sum()))
+    probabilities = up_distribution(members)
+    nodes = probabilities.size - 1
+    if checks.count("needed", needed, 0) > nodes:
+        raise InputError(f"{needed} nodes are needed and there are {nodes}: add nodes or need fewer")
+    return min(1.0, float(np.sort(probabilities[:needed]).sum()))
 
 
 def majority(members: Sequence[FailureDomain | float]) -> float:
@@ -121,7 +122,7 @@ def _up_distribution(members: tuple[FailureDomain | float, ...]) -> Floats:
         raise InputError(
             f"{_node_count(members):,} nodes: more than the {PLANNER_MEMBERS_MAX:,} that can be computed; split them"
         )
-    shares = np.ones(1)
+    probabilities = np.ones(1)
     for member in members:
         if isinstance(member, FailureDomain):
             up = checks.probability("availability of a group", member.availability)
@@ -130,8 +131,8 @@ def _up_distribution(members: tuple[FailureDomain | float, ...]) -> Floats:
         else:
             up = checks.probability("availability of a node", member)
             inner = np.array([1 - up, up])
-        shares = np.convolve(shares, inner)
-    return shares
+        probabilities = np.convolve(probabilities, inner)
+    return probabilities
 
 
 def _node_count(members: Sequence[FailureDomain | float]) -> int:

@@ -53,8 +53,9 @@ def vector(name: str, values: Sequence[float] | Floats, above_zero: bool = False
     array = np.asarray(values, dtype=np.float64)
     if array.ndim != 1 or array.size == 0:
         raise InputError(f"{name}: give a non-empty list of numbers")
+    check = positive if above_zero else not_negative
     for index, value in enumerate(array):
-        (positive if above_zero else not_negative)(f"{name}, number {index + 1},", float(value))
+        check(f"{name}, number {index + 1},", float(value))
     return array
 
 

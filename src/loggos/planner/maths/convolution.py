@@ -24,19 +24,19 @@ def solve(demands: Floats, customers: Floats, think_times: Floats, counts: Float
     """Solve a network with several classes. The caller, `mva.closed_classes`, validates the arguments."""
     weights = _log_weights(demands, customers, think_times, counts)
     constants = _convolve_all(weights)
-    whole = tuple(int(number) for number in customers)
-    throughput = np.zeros(len(whole))
-    for index, number in enumerate(whole):
+    population = tuple(int(number) for number in customers)
+    throughput = np.zeros(len(population))
+    for index, number in enumerate(population):
         if number:
-            throughput[index] = math.exp(constants[_minus_one(whole, index)] - constants[whole])
+            throughput[index] = math.exp(constants[_minus_one(population, index)] - constants[population])
     residence = np.zeros_like(demands)
     for station in range(demands.shape[1]):
-        others = _convolve_all(weights[:station] + weights[station + 1 :])
+        other_constants = _convolve_all(weights[:station] + weights[station + 1 :])
         # P(n at this station) = F(n) G'(N - n) / G(N), where G' is the constant without this station.
-        shares = np.exp(weights[station] + np.flip(others) - constants[whole])
-        for index in range(len(whole)):
-            here = float(np.tensordot(shares, np.indices(shares.shape)[index], shares.ndim))
-            residence[index, station] = here / throughput[index] if throughput[index] > 0 else 0.0
+        probabilities = np.exp(weights[station] + np.flip(other_constants) - constants[population])
+        for index in range(len(population)):
+            mean_customers = float(np.tensordot(probabilities, np.indices(probabilities.shape)[index], probabilities.ndim))
+            residence[index, station] = mean_customers / throughput[index] if throughput[index] > 0 else 0.0
     return build_solution(throughput, residence, demands, counts)
 
 
@@ -45,15 +45,15 @@ def solve_single(demands: Floats, users: int, think_s: float, counts: Floats) ->
     weights = _log_weights(demands[None, :], np.array([users]), np.array([think_s]), counts)
     constants = _convolve_all(weights)
     throughputs = np.exp(constants[:-1] - constants[1:])
-    inside = np.zeros((users, demands.size))
+    mean_customers = np.zeros((users, demands.size))
     for station in range(demands.size):
-        others = _convolve_all(weights[:station] + weights[station + 1 :])
-        counted = weights[station] + np.log(np.maximum(np.arange(users + 1), 1e-300))
-        counted[0] = -np.inf
-        inside[:, station] = np.exp(_convolve(counted, others) - constants)[1:]
+        other_constants = _convolve_all(weights[:station] + weights[station + 1 :])
+        weighted_counts = weights[station] + np.log(np.maximum(np.arange(users + 1), 1e-300))
+        weighted_counts[0] = -np.inf
+        mean_customers[:, station] = np.exp(_convolve(weighted_counts, other_constants) - constants)[1:]
+    residence = mean_customers / throughputs[:, None]
     return [
-        build_solution(throughputs[row : row + 1], (inside[row] / throughputs[row])[None, :], demands[None, :], counts)
-        for row in range(users)
+        build_solution(throughputs[row : row + 1], residence[row : row + 1], demands[None, :], counts) for row in range(users)
     ]
 
 
@@ -93,13 +93,14 @@ def _convolve_all(weights: list[Floats]) -> Floats:
 def _convolve(left: Floats, right: Floats) -> Floats:
     """Return the logarithm of the sum over n of exp(left[n] + right[N - n]), for every N."""
     answer = np.empty_like(left)
-    for whole in np.ndindex(left.shape):
-        part = tuple(slice(0, number + 1) for number in whole)
-        terms = left[part] + np.flip(right[part])
+    for population in np.ndindex(left.shape):
+        up_to_population = tuple(slice(0, number + 1) for number in population)
+        terms = left[up_to_population] + np.flip(right[up_to_population])
         largest = terms.max()
-        answer[whole] = largest + math.log(np.exp(terms - largest).sum()) if largest > -1e299 else largest
+        has_weight = largest > -1e299  # -1e300 stands for the logarithm of 0
+        answer[population] = largest + math.log(np.exp(terms - largest).sum()) if has_weight else largest
     return answer
 
 
-def _minus_one(whole: tuple[int, ...], index: int) -> tuple[int, ...]:
-    return (*whole[:index], whole[index] - 1, *whole[index + 1 :])
+def _minus_one(population: tuple[int, ...], index: int) -> tuple[int, ...]:
+    return (*population[:index], population[index] - 1, *population[index + 1 :])

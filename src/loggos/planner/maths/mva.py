@@ -84,16 +84,17 @@ def schweitzer(
     demands, customers, think_times, counts = network.closed_arguments(demands_s, populations, think_s, servers, whole=False)
     queueing, delaying = _seidmann(demands, counts)
     active = customers > 0
-    own = np.where(active, (customers - 1) / np.where(active, customers, 1), 0.0)
+    own_class_seen = np.where(active, (customers - 1) / np.where(active, customers, 1), 0.0)
     queue_lengths = customers[:, None] * np.where(active[:, None], 1 / demands.shape[1], 0.0) * np.ones_like(demands)
     for _ in range(PLANNER_SWEEPS_MAX):
         total = queue_lengths.sum(axis=0)
-        residence = queueing * (1 + np.maximum(0.0, total + (own - 1)[:, None] * queue_lengths)) + delaying
+        seen_on_arrival = np.maximum(0.0, total + (own_class_seen - 1)[:, None] * queue_lengths)
+        residence = queueing * (1 + seen_on_arrival) + delaying
         cycle = np.where(active, think_times + residence.sum(axis=1), 1.0)
         throughput = customers / cycle
-        moved = throughput[:, None] * (residence - delaying)
-        change = float(np.abs(moved - queue_lengths).max())
-        queue_lengths = moved
+        next_lengths = throughput[:, None] * (residence - delaying)
+        change = float(np.abs(next_lengths - queue_lengths).max())
+        queue_lengths = next_lengths
         if change <= TOLERANCE * max(1.0, float(customers.max())):
             return build_solution(throughput, residence, demands, counts)
     raise InputError(
@@ -132,16 +133,18 @@ def mixed(
     """
     demands = checks.matrix("demands_s", demands_s)
     arrivals = checks.vector("arrivals_per_s", arrivals_per_s)
-    open_demands, closed_demands = demands[: arrivals.size], demands[arrivals.size :]
+    open_demands = demands[: arrivals.size]
+    closed_demands = demands[arrivals.size :]
     if closed_demands.shape[0] != len(populations) or not len(populations):
         raise InputError(f"{demands.shape[0]} rows of demands for {arrivals.size} open and {len(populations)} closed classes")
-    counts = network.server_counts(demands.shape[1], [DELAY if delay else 1 for delay in delays] if delays is not None else None)
+    servers = None if delays is None else [DELAY if is_delay else 1 for is_delay in delays]
+    counts = network.server_counts(demands.shape[1], servers)
     queues = counts == 1
-    free = np.where(queues, 1 / _open_stretch(open_demands, arrivals, counts), 1.0)
-    inner = closed_classes(closed_demands / free, populations, think_s, [int(count) for count in counts])
-    ahead = np.where(queues, inner.in_station.sum(axis=0), 0.0)
-    residence = np.vstack([open_demands * (1 + ahead) / free, inner.residence_s])
-    return build_solution(np.concatenate([arrivals, inner.throughput_per_s]), residence, demands, counts)
+    free_share = np.where(queues, 1 / _open_stretch(open_demands, arrivals, counts), 1.0)
+    closed_solution = closed_classes(closed_demands / free_share, populations, think_s, [int(count) for count in counts])
+    closed_customers = np.where(queues, closed_solution.in_station.sum(axis=0), 0.0)
+    residence = np.vstack([open_demands * (1 + closed_customers) / free_share, closed_solution.residence_s])
+    return build_solution(np.concatenate([arrivals, closed_solution.throughput_per_s]), residence, demands, counts)
 
 
 def _solve_each_population(
@@ -157,7 +160,8 @@ def _solve_each_population(
         yield from convolution.solve_single(demands, users, think_s, counts)
         return
     _check_step_budget(users * demands.size)
-    queues, queue_lengths = counts == 1, np.zeros(demands.size)
+    queues = counts == 1
+    queue_lengths = np.zeros(demands.size)
     for number in range(1, users + 1):
         residence = demands * (1 + queue_lengths * queues)
         throughput = number / (think_s + residence.sum())
@@ -169,7 +173,8 @@ def _apply_arrival_theorem(
     demands: Floats, think_times: Floats, vector: tuple[int, ...], queue_lengths: Floats, queues: Floats
 ) -> tuple[Floats, Floats]:
     """Return the residence times and throughputs for one population vector. An arrival sees the network without itself."""
-    residence, throughput = np.zeros_like(demands), np.zeros(len(vector))
+    residence = np.zeros_like(demands)
+    throughput = np.zeros(len(vector))
     for index, number in enumerate(vector):
         if number == 0:
             continue

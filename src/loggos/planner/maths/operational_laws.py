@@ -113,7 +113,8 @@ def asymptotic_closed(
     demands, per_server = _demands(demands_s, servers)
     users = checks.count("population", population)
     think_s = checks.not_negative("think_s", think_s)
-    total, largest = float(demands.sum()), float(per_server.max())
+    total = float(demands.sum())
+    largest = float(per_server.max())
     return _closed_bounds(users, think_s, low=max(total, users * largest - think_s), high=users * total, largest=largest)
 
 
@@ -126,7 +127,9 @@ def balanced_closed(demands_s: Sequence[float] | Floats, population: int, think_
     demands, _ = _demands(demands_s, None)
     users = checks.count("population", population)
     think_s = checks.not_negative("think_s", think_s)
-    total, largest, mean = float(demands.sum()), float(demands.max()), float(demands.mean())
+    total = float(demands.sum())
+    largest = float(demands.max())
+    mean = float(demands.mean())
     if total <= 0:
         raise InputError("every demand is 0: measure the seconds of service a request takes at each station")
     best = total + (users - 1) * mean / (1 + think_s / total)
@@ -148,7 +151,9 @@ def balanced_open(demands_s: Sequence[float] | Floats, arrival_per_s: float) -> 
     """
     demands, _ = _demands(demands_s, None)
     _check_stable(demands, arrival_per_s)
-    total, largest, mean = float(demands.sum()), float(demands.max()), float(demands.mean())
+    total = float(demands.sum())
+    largest = float(demands.max())
+    mean = float(demands.mean())
     return Bounds(arrival_per_s, arrival_per_s, total / (1 - arrival_per_s * mean), total / (1 - arrival_per_s * largest))
 
 
@@ -157,7 +162,8 @@ def _closed_bounds(users: int, think_s: float, low: float, high: float, largest:
     assert 0 <= low <= high * (1 + 1e-12), (low, high)
     fastest = users / (low + think_s) if low + think_s > 0 else math.inf
     slowest = users / (high + think_s) if high + think_s > 0 else math.inf
-    return Bounds(slowest, min(fastest, 1 / largest if largest > 0 else math.inf), low, max(low, high))
+    bottleneck_per_s = 1 / largest if largest > 0 else math.inf
+    return Bounds(slowest, min(fastest, bottleneck_per_s), low, max(low, high))
 
 
 def _check_stable(per_server: Floats, arrival_per_s: float) -> None:

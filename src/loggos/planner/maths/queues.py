@@ -88,17 +88,18 @@ def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) ->
     checks.count("capacity", capacity, 1, PLANNER_QUEUE_CAPACITY_MAX)
     if capacity < servers:
         raise InputError(f"capacity {capacity} is less than the {servers} servers: it counts waiting and served requests alike")
-    inside = np.arange(capacity + 1)
+    occupancy = np.arange(capacity + 1)
     # p(n) = p(n-1) a / min(n, c), computed in logarithms to avoid overflow.
-    steps = _log(load) - np.log(np.minimum(inside[1:], servers))
+    steps = _log(load) - np.log(np.minimum(occupancy[1:], servers))
     logs = np.concatenate(([0.0], np.cumsum(steps)))
-    shares = np.exp(logs - logs.max())
-    shares /= shares.sum()
-    lost = float(shares[-1])
+    probabilities = np.exp(logs - logs.max())
+    probabilities /= probabilities.sum()
+    lost = float(probabilities[-1])
     accepted = arrival_per_s * (1 - lost)
-    in_queue = float(np.maximum(inside - servers, 0) @ shares)
-    busy = float(np.minimum(inside, servers) @ shares)
+    in_queue = float(np.maximum(occupancy - servers, 0) @ probabilities)
+    busy = float(np.minimum(occupancy, servers) @ probabilities)
     wait_s = in_queue / accepted if accepted > 0 else 0.0
+    wait_probability = min(1.0, float(probabilities[servers:-1].sum() / probabilities[:-1].sum())) if accepted > 0 else 0.0
     return QueueMetrics(
         arrival_per_s=arrival_per_s,
         service_s=service_s,
@@ -109,9 +110,9 @@ def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) ->
         response_s=wait_s + service_s,
         in_queue=in_queue,
         in_system=in_queue + busy,
-        wait_probability=min(1.0, float(shares[servers:-1].sum() / shares[:-1].sum())) if accepted > 0 else 0.0,
+        wait_probability=wait_probability,
         loss_probability=lost,
-        empty_probability=float(shares[0]),
+        empty_probability=float(probabilities[0]),
     )
 
 
@@ -165,12 +166,16 @@ def response_quantile(arrival_per_s: float, service_s: float, servers: int, quan
     waits = erlang_c(load, servers)
     beyond = 1 - checks.quantile("quantile", quantile)
     # Upper bound: wait plus service exceeds the sum of their (1 - beyond/2) quantiles with probability at most `beyond`.
-    low, high = 0.0, _wait_quantile(waits, load, servers, 1 - beyond / 2) - math.log(beyond / 2)
+    low = 0.0
+    high = _wait_quantile(waits, load, servers, 1 - beyond / 2) - math.log(beyond / 2)
     while high - low > 1e-13 * high:
         middle = (low + high) / 2
         if middle in (low, high):
             break
-        low, high = (middle, high) if _response_tail(waits, load, servers, middle) > beyond else (low, middle)
+        if _response_tail(waits, load, servers, middle) > beyond:
+            low = middle
+        else:
+            high = middle
     return high * service_s
 
 
@@ -195,7 +200,8 @@ def servers_for(
     blocked = 1.0
     for servers in range(1, PLANNER_SERVERS_MAX + 1):
         blocked = load * blocked / (servers + load * blocked)
-        if servers > load and load <= utilisation_max * servers and meets(_erlang_c(blocked, load / servers), servers):
+        is_within_utilisation = servers > load and load <= utilisation_max * servers
+        if is_within_utilisation and meets(_erlang_c(blocked, load / servers), servers):
             return servers
     raise InputError(
         f"{load:,.6g} servers are busy at all times, and {PLANNER_SERVERS_MAX:,} do not meet the objective within"
@@ -219,10 +225,14 @@ def halfin_whitt(quality: float) -> float:
 def quality_for(wait_probability: float) -> float:
     """Return the square-root staffing parameter Q for this probability of waiting. This inverts `halfin_whitt`."""
     checks.quantile("wait_probability", wait_probability)
-    low, high = 0.0, 30.0
+    low = 0.0
+    high = 30.0
     while high - low > 1e-12:
         middle = (low + high) / 2
-        low, high = (middle, high) if halfin_whitt(middle) > wait_probability else (low, middle)
+        if halfin_whitt(middle) > wait_probability:
+            low = middle
+        else:
+            high = middle
     return high
 
 

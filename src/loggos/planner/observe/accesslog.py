@@ -40,13 +40,16 @@ def is_access_log(first_lines: list[str]) -> bool:
 
 def read_access_log(path: Path) -> Observation:
     """Read an access log into series with one point per minute. Raises InputError if most lines are not log entries."""
-    finding_log, source = FindingLog(), str(path)
+    finding_log = FindingLog()
+    source = str(path)
     lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
     requests = RequestAggregator(source, STEP_S)
     memo: dict[str, tuple[float, bool]] = {}
     number = bad = naive = 0
     while block := list(islice(lines, _BLOCK)):
-        times, failed, durations_s = [], [], []
+        times = []
+        failed = []
+        durations_s = []
         for line in block:
             number += 1
             found = _parse_line(line)

@@ -54,7 +54,8 @@ def series_from_points(
     if len(times_s) != len(values):
         raise InputError(f"{name}: {len(times_s):,} times and {len(values):,} values; every value needs its time")
     finding_log = FindingLog()
-    times, raw = np.asarray(times_s, dtype=np.float64), np.asarray(values, dtype=np.float64)
+    times = np.asarray(times_s, dtype=np.float64)
+    raw = np.asarray(values, dtype=np.float64)
     finite = np.isfinite(times) & np.isfinite(raw)
     if not finite.all():
         what = f"{name}: {int((~finite).sum()):,} of {len(raw):,} points are not finite: skipped"
@@ -152,14 +153,16 @@ def prometheus_increase(series: Series, window_s: float, at_s: float) -> float |
         raise InputError(f"a window of {window_s} s; it must be more than 0")
     start_s = at_s - window_s
     inside = (series.times_s > start_s) & (series.times_s <= at_s)
-    times, values = series.times_s[inside], series.values[inside]
+    times = series.times_s[inside]
+    values = series.values[inside]
     if len(times) < 2:
         return None
     steps = np.diff(values)
     grown = float(np.where(steps < 0, values[1:], steps).sum())
     sampled_s = float(times[-1] - times[0])
     mean_step_s = sampled_s / (len(times) - 1)
-    before_s, after_s = float(times[0]) - start_s, at_s - float(times[-1])
+    before_s = float(times[0]) - start_s
+    after_s = at_s - float(times[-1])
     if before_s >= _EXTRAPOLATION_STEPS * mean_step_s:
         before_s = mean_step_s / 2
     if after_s >= _EXTRAPOLATION_STEPS * mean_step_s:
@@ -182,7 +185,8 @@ def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Clean
         raise InputError(f"unknown aggregation {rule!r}: use one of {', '.join(_RULES)}")
     if not len(series.values):
         raise InputError(f"{name} has no points; check the query or the column")
-    low, high = math.floor(series.times_s[0] / step_s), math.floor(series.times_s[-1] / step_s)
+    low = math.floor(series.times_s[0] / step_s)
+    high = math.floor(series.times_s[-1] / step_s)
     size = high - low + 1
     if size > OBSERVE_GRID_POINTS_MAX:
         span = format_duration(float(series.times_s[-1] - series.times_s[0]))
@@ -245,8 +249,9 @@ def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
     count = 0
     for first, end in zip(np.flatnonzero(edges == 1), np.flatnonzero(edges == -1), strict=True):
         length_s = float(end - first) * step_s
-        inside = first > 0 and (end < len(values) or how != "linear")
-        if length_s > longest_s or (how != "zero" and not inside):
+        has_neighbours = first > 0 and (end < len(values) or how != "linear")
+        can_fill = how == "zero" or has_neighbours
+        if length_s > longest_s or not can_fill:
             reason = f"longer than {format_duration(longest_s)}" if length_s > longest_s else "it has no value before or after it"
             what = f"a gap of {format_duration(length_s)} is not filled: {reason}"
             finding_log.add(FindingKind.GAP, Severity.WARNING, what, format_time(float(series.times_s[first])))
@@ -265,5 +270,5 @@ def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
 
 def drop_missing(series: Series) -> Series:
     """Return the series without its missing values."""
-    there = np.isfinite(series.values)
-    return Series(series.name, series.unit, series.times_s[there], series.values[there], series.labels, series.source)
+    is_present = np.isfinite(series.values)
+    return Series(series.name, series.unit, series.times_s[is_present], series.values[is_present], series.labels, series.source)

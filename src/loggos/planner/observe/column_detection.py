@@ -72,21 +72,22 @@ class ColumnDetector:
     """Detects the role of each column from a sheet's first rows."""
 
     def __init__(self, sheet: Sheet) -> None:
-        self._sheet, self._names = sheet, sheet.names
+        self._sheet = sheet
+        self._names = sheet.names
         self._rows = [[cell.strip() for cell in row] for row in sheet.first.rows[:_SAMPLE_ROWS]]
 
     def layout(self, named: RequestedColumns) -> ColumnLayout:
         """Return the role of each column. Raises InputError if a named column is missing, or there are no times or no numbers."""
         where = f"{self._sheet.source}:{self._sheet.line}"
         time, clock = self._split_date_and_clock(self._find_time_column(named, where), where)
-        when = (time,) if clock is None else (time, clock)
+        time_columns = (time,) if clock is None else (time, clock)
         labels = [self.index_of(name, where) for name in named.labels]
-        numeric = [index for index in range(len(self._names)) if index not in when and self._is_numeric(index)]
+        numeric = [index for index in range(len(self._names)) if index not in time_columns and self._is_numeric(index)]
         chosen = None if named.values is None else [self.index_of(name, where) for name in named.values]
-        found = [] if labels else self._detect_labels(when, numeric, chosen or [])
-        labels = labels or found
+        detected_labels = [] if labels else self._detect_labels(time_columns, numeric, chosen or [])
+        labels = labels or detected_labels
         values = [index for index in numeric if index not in labels] if chosen is None else chosen
-        rest = [index for index in range(len(self._names)) if index not in (*when, *labels, *values)]
+        rest = [index for index in range(len(self._names)) if index not in (*time_columns, *labels, *values)]
         if not values:
             mixed = next((cells[0] for cells in map(self._cells, rest) if cells and cells[0][0].isdigit()), None)
             if mixed is not None:
@@ -96,12 +97,13 @@ class ColumnDetector:
                 "the decimal mark (--csv decimal=,)"
             )
         ignored = [] if chosen is not None else [self._names[index] for index in rest if any(self._cells(index))]
-        return ColumnLayout(time, clock, values, labels, bool(found), ignored)
+        return ColumnLayout(time, clock, values, labels, bool(detected_labels), ignored)
 
     def index_of(self, name: str, where: str) -> int:
         """Return a column's index by its name, with or without the unit, ignoring case. Raises InputError if there is none."""
-        spellings = (self._names, [split_unit(one)[0] for one in self._names])
-        for names in (*spellings, *([one.lower() for one in names] for names in spellings)):
+        spellings = [self._names, [split_unit(column)[0] for column in self._names]]
+        lower_case = [[column.lower() for column in names] for names in spellings]
+        for names in spellings + lower_case:
             for wanted in (name, name.lower()):
                 if names.count(wanted) == 1:
                     return names.index(wanted)
@@ -142,8 +144,8 @@ class ColumnDetector:
             if date is None:
                 raise InputError(f"{where}: {self._names[time]} holds times of day without a date: add a column with the dates")
             return date, time
-        apart = clocks and not any(":" in cell for cell in self._cells(time)) and _are_dates(self._cells(time))
-        return time, clocks[0] if apart else None
+        is_clock_separate = clocks and not any(":" in cell for cell in self._cells(time)) and _are_dates(self._cells(time))
+        return time, clocks[0] if is_clock_separate else None
 
     def _are_clocks(self, index: int) -> bool:
         cells = self._cells(index)
@@ -152,36 +154,38 @@ class ColumnDetector:
     def _are_epochs(self, cells: list[str]) -> bool:
         numbers = [self._sheet.marks.number(cell) for cell in cells]
         known = [value for value in numbers if value is not None]
-        return len(known) == len(numbers) and (
-            detect_epoch_unit(known) is not None or (are_serial_dates(known) and len(set(known)) > 1)
-        )
+        if len(known) < len(numbers):
+            return False
+        return detect_epoch_unit(known) is not None or (are_serial_dates(known) and len(set(known)) > 1)
 
-    def _detect_labels(self, when: tuple[int, ...], numeric: list[int], values: Iterable[int]) -> list[int]:
+    def _detect_labels(self, time_columns: tuple[int, ...], numeric: list[int], values: Iterable[int]) -> list[int]:
         """Return the fewest columns that distinguish rows with the same time.
 
         The result is empty if none are needed or none do.
         """
         rows = [row for row in self._rows if len(row) == len(self._names)]
-        rows_per_time = Counter(tuple(row[index] for index in when) for row in rows)
-        known = len(rows_per_time)
-        if known == len(rows):
+        rows_per_time = Counter(tuple(row[index] for index in time_columns) for row in rows)
+        distinct_rows = len(rows_per_time)
+        if distinct_rows == len(rows):
             return []
-        words = [index for index in range(len(self._names)) if index not in (*when, *numeric)]
-        whole = [index for index in numeric if index not in values and self._are_categorical_integers(index)]
-        if 3 * known > 2 * len(rows):
+        text_columns = [index for index in range(len(self._names)) if index not in (*time_columns, *numeric)]
+        integer_columns = [index for index in numeric if index not in values and self._are_categorical_integers(index)]
+        if 3 * distinct_rows > 2 * len(rows):
             # Few times repeat, so a column with many more values than any time has rows is a measurement.
-            whole = [index for index in whole if len(set(self._cells(index))) <= max(rows_per_time.values()) + 1]
+            integer_columns = [
+                index for index in integer_columns if len(set(self._cells(index))) <= max(rows_per_time.values()) + 1
+            ]
         chosen: list[int] = []
-        for index in (*words, *whole):
-            distinct = len({tuple(row[column] for column in (*when, *chosen, index)) for row in rows})
+        for index in (*text_columns, *integer_columns):
+            distinct = len({tuple(row[column] for column in (*time_columns, *chosen, index)) for row in rows})
             is_last_number = index in numeric and set(numeric) <= {*chosen, index}
-            if distinct > known and not is_last_number:
+            if distinct > distinct_rows and not is_last_number:
                 chosen.append(index)
-                known = distinct
-            if known == len(rows):
+                distinct_rows = distinct
+            if distinct_rows == len(rows):
                 break
         groups = len({tuple(row[label] for label in chosen) for row in rows})
-        return chosen if known == len(rows) or groups * 2 <= len(rows) else []
+        return chosen if distinct_rows == len(rows) or groups * 2 <= len(rows) else []
 
     def _are_categorical_integers(self, index: int) -> bool:
         """Return whether a column holds a few integers that repeat often, such as processor or partition numbers."""
@@ -190,8 +194,7 @@ class ColumnDetector:
 
 
 def _are_dates(cells: list[str]) -> bool:
-    if any(
-        marks.number(cell) is not None for cell in cells for marks in (number_formats.PLAIN, number_formats.NumberFormat(","))
-    ):
+    formats = (number_formats.PLAIN, number_formats.NumberFormat(","))
+    if any(number_format.number(cell) is not None for cell in cells for number_format in formats):
         return False  # a date such as 05.01.2026 does not parse as a number
     return all(parse_timestamp(cell, "day") or parse_timestamp(cell, "month") for cell in cells)

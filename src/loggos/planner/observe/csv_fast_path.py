@@ -5,6 +5,7 @@ If a cell is not a number, the caller falls back to the general table reader, wh
 
 from __future__ import annotations
 
+import csv
 from collections.abc import Sequence
 from io import StringIO
 
@@ -14,18 +15,24 @@ from loggos.planner.types import Floats
 
 
 def parse_plain_columns(
-    text: str, delimiter: str, texts: Sequence[int], numbers: Sequence[int]
+    text: str, delimiter: str, text_columns: Sequence[int], numeric_columns: Sequence[int]
 ) -> tuple[dict[int, list[str]], dict[int, Floats]] | None:
     """Return the text columns and the numeric columns by index, or None if a numeric cell is invalid. Empty cells become NaN."""
     import pandas  # slow to import
 
-    indices = sorted({*texts, *numbers})
+    indices = sorted({*text_columns, *numeric_columns})
     try:
         frame = pandas.read_csv(
-            StringIO(text), sep=delimiter, header=None, usecols=indices, quoting=3, keep_default_na=False,
-            na_values={place: [""] for place in numbers}, dtype={place: float if place in numbers else str for place in indices},
-        )  # fmt: skip
+            StringIO(text),
+            sep=delimiter,
+            header=None,
+            usecols=indices,
+            quoting=csv.QUOTE_NONE,
+            keep_default_na=False,
+            na_values={index: [""] for index in numeric_columns},
+            dtype={index: float if index in numeric_columns else str for index in indices},
+        )
     except ValueError:
         return None
-    found = {place: np.asarray(frame[place], dtype=np.float64) for place in numbers}
-    return {place: frame[place].tolist() for place in texts}, found
+    values = {index: np.asarray(frame[index], dtype=np.float64) for index in numeric_columns}
+    return {index: frame[index].tolist() for index in text_columns}, values

@@ -100,13 +100,15 @@ class _CsvReader:
     """Reads one table, keeping arrays with one entry per row."""
 
     def __init__(self, source: str, wanted: CsvFormat, finding_log: FindingLog) -> None:
-        self.source, self.wanted, self.finding_log = source, wanted, finding_log
+        self.source = source
+        self.wanted = wanted
+        self.finding_log = finding_log
         self.times: list[Floats] = []
         self.line_numbers: list[NDArray[np.int64]] = []
         self.groups: list[NDArray[np.int32]] = []  # each row's label combination, as an index
         self.values: list[list[Floats]] = []  # by column
-        self.known: dict[Labels, int] = {}
-        self.cells_known: dict[tuple[str, ...], int] = {}  # like `known`, but keyed by the raw cells
+        self.group_by_labels: dict[Labels, int] = {}
+        self.group_by_cells: dict[tuple[str, ...], int] = {}  # like `group_by_labels`, but keyed by the raw cells
         self.points = 0
         self.rows = self.bad_rows = self.cells = self.bad_cells = 0
 
@@ -127,8 +129,8 @@ class _CsvReader:
             unit=wanted.time_unit or unit, is_unit_explicit=wanted.time_unit is not None, zone=wanted.zone, order=wanted.dates,
         )  # fmt: skip
         self.values = [[] for _ in layout.values]
-        for part in sheet.parts():
-            self._add_rows(part, sheet, layout, times)
+        for block in sheet.parts():
+            self._add_rows(block, sheet, layout, times)
         self._check_error_rate()
         series = self._build_all_series(sheet, layout)
         if not series:
@@ -149,14 +151,15 @@ class _CsvReader:
 
     def _note_detected_format(self, sheet: Sheet, layout: ColumnLayout) -> None:
         """Add a finding for each detected setting that could have been different."""
-        where, add = f"{self.source}:{sheet.line}", self.finding_log.add
+        where = f"{self.source}:{sheet.line}"
+        add = self.finding_log.add
         for what in sheet.assumptions:
             add(FindingKind.FORMAT, Severity.NOTE, what, self.source)
         if sheet.marks.doubt:
             other = "," if sheet.marks.decimal == "." else "."
             add(FindingKind.FORMAT, Severity.WARNING, sheet.marks.doubt, self.source, f"if that is wrong: --csv decimal={other}")
         if layout.found:
-            names = ", ".join(sheet.names[place] for place in layout.labels)
+            names = ", ".join(sheet.names[column_index] for column_index in layout.labels)
             add(FindingKind.FORMAT, Severity.NOTE, f"several rows have the same time: the series are labelled by {names}", where)
         if layout.ignored:
             some = f"{', '.join(layout.ignored[:8])}{' …' if len(layout.ignored) > 8 else ''}"
@@ -165,63 +168,70 @@ class _CsvReader:
 
     # --- rows ----------------------------------------------------------------------------------------------------------------
 
-    def _add_rows(self, part: RowBlock | PlainRows, sheet: Sheet, layout: ColumnLayout, times: TimeColumnParser) -> None:
-        lines, texts, numbers = self._parse_rows(part, sheet, layout)
+    def _add_rows(self, block: RowBlock | PlainRows, sheet: Sheet, layout: ColumnLayout, times: TimeColumnParser) -> None:
+        lines, texts, numbers = self._parse_rows(block, sheet, layout)
         self.rows += len(lines)
         if not lines:
             return
-        label_cells = list(zip(*(texts[place] for place in layout.labels), strict=True)) or [()] * len(lines)
-        groups = self._label_groups(label_cells, [sheet.names[place] for place in layout.labels])
-        named = list(self.known)
-        keys = [named[group] for group in groups.tolist()] if layout.labels and self.wanted.zone is not None else None
+        label_cells = list(zip(*(texts[column_index] for column_index in layout.labels), strict=True)) or [()] * len(lines)
+        groups = self._label_groups(label_cells, [sheet.names[column_index] for column_index in layout.labels])
+        keys = None  # each row's labels, needed only to resolve ambiguous local times per series
+        if layout.labels and self.wanted.zone is not None:
+            combinations = list(self.group_by_labels)
+            keys = [combinations[group] for group in groups.tolist()]
         cells = texts[layout.time]
         if layout.clock is not None:
             cells = [f"{date} {clock}" for date, clock in zip(cells, texts[layout.clock], strict=True)]
-        when = times.read(cells, lines, keys)
-        good = np.isfinite(when)
-        self.bad_rows += int((~good).sum())
-        self.times.append(when[good])
-        self.line_numbers.append(np.asarray(lines, dtype=np.int64)[good])
-        if len(self.known) * len(layout.values) > OBSERVE_SERIES_MAX:
+        times_s = times.read(cells, lines, keys)
+        has_time = np.isfinite(times_s)
+        self.bad_rows += int((~has_time).sum())
+        self.times.append(times_s[has_time])
+        self.line_numbers.append(np.asarray(lines, dtype=np.int64)[has_time])
+        if len(self.group_by_labels) * len(layout.values) > OBSERVE_SERIES_MAX:
             raise InputError(
                 f"{self.source} holds more than {OBSERVE_SERIES_MAX:,} series; select fewer by name or label, or sum them first"
             )
-        self.groups.append(groups[good])
-        for kept, place in zip(self.values, layout.values, strict=True):
-            kept.append(numbers[place][good])
-        self.points += int(good.sum()) * len(layout.values)
+        self.groups.append(groups[has_time])
+        for kept, column_index in zip(self.values, layout.values, strict=True):
+            kept.append(numbers[column_index][has_time])
+        self.points += int(has_time.sum()) * len(layout.values)
         if self.points > OBSERVE_POINTS_MAX:
             raise self._too_large_error("more")
 
     def _label_groups(self, label_cells: Sequence[tuple[str, ...]], names: Sequence[str]) -> NDArray[np.int32]:
         """Return the index of each row's label combination."""
         for cells in dict.fromkeys(label_cells):
-            if cells not in self.cells_known:
+            if cells not in self.group_by_cells:
                 labels = tuple((name, number_formats.normalize(cell).strip()) for name, cell in zip(names, cells, strict=True))
-                self.cells_known[cells] = self.known.setdefault(labels, len(self.known))
-        return np.fromiter(map(self.cells_known.__getitem__, label_cells), dtype=np.int32, count=len(label_cells))
+                self.group_by_cells[cells] = self.group_by_labels.setdefault(labels, len(self.group_by_labels))
+        return np.fromiter(map(self.group_by_cells.__getitem__, label_cells), dtype=np.int32, count=len(label_cells))
 
-    def _parse_rows(self, part: RowBlock | PlainRows, sheet: Sheet, layout: ColumnLayout) -> ParsedRows:
-        texts, numbers = (layout.time, *layout.labels, *(() if layout.clock is None else (layout.clock,))), layout.values
-        if isinstance(part, PlainRows):
-            if sheet.is_plain and (found := parse_plain_columns(part.text, sheet.delimiter, texts, numbers)) is not None:
-                self.cells += len(part.lines) * len(numbers)
-                return ParsedRows(part.lines, *found)
-            lines, cells = part.lines, part.columns(sheet.delimiter)
+    def _parse_rows(self, block: RowBlock | PlainRows, sheet: Sheet, layout: ColumnLayout) -> ParsedRows:
+        texts = [layout.time, *layout.labels]
+        if layout.clock is not None:
+            texts.append(layout.clock)
+        numbers = layout.values
+        if isinstance(block, PlainRows):
+            if sheet.is_plain and (found := parse_plain_columns(block.text, sheet.delimiter, texts, numbers)) is not None:
+                self.cells += len(block.lines) * len(numbers)
+                return ParsedRows(block.lines, *found)
+            lines = block.lines
+            cells = block.columns(sheet.delimiter)
         else:
-            lines, rows = self._pad_rows(part, len(sheet.names), layout.time)
+            lines, rows = self._pad_rows(block, len(sheet.names), layout.time)
             cells = [list(column) for column in zip(*rows, strict=True)] if rows else [[] for _ in sheet.names]
         return ParsedRows(
             lines,
-            {place: cells[place] for place in texts},
-            {place: self._parse_numbers(cells[place], lines, sheet, place) for place in numbers},
+            {column_index: cells[column_index] for column_index in texts},
+            {column_index: self._parse_numbers(cells[column_index], lines, sheet, column_index) for column_index in numbers},
         )
 
     def _pad_rows(self, block: RowBlock, width: int, time: int) -> RowBlock:
         """Pad or truncate rows that have the wrong number of cells, and report them."""
         if all(len(row) == width for row in block.rows):
             return block
-        lines, rows = [], []
+        lines = []
+        rows = []
         for line, row in zip(*block, strict=True):
             if len(row) != width:
                 what = f"{len(row)} cells where the header or the first rows have {width}"
@@ -236,12 +246,13 @@ class _CsvReader:
             rows.append(row)
         return RowBlock(lines, rows)
 
-    def _parse_numbers(self, cells: Sequence[str], lines: Sequence[int], sheet: Sheet, place: int) -> Floats:
-        values, bad = number_formats.parse_column(sheet.without_unit(place, cells), sheet.marks)
+    def _parse_numbers(self, cells: Sequence[str], lines: Sequence[int], sheet: Sheet, column_index: int) -> Floats:
+        values, bad = number_formats.parse_column(sheet.without_unit(column_index, cells), sheet.marks)
         self.cells += len(cells)
         self.bad_cells += len(bad)
         for at in bad:
-            name, where = split_unit(sheet.names[place])[0], f"{self.source}:{lines[at]}"
+            name = split_unit(sheet.names[column_index])[0]
+            where = f"{self.source}:{lines[at]}"
             advice = "remove units; for a decimal comma, use --csv decimal=,"
             self.finding_log.add(
                 FindingKind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is not a number: skipped", where, advice
@@ -263,15 +274,17 @@ class _CsvReader:
 
     def _build_all_series(self, sheet: Sheet, layout: ColumnLayout) -> tuple[Series, ...]:
         """Build a series for each value column and label combination, in order of first appearance."""
-        times, line_numbers, groups = _concatenate(self.times), _concatenate(self.line_numbers), _concatenate(self.groups)
+        times = _concatenate(self.times)
+        line_numbers = _concatenate(self.line_numbers)
+        groups = _concatenate(self.groups)
         columns = [_concatenate(self.values.pop(0)) for _ in layout.values]
-        order = np.argsort(groups, kind="stable") if len(self.known) > 1 else np.arange(len(groups))
-        ends = np.searchsorted(groups[order], np.arange(len(self.known)), side="right").tolist()
+        order = np.argsort(groups, kind="stable") if len(self.group_by_labels) > 1 else np.arange(len(groups))
+        ends = np.searchsorted(groups[order], np.arange(len(self.group_by_labels)), side="right").tolist()
         done = []
-        for labels, begin, end in zip(self.known, [0, *ends], ends, strict=False):
-            rows = slice(begin, end) if len(self.known) == 1 else order[begin:end]
-            for place, values in zip(layout.values, columns, strict=True):
-                one = self._build_series(sheet, place, labels, times[rows], values[rows], line_numbers[rows])
+        for labels, begin, end in zip(self.group_by_labels, [0, *ends], ends, strict=False):
+            rows = slice(begin, end) if len(self.group_by_labels) == 1 else order[begin:end]
+            for column_index, values in zip(layout.values, columns, strict=True):
+                one = self._build_series(sheet, column_index, labels, times[rows], values[rows], line_numbers[rows])
                 if one is not None:
                     done.append(one)
         for series in done:
@@ -282,7 +295,7 @@ class _CsvReader:
     def _note_case_variants(self) -> None:
         """Warn about label values that differ only in case."""
         folded: dict[str, str] = {}
-        for value in {value: None for labels in self.known for _, value in labels}:
+        for value in {value: None for labels in self.group_by_labels for _, value in labels}:
             other = folded.setdefault(value.casefold(), value)
             if other != value:
                 what = f"{other!r} and {value!r} are treated as two series, but differ only in case"
@@ -291,11 +304,11 @@ class _CsvReader:
                 )
 
     def _build_series(
-        self, sheet: Sheet, place: int, labels: Labels, times: Floats, values: Floats, line_numbers: NDArray[np.int64]
+        self, sheet: Sheet, column_index: int, labels: Labels, times: Floats, values: Floats, line_numbers: NDArray[np.int64]
     ) -> Series | None:
-        column = sheet.names[place]
+        column = sheet.names[column_index]
         name, unit = split_unit(column)
-        unit = unit or ("%" if place in sheet.percentages else "")
+        unit = unit or ("%" if column_index in sheet.percentages else "")
         unit = self.wanted.units.get(column, self.wanted.units.get(name, unit))
         shown = series_label(name, dict(labels))
         kept = np.abs(values) <= VALUE_MAX  # also false for NaN
@@ -312,7 +325,9 @@ class _CsvReader:
             )
             return None
         if not kept.all():
-            times, values, line_numbers = times[kept], values[kept], line_numbers[kept]
+            times = times[kept]
+            values = values[kept]
+            line_numbers = line_numbers[kept]
         times, values = sort_and_deduplicate(
             shown,
             times,
@@ -324,8 +339,8 @@ class _CsvReader:
         )
         return Series(name, unit, times, values, dict(labels), self.source)
 
-    def _where(self, place: int) -> str:
-        return f"{self.source}:{place}"
+    def _where(self, line: int) -> str:
+        return f"{self.source}:{line}"
 
     def _note_naive_times(self, series: tuple[Series, ...], count: int) -> None:
         what = f"{count:,} times have no zone: assuming UTC"
@@ -355,4 +370,5 @@ def _has_daylight_saving_gap(series: Series) -> bool:
         return False
     holes = series.times_s[:-1][np.abs(steps - usual - 3_600.0) < 1.0]
     sundays = (holes // 86_400.0 + 4) % 7 == 0  # 1 January 1970 was a Thursday
-    return 1 <= len(holes) <= 2 and bool(np.all(sundays & (holes % 86_400.0 <= 4 * 3_600.0)))
+    is_early = holes % 86_400.0 <= 4 * 3_600.0
+    return 1 <= len(holes) <= 2 and bool(np.all(sundays & is_early))

@@ -80,7 +80,8 @@ def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
     parts = [found for cell in dict.fromkeys(cells) if (found := _NUMBERS.match(cell.strip()))]
     if not parts:
         return None
-    first, second = max(int(found[1]) for found in parts), max(int(found[3]) for found in parts)
+    first = max(int(found[1]) for found in parts)
+    second = max(int(found[3]) for found in parts)
     if first > 12 and second > 12:
         raise InputError(
             f"{where}: some dates have the day first, others the month: use one format, preferably with the year first"

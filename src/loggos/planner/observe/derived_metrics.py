@@ -78,7 +78,8 @@ def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
     times, at_total, at_count = np.intersect1d(total.times_s, count.times_s, return_indices=True)
     if not len(times):
         raise InputError(f"{latency_sum.name} and {requests.name} share no two scrapes; take both from the same scrapes")
-    counts, totals = count.values[at_count], total.values[at_total]
+    counts = count.values[at_count]
+    totals = total.values[at_total]
     served = counts > 0
     finding_log = FindingLog()
     finding_log.extend((*found_total, *found_count))
@@ -99,24 +100,27 @@ def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[floa
     """
     if not 0 <= q <= 1:
         raise InputError(f"invalid quantile {q}: it must be between 0 and 1")
-    edges, counts = np.asarray(bounds, dtype=np.float64), np.asarray(cumulative, dtype=np.float64)
+    edges = np.asarray(bounds, dtype=np.float64)
+    counts = np.asarray(cumulative, dtype=np.float64)
     if len(edges) != len(counts) or not len(edges) or edges[-1] != math.inf:
         raise InputError('the last bucket must be le="+Inf", with a count for each bound; select all buckets of the histogram')
-    if np.isnan(edges).any() or (np.diff(edges) <= 0).any() or (np.diff(counts) < 0).any() or not (counts >= 0).all():
+    are_bounds_invalid = np.isnan(edges).any() or (np.diff(edges) <= 0).any()
+    are_counts_invalid = (np.diff(counts) < 0).any() or not (counts >= 0).all()
+    if are_bounds_invalid or are_counts_invalid:
         raise InputError("bucket bounds must grow, and cumulative counts must not fall; are two histograms mixed up?")
     total = float(counts[-1])
     if total == 0 or len(edges) < 2:
         return None
     rank = q * total
-    b = int(np.searchsorted(counts[:-1], rank, side="left"))
-    if b == len(edges) - 1:
+    bucket = int(np.searchsorted(counts[:-1], rank, side="left"))
+    if bucket == len(edges) - 1:
         last = float(edges[-2])
         return Estimate(last, last, math.inf, 1.0)
-    high = float(edges[b])
-    if b == 0 and high <= 0:
+    high = float(edges[bucket])
+    if bucket == 0 and high <= 0:
         return Estimate(high, -math.inf, high, 1.0)
-    low, below = (0.0, 0.0) if b == 0 else (float(edges[b - 1]), float(counts[b - 1]))
-    inside = float(counts[b]) - below
+    low, below = (0.0, 0.0) if bucket == 0 else (float(edges[bucket - 1]), float(counts[bucket - 1]))
+    inside = float(counts[bucket]) - below
     value = low + (high - low) * ((rank - below) / inside) if inside > 0 else low
     return Estimate(value, low, high, 1.0)
 
@@ -153,7 +157,8 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
             FindingKind.BUCKETS, Severity.SERIOUS, what, advice="it is at least that; add larger buckets to the histogram"
         )
     at = np.array([time_s for time_s, _ in found])
-    unit, labels = buckets[0].unit, {key: value for key, value in buckets[0].labels.items() if key != "le"}
+    unit = buckets[0].unit
+    labels = {key: value for key, value in buckets[0].labels.items() if key != "le"}
     name = f"{buckets[0].name.removesuffix('_bucket')} quantile {q:g}"
     value, low, high = (
         Series(name, unit, at, np.array([float(estimate[i]) for _, estimate in found]), labels, buckets[0].source)
@@ -183,8 +188,11 @@ def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tup
             times = np.intersect1d(times, series.times_s, assume_unique=True)
     if not len(times):
         raise InputError(f"the buckets of {buckets[0].name} share no two scrapes; take all from the same scrapes")
-    rows = [sum((s.values[np.searchsorted(s.times_s, times)] for s in grown[b]), np.zeros(len(times))) for b in bounds]
-    return bounds, times, np.array(rows)
+    totals = np.zeros((len(bounds), len(times)))
+    for row, bound in enumerate(bounds):
+        for series in grown[bound]:
+            totals[row] += series.values[np.searchsorted(series.times_s, times)]
+    return bounds, times, totals
 
 
 def squared_variation(count: float, total: float, total_of_squares: float) -> float:
@@ -239,11 +247,14 @@ def bucket_squared_variation(bounds: Sequence[float], cumulative: Sequence[float
     if observed < 2 or total <= 0 or (edges[0] <= 0 and counts[0] > 0):
         raise InputError(f"{observed:g} values that sum to {total:g}; variation needs two values at least, all above 0")
     lower = np.concatenate(([0.0], np.maximum(edges[:-1], 0.0)))
-    held = counts > 0
-    a, b, share = lower[held], edges[held], counts[held] / observed
+    is_used = counts > 0
+    starts = lower[is_used]
+    ends = edges[is_used]
+    share = counts[is_used] / observed
     mean = total / observed
-    tops = np.where(np.isinf(b), a, b)
-    least, middle = float((share * a * a).sum()), float((share * (a * a + a * tops + tops * tops) / 3).sum())
-    most = math.inf if np.isinf(b).any() else float((share * b * b).sum())
-    low, value, high = (max(0.0, square / mean**2 - 1.0) for square in (least, middle, most))
+    finite_ends = np.where(np.isinf(ends), starts, ends)
+    mean_square_low = float((share * starts * starts).sum())
+    mean_square = float((share * (starts * starts + starts * finite_ends + finite_ends * finite_ends) / 3).sum())
+    mean_square_high = math.inf if np.isinf(ends).any() else float((share * ends * ends).sum())
+    low, value, high = (max(0.0, square / mean**2 - 1.0) for square in (mean_square_low, mean_square, mean_square_high))
     return Estimate(value, low, high, 1.0)

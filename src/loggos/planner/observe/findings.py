@@ -135,7 +135,9 @@ class Observation:
     def is_counter(self, series: Series) -> bool:
         """Return whether a series is a counter, by its declared type or its name, unless its values clearly show otherwise."""
         is_declared = self.metric_types.get(series.name) == "counter" or series.name.endswith("_total")
-        return not looks_like_gauge(series) if is_declared else series.unit in ("", "1") and looks_like_counter(series)
+        if is_declared:
+            return not looks_like_gauge(series)
+        return series.unit in ("", "1") and looks_like_counter(series)
 
     def select(self, name: str, **labels: str) -> tuple[Series, ...]:
         """Return the series with this name that have all the given labels."""

@@ -53,35 +53,39 @@ def _column_key(name: str) -> str:
 
 def read_jmeter(path: Path) -> Observation:
     """Read a JMeter CSV log, which has each sample's start time, duration in ms and success flag."""
-    requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
-    for when, table in _read_blocks(path, JMETER, finding_log):
+    requests = RequestAggregator(str(path), STEP_S)
+    finding_log = FindingLog()
+    for times_s, table in _read_blocks(path, JMETER, finding_log):
         success = table.cells("success")
         failed = np.array([cell.strip().lower() == "false" for cell in success], dtype=bool) if success else None
-        requests.add(when, failed, table.numbers("elapsed") / 1_000)
+        requests.add(times_s, failed, table.numbers("elapsed") / 1_000)
     return requests.observation(finding_log)
 
 
 def read_k6_table(path: Path) -> Observation:
     """Read the count, duration and failures of HTTP requests from k6's CSV output."""
-    requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
-    for when, table in _read_blocks(path, K6, finding_log):
-        _add_k6(requests, np.array(table.cells("metricname")), when, table.numbers("metricvalue"))
+    requests = RequestAggregator(str(path), STEP_S)
+    finding_log = FindingLog()
+    for times_s, table in _read_blocks(path, K6, finding_log):
+        _add_k6(requests, np.array(table.cells("metricname")), times_s, table.numbers("metricvalue"))
     return requests.observation(finding_log)
 
 
-def _add_k6(requests: RequestAggregator, names: Any, when: Floats, values: Floats) -> None:
+def _add_k6(requests: RequestAggregator, names: Any, times_s: Floats, values: Floats) -> None:
     """Add k6 measurements. Each request has one http_req_duration in ms, and http_req_failed is 1 if it failed."""
-    timed, failed = names == "http_req_duration", (names == "http_req_failed") & (values > 0)
-    requests.add(when[timed], None, values[timed] / 1_000)
-    requests.add_failures(when[failed])
+    timed = names == "http_req_duration"
+    failed = (names == "http_req_failed") & (values > 0)
+    requests.add(times_s[timed], None, values[timed] / 1_000)
+    requests.add_failures(times_s[failed])
 
 
 def read_hey(path: Path) -> Observation:
     """Read hey's CSV output, whose times are seconds since the start of the run."""
-    requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
-    for when, table in _read_blocks(path, HEY, finding_log, unit="s"):
+    requests = RequestAggregator(str(path), STEP_S)
+    finding_log = FindingLog()
+    for times_s, table in _read_blocks(path, HEY, finding_log, unit="s"):
         status = table.numbers("statuscode")
-        requests.add(when, ~((status >= 200) & (status < 500)), table.numbers("responsetime"))
+        requests.add(times_s, ~((status >= 200) & (status < 500)), table.numbers("responsetime"))
     return requests.observation(finding_log)
 
 
@@ -108,19 +112,22 @@ def _read_blocks(
     """
     sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
     keys = [_column_key(name) for name in sheet.names]
-    place, width, least = keys.index(needed[0]), len(keys), 1 + max(keys.index(key) for key in needed)
-    cells = [row[place] for row in sheet.first.rows if place < len(row)]
+    time_index = keys.index(needed[0])
+    width = len(keys)
+    width_min = 1 + max(keys.index(key) for key in needed)
+    cells = [row[time_index] for row in sheet.first.rows if time_index < len(row)]
     times = TimeColumnParser(cells, sheet.marks, str(path), finding_log, unit=unit)
     for lines, rows in sheet.blocks():
-        if cut := [line for line, row in zip(lines, rows, strict=True) if len(row) < least]:
+        if truncated := [line for line, row in zip(lines, rows, strict=True) if len(row) < width_min]:
             finding_log.add(
                 FindingKind.BAD_LINE,
                 Severity.WARNING,
-                f"{len(cut)} row(s) from here on are truncated: skipped",
-                f"{path}:{cut[0]}",
+                f"{len(truncated)} row(s) from here on are truncated: skipped",
+                f"{path}:{truncated[0]}",
             )
-            lines = [line for line, row in zip(lines, rows, strict=True) if len(row) >= least]
-        rows = [row if len(row) == width else [*row[:width], *[""] * (width - len(row))] for row in rows if len(row) >= least]
+            lines = [line for line, row in zip(lines, rows, strict=True) if len(row) >= width_min]
+        rows = [row for row in rows if len(row) >= width_min]
+        rows = [row if len(row) == width else row[:width] + [""] * (width - len(row)) for row in rows]
         if rows:
             columns = dict(zip(keys, zip(*rows, strict=True), strict=True))
             yield times.read(columns[needed[0]], lines), _Table(columns, sheet.marks)
@@ -148,8 +155,10 @@ def is_k6_json(first_lines: Sequence[str]) -> bool:
 
 def read_k6_json(path: Path) -> Observation:
     """Read the count, duration and failures of HTTP requests from k6's JSON output."""
-    requests, finding_log = RequestAggregator(str(path), STEP_S), FindingLog()
-    lines, decode = TextLines(path, OBSERVE_LINE_BYTES_MAX), msgspec.json.Decoder(_Line, strict=False).decode
+    requests = RequestAggregator(str(path), STEP_S)
+    finding_log = FindingLog()
+    lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
+    decode = msgspec.json.Decoder(_Line, strict=False).decode
     number = 0
     while block := list(islice(lines, _BLOCK)):
         points = []
@@ -186,7 +195,8 @@ def read_summary(text: str, source: str) -> Observation:
 
     Raises InputError if the text has no request rate.
     """
-    rate, average = _RATE.search(text), _AVERAGE.search(text)
+    rate = _RATE.search(text)
+    average = _AVERAGE.search(text)
     if rate is None:
         raise InputError(f"{source} has no request rate (Requests/sec: …)")
     finding_log = FindingLog()

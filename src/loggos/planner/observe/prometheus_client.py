@@ -136,12 +136,12 @@ class PrometheusClient:
             )
         return finding_log
 
-    def _request(self, what: str, query: dict[str, str]) -> bytes:
+    def _request(self, endpoint: str, query: dict[str, str]) -> bytes:
         """Send a query by POST, falling back to GET, and return the response body."""
         form = urlencode(query | {"timeout": f"{self.timeout_s:g}s"})
-        status, reason, body = self._exchange("POST", what, form)
+        status, reason, body = self._exchange("POST", endpoint, form)
         if status == 405:
-            status, reason, body = self._exchange("GET", what, form)
+            status, reason, body = self._exchange("GET", endpoint, form)
         if status == 200 or body.lstrip().startswith(b'{"status":"error"'):
             return body
         if 300 <= status < 400:
@@ -153,24 +153,26 @@ class PrometheusClient:
             f"{self.address} answers {status} {reason}: {excerpt or 'empty body'}; {_ADVICE.get(status, 'see its log')}"
         )
 
-    def _exchange(self, method: str, what: str, form: str) -> tuple[int, str, bytes]:
+    def _exchange(self, method: str, endpoint: str, form: str) -> tuple[int, str, bytes]:
         """Return the status, the reason (or the redirect target) and the body. Requests are few, so each opens its own
         connection.
         """
         parts = _split(self.address)
-        path = f"{parts.path.rstrip('/')}/api/v1/{what}"
+        path = f"{parts.path.rstrip('/')}/api/v1/{endpoint}"
         headers = {"Accept": "application/json", "Accept-Encoding": "identity", "Connection": "close"} | self._credentials()
+        body = None
         if method == "POST":
             headers["Content-Type"] = "application/x-www-form-urlencoded"
+            body = form
+        else:
+            path += f"?{form}"
         connection = self._connection(parts.scheme, parts.hostname or "", parts.port)
         started = self.clock() if self.clock else 0.0
         try:
-            connection.request(
-                method, path if method == "POST" else f"{path}?{form}", form if method == "POST" else None, headers
-            )
-            answer = connection.getresponse()
-            target = answer.getheader("Location") if 300 <= answer.status < 400 else None
-            return answer.status, _redact(target or answer.reason), self._read_body(answer, started)
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            target = response.getheader("Location") if 300 <= response.status < 400 else None
+            return response.status, _redact(target or response.reason), self._read_body(response, started)
         except TimeoutError as error:
             raise InputError(
                 f"{self.address} did not answer within {self.timeout_s:g} s; use a coarser step or a shorter range, or more time"
@@ -194,10 +196,11 @@ class PrometheusClient:
             return {"Authorization": f"Basic {pair}"}
         return {}
 
-    def _read_body(self, answer: http.client.HTTPResponse, started_s: float) -> bytes:
+    def _read_body(self, response: http.client.HTTPResponse, started_s: float) -> bytes:
         """Read the whole body, enforcing the limits on size and time."""
-        chunks, size = [], 0
-        while chunk := answer.read1(_READ_BYTES):
+        chunks = []
+        size = 0
+        while chunk := response.read1(_READ_BYTES):
             chunks.append(chunk)
             size += len(chunk)
             if size > OBSERVE_DOCUMENT_BYTES_MAX:
@@ -206,8 +209,8 @@ class PrometheusClient:
                 )
             if self.clock is not None and self.clock() - started_s > self.timeout_s:
                 raise TimeoutError
-        if answer.length:
-            raise http.client.IncompleteRead(b"", answer.length)
+        if response.length:
+            raise http.client.IncompleteRead(b"", response.length)
         return b"".join(chunks)
 
 
@@ -224,7 +227,8 @@ def split_range(
             f"{format_duration(end_s - start_s)} in steps of {format_duration(step_s)} is {steps:,} points; "
             f"use a step of {format_duration((end_s - start_s) / (points_max * 10))} or more"
         )
-    start_ms, step_ms = round(start_s * 1_000), round(step_s * 1_000)
+    start_ms = round(start_s * 1_000)
+    step_ms = round(step_s * 1_000)
     for first in range(0, steps, points_max):
         last = min(first + points_max, steps) - 1
         yield (start_ms + first * step_ms) / 1_000, (start_ms + last * step_ms) / 1_000

@@ -121,7 +121,9 @@ def parse_promtool_text(lines: Iterable[str], source: str = "input") -> Observat
     for line, text in enumerate(lines, 1):
         head, arrow, rest = text.partition(" => ")
         if text.rstrip().endswith(" =>"):
-            head, arrow, rest = text.rstrip()[:-3], "=>", ""
+            head = text.rstrip()[:-3]
+            arrow = "=>"
+            rest = ""
         if arrow:
             key = _parse_series_key(head.strip())
             text = rest
@@ -176,4 +178,6 @@ def _decode(raw: bytes, shape: type[T], source: str) -> T:
     try:
         return decode_json(raw, shape, source, "response of the Prometheus HTTP API")
     except InputError as error:
-        raise InputError(f"{error}; is the address right?") if source.startswith("http") else error from None
+        if source.startswith("http"):
+            raise InputError(f"{error}; is the address right?") from None
+        raise error from None

@@ -92,13 +92,14 @@ def parse_sample(text: str) -> Sample | None:
             at = pair.end() - (end == "}")
         at += 1
     fields = text[at:].split(" # ", 1)[0].split()
-    if not name or not 1 <= len(fields) <= 2 or len({key for key, _ in labels}) < len(labels):
+    has_duplicate_label = len({key for key, _ in labels}) < len(labels)
+    if not name or not 1 <= len(fields) <= 2 or has_duplicate_label:
         return None
     value_read = parse_metric_value(fields[0])
-    stamp = parse_number(fields[1]) if len(fields) == 2 else None
-    if value_read is None or (len(fields) == 2 and stamp is None):
+    timestamp = parse_number(fields[1]) if len(fields) == 2 else None
+    if value_read is None or (len(fields) == 2 and timestamp is None):
         return None
-    return name, tuple(labels), value_read, None if stamp is None else _stamp_seconds(stamp)
+    return name, tuple(labels), value_read, None if timestamp is None else _stamp_seconds(timestamp)
 
 
 def parse_metric_value(text: str) -> float | None:
@@ -109,9 +110,9 @@ def parse_metric_value(text: str) -> float | None:
     return value
 
 
-def _stamp_seconds(stamp: float) -> float:
+def _stamp_seconds(timestamp: float) -> float:
     """Convert a timestamp to seconds, detecting its unit by magnitude. This works for times from 1973 on."""
-    return stamp * next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(stamp) < high), 1.0)
+    return timestamp * next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(timestamp) < high), 1.0)
 
 
 def _unescape(text: str) -> str:
@@ -122,7 +123,10 @@ class _ScrapeParser:
     """A line-by-line parser that tracks which scrape each sample belongs to."""
 
     def __init__(self, source: str, finding_log: FindingLog, start_s: float | None, interval_s: float | None) -> None:
-        self.source, self.finding_log, self.start_s, self.interval_s = source, finding_log, start_s, interval_s
+        self.source = source
+        self.finding_log = finding_log
+        self.start_s = start_s
+        self.interval_s = interval_s
         self.builder = SeriesBuilder(source, finding_log)
         self.types: dict[str, str] = {}
         self.stamp_s: float | None = None  # the current scrape's time, from its comment

@@ -24,7 +24,8 @@ class RequestAggregator:
     """Aggregates the requests of one source in steps of `step_s` seconds."""
 
     def __init__(self, source: str, step_s: float) -> None:
-        self.source, self._step_s = source, step_s
+        self.source = source
+        self._step_s = step_s
         self._steps: dict[int, list[float]] = {}  # step -> requests, failures, seconds
         self._is_timed = False
 
@@ -33,17 +34,17 @@ class RequestAggregator:
         known = np.isfinite(times_s)
         if not known.any():
             return
-        steps, which = np.unique(np.floor(times_s[known] / self._step_s).astype(np.int64), return_inverse=True)
-        counts = np.bincount(which)
-        failures = np.bincount(which, weights=failed[known]) if failed is not None else np.zeros(len(steps))
-        seconds = (
-            np.bincount(which, weights=np.nan_to_num(durations_s[known])) if durations_s is not None else np.zeros(len(steps))
-        )
+        steps, step_of_request = np.unique(np.floor(times_s[known] / self._step_s).astype(np.int64), return_inverse=True)
+        counts = np.bincount(step_of_request)
+        failures = np.bincount(step_of_request, weights=failed[known]) if failed is not None else np.zeros(len(steps))
+        seconds = np.zeros(len(steps))
+        if durations_s is not None:
+            seconds = np.bincount(step_of_request, weights=np.nan_to_num(durations_s[known]))
         self._is_timed |= durations_s is not None
         for step, *new in zip(steps.tolist(), counts.tolist(), failures.tolist(), seconds.tolist(), strict=True):
             totals = self._steps.setdefault(step, [0, 0, 0.0])
-            for place, value in enumerate(new):
-                totals[place] += value
+            for index, value in enumerate(new):
+                totals[index] += value
         if len(self._steps) > OBSERVE_GRID_POINTS_MAX:
             raise self._too_long_error(len(self._steps))
 
@@ -59,25 +60,28 @@ class RequestAggregator:
         """Return the aggregated series. Raises InputError if there are no requests or too many steps."""
         if not self._steps:
             raise InputError(f"{self.source} holds no request with a time")
-        first, last = min(self._steps), max(self._steps)
+        first = min(self._steps)
+        last = max(self._steps)
         if last - first >= OBSERVE_GRID_POINTS_MAX:
             raise self._too_long_error(last - first + 1)
         if last - first + 1 >= _EDGES_FROM:
-            first, last = first + 1, last - 1
+            first = first + 1
+            last = last - 1
             what = f"the first and the last {format_duration(self._step_s)} are skipped: they may be incomplete"
             finding_log.add(FindingKind.TRUNCATED, Severity.NOTE, what, self.source)
         nothing = [0, 0, 0.0]
         counts, failures, seconds = np.array([self._steps.get(step, nothing) for step in range(first, last + 1)]).T
         times = (np.arange(first, last + 1) + 1) * self._step_s  # a rate is dated at the end of its step
 
-        def series(name: str, unit: str, values: Any, there: Any = slice(None)) -> Series:
-            return Series(name, unit, times[there], values[there], {}, self.source)
+        def series(name: str, unit: str, values: Any, selection: Any = slice(None)) -> Series:
+            return Series(name, unit, times[selection], values[selection], {}, self.source)
 
         found = [series(REQUESTS, "1/s", counts / self._step_s)]
         if failures.any():
             found.append(series("failures", "1/s", failures / self._step_s))
         if self._is_timed:
-            some = counts > 0
-            found.append(series("latency", "s", np.divide(seconds, counts, where=some, out=np.zeros_like(seconds)), some))
+            has_requests = counts > 0
+            mean_latency_s = np.divide(seconds, counts, where=has_requests, out=np.zeros_like(seconds))
+            found.append(series("latency", "s", mean_latency_s, has_requests))
             found.append(series("in flight", "1", seconds / self._step_s))
         return Observation(tuple(found), finding_log.findings())

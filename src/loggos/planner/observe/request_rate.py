@@ -36,22 +36,22 @@ _NON_RATE_NAMES: Final = re.compile(
 )
 
 
-def select_series(found: Observation, name: str | None) -> tuple[Series, ...]:
+def select_series(observation: Observation, name: str | None) -> tuple[Series, ...]:
     """Return the series called `name`, one per combination of labels.
 
     Without a name, the observation must have only one metric or only one request rate. Raises InputError otherwise.
     """
     if name is not None:
-        wanted = tuple(one for one in found.series if name in (one.name, series_label(one.name, one.labels)))
-        return wanted or (found.one(name),)
-    names = list(dict.fromkeys(series.name for series in found.series))
+        wanted = tuple(one for one in observation.series if name in (one.name, series_label(one.name, one.labels)))
+        return wanted or (observation.one(name),)
+    names = list(dict.fromkeys(series.name for series in observation.series))
     if len(names) == 1:
-        return found.series
-    rates = [one for one in names if _is_requests(one, next(series.unit for series in found.series if series.name == one))]
+        return observation.series
+    rates = [one for one in names if _is_requests(one, next(series.unit for series in observation.series if series.name == one))]
     if len(rates) == 1:
-        return tuple(series for series in found.series if series.name == rates[0])
+        return tuple(series for series in observation.series if series.name == rates[0])
     some = ", ".join(names)[:400] or "none"
-    raise InputError(f"the data hold {len(found.series)} series: {some}; name one with --series")
+    raise InputError(f"the data hold {len(observation.series)} series: {some}; name one with --series")
 
 
 def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Finding, ...]]:
@@ -70,12 +70,12 @@ def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Findi
 
 def _is_requests(name: str, unit: str) -> bool:
     """Return whether a series' name and unit mark it as a request rate."""
-    return name.lower().startswith(("req", "http_req", "hits")) and (
-        rate_period_s(unit) is not None or _IN_NAME.search(name) is not None
-    )
+    if not name.lower().startswith(("req", "http_req", "hits")):
+        return False
+    return rate_period_s(unit) is not None or _IN_NAME.search(name) is not None
 
 
-def request_rate(found: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
+def request_rate(observation: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
     """Return the requests per second, with findings about the conversions.
 
     Raises InputError if the series measures something else. If `others` is set, a single such series is returned unchanged
@@ -83,17 +83,17 @@ def request_rate(found: Observation, name: str | None, others: bool = False) -> 
     """
     finding_log = FindingLog()
     rates = []
-    selected = select_series(found, name)
-    parts = _total_or_all(selected)
-    if name is None and len({one.name for one in found.series}) > 1:
+    selected = select_series(observation, name)
+    summands = _total_or_all(selected)
+    if name is None and len({one.name for one in observation.series}) > 1:
         what = f"there are several series: using {selected[0].name} as the load"
         finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, selected[0].source, "select another with --series")
-    if len(parts) < len(selected):
-        what = f"{series_label(parts[0].name, parts[0].labels)} is the total of the others: using only that series"
-        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, parts[0].source)
-    for series in parts:
-        if found.is_counter(series):
-            is_declared = series.name.endswith("_total") or found.metric_types.get(series.name) == "counter"
+    if len(summands) < len(selected):
+        what = f"{series_label(summands[0].name, summands[0].labels)} is the total of the others: using only that series"
+        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, summands[0].source)
+    for series in summands:
+        if observation.is_counter(series):
+            is_declared = series.name.endswith("_total") or observation.metric_types.get(series.name) == "counter"
             if not is_declared:
                 what = (
                     f"{series_label(series.name, series.labels)} only rises, apart from drops to nearly 0: treated as a counter"
@@ -102,20 +102,21 @@ def request_rate(found: Observation, name: str | None, others: bool = False) -> 
             rate, findings = arrival_rate(series)
             finding_log.extend(findings)
             rates.append(drop_missing(Series(series.name, "1/s", rate.times_s, rate.values, series.labels, series.source)))
-        elif (what := _explain_non_rate(series)) and others and len(parts) == 1:
+        elif (what := _explain_non_rate(series)) and others and len(summands) == 1:
             rates.append(series)
         elif what:
             advice = f"name another series, or its unit: --csv 'unit={series.name}:1/s'"
             raise InputError(f"{series.source}: {what} is not a request rate: {advice}")
         else:
             rates.append(_to_per_second(series, finding_log))
-    return (rates[0] if len(rates) == 1 else _sum_series(rates, finding_log)), finding_log.findings()
+    total = rates[0] if len(rates) == 1 else _sum_series(rates, finding_log)
+    return total, finding_log.findings()
 
 
-def _total_or_all(found: tuple[Series, ...]) -> tuple[Series, ...]:
+def _total_or_all(candidates: tuple[Series, ...]) -> tuple[Series, ...]:
     """Return only the series that is labelled as the total if there is exactly one, and otherwise all."""
-    totals = [one for one in found if any(value.lower() in _TOTALS for value in one.labels.values())]
-    return tuple(totals) if len(totals) == 1 else found
+    totals = [one for one in candidates if any(value.lower() in _TOTALS for value in one.labels.values())]
+    return tuple(totals) if len(totals) == 1 else candidates
 
 
 def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
@@ -169,7 +170,8 @@ def _sum_series(rates: list[Series], finding_log: FindingLog) -> Series:
     times = rates[0].times_s
     for rate in rates[1:]:
         times = np.intersect1d(times, rate.times_s, assume_unique=True)
-    name, source = rates[0].name, rates[0].source
+    name = rates[0].name
+    source = rates[0].source
     labels = ", ".join(rates[0].labels)
     if len(times) * 2 < max(len(rate.times_s) for rate in rates):
         raise InputError(

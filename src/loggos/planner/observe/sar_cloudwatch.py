@@ -52,16 +52,21 @@ def read_sar(path: Path) -> Observation:
 
     Raises InputError if there are no rows or no date.
     """
-    finding_log, source = FindingLog(), str(path)
+    finding_log = FindingLog()
+    source = str(path)
     builder = SeriesBuilder(source, finding_log)
-    day_s, last_s, label = 0.0, -1.0, ""
+    day_s = 0.0
+    last_s = -1.0
+    label = ""
     names: list[str] = []
     for number, line in enumerate(TextLines(path, OBSERVE_LINE_BYTES_MAX), 1):
         if head := _HEAD.match(line):
             day = parse_timestamp(head[2], "month" if "/" in head[2] else detect_date_order([head[2]], source))
             if day is None:
                 raise InputError(f"{source}:{number}: {head[2]} is not a valid date")
-            day_s, last_s, names = day.seconds, -1.0, []
+            day_s = day.seconds
+            last_s = -1.0
+            names = []
             continue
         row = _ROW.match(line)
         if row is None or "RESTART" in line:
@@ -121,7 +126,8 @@ def is_cloudwatch(first_lines: Sequence[str]) -> bool:
 
 def read_cloudwatch(path: Path) -> Observation:
     """Read one series per metric and statistic. A Sum stays a count per period; it is not converted to a rate."""
-    finding_log, source = FindingLog(), str(path)
+    finding_log = FindingLog()
+    source = str(path)
     builder = SeriesBuilder(source, finding_log)
     answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "CloudWatch response")
     for result in answer.MetricDataResults or ():
@@ -154,7 +160,9 @@ def _add_points(
     found = []
     for when, value in points:
         moment = parse_timestamp(str(when), None)
-        time_s = when if isinstance(when, float) else None if moment is None else moment.seconds
+        time_s = None if moment is None else moment.seconds
+        if isinstance(when, float):
+            time_s = when
         if time_s is None:
             finding_log.add(FindingKind.BAD_TIME, Severity.SERIOUS, f"{str(when)[:40]!r} is not a valid time: skipped", source)
         else:

@@ -51,7 +51,8 @@ class SeriesBuilder:
     ) -> None:
         self.source = source
         self._ledger = finding_log
-        self._points_max, self._series_max = points_max, series_max
+        self._points_max = points_max
+        self._series_max = series_max
         self._series: dict[SeriesKey, _Points] = {}
         self._points = 0
 
@@ -132,7 +133,9 @@ def sort_and_deduplicate(
         advice = "if several sources were joined, give each a label; if a clock was set back, these times are unreliable"
         finding_log.add(FindingKind.OUT_OF_ORDER, Severity.WARNING, what, where(int(line_numbers[first])), advice)
         order = np.argsort(times_s, kind="stable")
-        times_s, values, line_numbers = times_s[order], values[order], line_numbers[order]
+        times_s = times_s[order]
+        values = values[order]
+        line_numbers = line_numbers[order]
     starts = np.flatnonzero(np.concatenate(([True], np.diff(times_s) > 0.0))) if len(times_s) else np.empty(0, dtype=np.int64)
     if len(starts) == len(times_s):
         return np.array(times_s), np.array(values)

@@ -35,13 +35,16 @@ class TimeColumnParser:
         self, cells: Sequence[str], marks: NumberFormat, source: str, finding_log: FindingLog,
         *, unit: str | None = None, is_unit_explicit: bool = False, zone: str | None = None, order: DateOrder | None = None,
     ) -> None:  # fmt: skip
-        self._marks, self._source, self._ledger, self._zone = marks, source, finding_log, zone
+        self._marks = marks
+        self._source = source
+        self._ledger = finding_log
+        self._zone = zone
         self._clocks: dict[Labels, LocalClock] = {}
         self._memo: dict[str, float] = {}
         self._is_unit_explicit = is_unit_explicit
         self.naive = 0
-        few = cells[:_SAMPLE_CELLS]
-        are_numbers = sum(marks.number(cell) is not None for cell in few) * 2 >= len(few)
+        sample = cells[:_SAMPLE_CELLS]
+        are_numbers = sum(marks.number(cell) is not None for cell in sample) * 2 >= len(sample)
         numbers = [value for cell in cells if (value := marks.number(cell)) is not None] if are_numbers else []
         self._scale: tuple[float, float] | None = None  # for numeric times: seconds per unit, and the time of 0
         self._order: DateOrder | None = order
@@ -67,16 +70,18 @@ class TimeColumnParser:
     def read(self, cells: Sequence[str], lines: Sequence[int], labels: Sequence[Labels] | None = None) -> Floats:
         """Parse a block of cells. Invalid cells become NaN. If a zone is configured, `labels` identifies each row's series."""
         if self._scale is not None:
-            scale, zero = self._scale
+            scale, origin_s = self._scale
             numbers = np.frombuffer(number_formats.parse_column(cells, self._marks).values)
-            times = np.round(numbers * scale + zero, 3) if zero else numbers * scale
-            if not self._has_other_units(numbers) and np.isfinite(times).all() and (np.abs(times) <= TIME_MAX_S).all():
+            times = np.round(numbers * scale + origin_s, 3) if origin_s else numbers * scale
+            are_valid = np.isfinite(times).all() and (np.abs(times) <= TIME_MAX_S).all()
+            if are_valid and not self._has_other_units(numbers):
                 return times
-        if self._scale is None and self._zone is None and (known := self._parse_iso_block(cells)) is not None:
-            return known
-        memo = self._memo
-        if self._scale is None and self._zone is None and self._memoise_all(cells, memo):
-            return np.array([memo[cell] for cell in cells])
+        elif self._zone is None:
+            if (parsed := self._parse_iso_block(cells)) is not None:
+                return parsed
+            memo = self._memo
+            if self._memoise_all(cells, memo):
+                return np.array([memo[cell] for cell in cells])
         keys: Sequence[Labels] = labels or [()] * len(cells)
         return np.array([self._parse_checked(cell, line, key) for cell, line, key in zip(cells, lines, keys, strict=True)])
 
@@ -101,8 +106,8 @@ class TimeColumnParser:
     def _has_other_units(self, numbers: Floats) -> bool:
         """Return whether any number is so large that it must be in a smaller unit than the others."""
         assert self._scale is not None
-        scale, zero = self._scale
-        return not zero and bool((np.abs(numbers) * scale >= 1e11).any())
+        scale, origin_s = self._scale
+        return not origin_s and bool((np.abs(numbers) * scale >= 1e11).any())
 
     def _memoise_all(self, cells: Sequence[str], memo: dict[str, float]) -> bool:
         """Parse every cell into `memo`. Returns False if a cell is invalid."""
@@ -127,12 +132,13 @@ class TimeColumnParser:
     def _parse_cell(self, cell: str, line: int, labels: Labels) -> float | None:
         value = self._marks.number(cell)
         if value is not None and self._scale is not None:
-            scale, zero = self._scale
+            scale, origin_s = self._scale
             unit = next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(value) < high), scale)
-            if not zero and unit != scale and not self._is_unit_explicit and abs(value * scale) >= 1e11:
+            is_in_other_unit = not origin_s and unit != scale and abs(value * scale) >= 1e11
+            if is_in_other_unit and not self._is_unit_explicit:
                 self._note_bad_time(f"time {cell[:40]} is not in the unit of the other times: skipped", line)
                 return None
-            return value * scale + zero
+            return value * scale + origin_s
         moment = parse_timestamp(cell, self._order)
         if moment is None:
             advice = "write times as 2024-03-01T12:00:00Z, or as epoch seconds"

@@ -72,22 +72,24 @@ def parse_time_of_day(day_s: float, text: str) -> Timestamp | None:
     match = _OTHER_CLOCK.fullmatch(text)
     if match is None:
         return None
-    hour, minute, second, fraction, half, zone = match.groups()
+    hour, minute, second, fraction, am_pm, zone = match.groups()
     hours = int(hour or 0)
-    if half:
+    if am_pm:
         if not 1 <= hours <= 12:
             return None
-        hours = hours % 12 + (12 if half in "pP" else 0)
+        hours = hours % 12 + (12 if am_pm in "pP" else 0)
     return _build_timestamp(day_s, hours, minute, second, fraction, zone)
 
 
 def _build_timestamp(
     day_s: float, hour: int, minute: str | None, second: str | None, fraction: str | None, zone: str | None
 ) -> Timestamp | None:
-    clock = (hour, int(minute or 0), int(second or 0))
-    if clock[1] > 59 or clock[2] > 60 or (hour > 23 and clock != (24, 0, 0)):
+    minutes = int(minute or 0)
+    whole_seconds = int(second or 0)  # 60 is a leap second
+    is_end_of_day = hour == 24 and minutes == whole_seconds == 0
+    if minutes > 59 or whole_seconds > 60 or (hour > 23 and not is_end_of_day):
         return None
-    seconds = day_s + clock[0] * HOUR_S + clock[1] * 60.0 + clock[2] + (float(f"0.{fraction}") if fraction else 0.0)
+    seconds = day_s + hour * HOUR_S + minutes * 60.0 + whole_seconds + (float(f"0.{fraction}") if fraction else 0.0)
     if zone is None:
         return Timestamp(seconds, None)
     offset = _offset_s(zone)
@@ -144,7 +146,8 @@ class LocalClock:
         if self._fixed_s is not None:
             return local_s - self._fixed_s, ""
         first, second = self._offsets(local_s)
-        time_s, anomaly = local_s - first, ""
+        time_s = local_s - first
+        anomaly = ""
         if first > second:  # ambiguous: use the first occurrence until the times go backwards
             anomaly = "twice"
             if time_s <= self._previous_s:

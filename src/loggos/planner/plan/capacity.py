@@ -114,14 +114,18 @@ def build_queue_model(
     Raises UnreachableLatencyError if even an idle node misses the objective.
     """
     mean = getattr(estimate(service.mean_ms), level) / kind.speed
-    bare = QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
-    if bare.zero_load_ms() >= objective.latency_ms:
-        raise UnreachableLatencyError(bare.zero_load_ms(), objective)
-    low, high = 0.0, utilisation_max * kind.cores / mean * 1000
-    if bare.latency_ms(high, 1) > objective.latency_ms:
+    queue = QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
+    if queue.zero_load_ms() >= objective.latency_ms:
+        raise UnreachableLatencyError(queue.zero_load_ms(), objective)
+    low = 0.0
+    high = utilisation_max * kind.cores / mean * 1000
+    if queue.latency_ms(high, 1) > objective.latency_ms:
         while high - low > TOLERANCE * high:
             middle = (low + high) / 2
-            low, high = (low, middle) if bare.latency_ms(middle, 1) > objective.latency_ms else (middle, high)
+            if queue.latency_ms(middle, 1) > objective.latency_ms:
+                high = middle
+            else:
+                low = middle
         high = low
     return QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max, high)
 
@@ -149,7 +153,10 @@ def response_quantile(mean: float, cv2: float, waits: float, wait: float, quanti
         middle = (low + high) / 2
         if middle in (low, high):
             break
-        low, high = (middle, high) if response_tail(mean, cv2, waits, wait, middle) > beyond else (low, middle)
+        if response_tail(mean, cv2, waits, wait, middle) > beyond:
+            low = middle
+        else:
+            high = middle
     return high
 
 
@@ -163,7 +170,8 @@ def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float)
         return 1.0 if at < mean else waits * exp(-(at - mean) / wait)
     from scipy.special import gammainc, gammaincc, gammaln, hyp1f1
 
-    shape, scale = 1 / cv2, mean * cv2
+    shape = 1 / cv2
+    scale = mean * cv2
     served = float(gammaincc(shape, at / scale))
     gap = 1 / scale - 1 / wait
     if gap * at > 1:
@@ -220,24 +228,29 @@ class ConcurrencyUslModel(CapacityModel):
 
         It is the smaller root of beta X N^2 + (alpha X - beta X - gamma) N + (1 - alpha) X = 0.
         """
-        square, linear = self.beta * load_per_s, (self.alpha - self.beta) * load_per_s - self.gamma
+        square = self.beta * load_per_s
+        linear = (self.alpha - self.beta) * load_per_s - self.gamma
         constant = (1 - self.alpha) * load_per_s
-        inside = linear * linear - 4 * square * constant
-        if linear >= 0 or inside < 0:
+        discriminant = linear * linear - 4 * square * constant
+        if linear >= 0 or discriminant < 0:
             return inf
-        return 2 * constant / (-linear + sqrt(inside))
+        return 2 * constant / (-linear + sqrt(discriminant))
 
     def per_node(self) -> float:
         """Return the highest load on one node that meets both the latency objective and the utilisation limit."""
         # The objective bounds the slowdown R(N) gamma = 1 + alpha (N - 1) + beta N (N - 1).
         slowdown_max = (self.objective.latency_ms - self.floor_ms) / 1000 / self.quantile_factor * self.gamma
-        square, linear, constant = self.beta, self.alpha - self.beta, 1 - self.alpha - slowdown_max
+        square = self.beta
+        linear = self.alpha - self.beta
+        constant = 1 - self.alpha - slowdown_max
         if square > 0:
-            inside = (-linear + sqrt(linear * linear - 4 * square * constant)) / (2 * square)
+            concurrency = (-linear + sqrt(linear * linear - 4 * square * constant)) / (2 * square)
         else:
-            inside = -constant / linear if linear > 0 else inf
-        within = self.peak_throughput if inside >= self.peak_concurrency else usl(inside, self.alpha, self.beta, self.gamma)
-        return min(within, self.utilisation_max * self.peak_throughput)
+            concurrency = -constant / linear if linear > 0 else inf
+        load_max = (
+            self.peak_throughput if concurrency >= self.peak_concurrency else usl(concurrency, self.alpha, self.beta, self.gamma)
+        )
+        return min(load_max, self.utilisation_max * self.peak_throughput)
 
     def max_load(self, nodes: int) -> float:
         return nodes * self.per_node()
@@ -250,8 +263,8 @@ class ConcurrencyUslModel(CapacityModel):
 
     def latency_ms(self, load_per_s: float, nodes: int) -> float:
         load = load_per_s / nodes
-        inside = max(1.0, self.concurrency(load))
-        response_ms = 1000 * inside / usl(inside, self.alpha, self.beta, self.gamma) if inside < inf else inf
+        concurrency = max(1.0, self.concurrency(load))
+        response_ms = 1000 * concurrency / usl(concurrency, self.alpha, self.beta, self.gamma) if concurrency < inf else inf
         return self.floor_ms + self.quantile_factor * response_ms
 
 
@@ -273,20 +286,29 @@ class ClusterUslModel(CapacityModel):
 
     def nodes_needed(self, load_per_s: float) -> int | None:
         top = self.best_node_count()
-        low, high = 0, 1
+        low = 0
+        high = 1
         while self.max_load(high) < load_per_s * (1 - TOLERANCE):
             if high >= top:
                 return None
-            low, high = high, min(top, high * 2)
+            low = high
+            high = min(top, high * 2)
         while high - low > 1:
             middle = (low + high) // 2
-            low, high = (middle, high) if self.max_load(middle) < load_per_s * (1 - TOLERANCE) else (low, middle)
+            if self.max_load(middle) < load_per_s * (1 - TOLERANCE):
+                low = middle
+            else:
+                high = middle
         return high
 
     def best_node_count(self) -> int:
         """Return the node count with the highest throughput, within the range that the measurements support."""
         top = min(self.valid_up_to, peak_load(self.alpha, self.beta), PLANNER_MEMBERS_MAX)
-        return max(int(top), int(min(top + 1, self.valid_up_to)), 1, key=self.max_load) if top >= 1 else 1
+        if top < 1:
+            return 1
+        below_peak = int(top)
+        above_peak = int(min(top + 1, self.valid_up_to))
+        return max(below_peak, above_peak, 1, key=self.max_load)
 
     def utilisation(self, load_per_s: float, nodes: int) -> float:
         return load_per_s / usl(nodes, self.alpha, self.beta, self.gamma)
@@ -315,7 +337,8 @@ def build_usl_model(
     def at(quantity: Quantity, end: IntervalEnd) -> float:
         return float(getattr(estimate(quantity), end))
 
-    alpha, beta = at(scaling.alpha, level), at(scaling.beta, level)
+    alpha = at(scaling.alpha, level)
+    beta = at(scaling.beta, level)
     gamma = at(scaling.gamma, OPPOSITE[level]) * kind.speed
     valid_up_to = inf if scaling.measured_to is None else RANGE_FACTOR * scaling.measured_to
     if scaling.over == "nodes":

@@ -51,7 +51,8 @@ def middle_scenario(plan: Plan) -> LoadScenario:
 
 def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
     """Check that the utilisation leaves headroom for the tolerated failures."""
-    best, intent = plan.chosen, plan.intent
+    best = plan.chosen
+    intent = plan.intent
     left = min(survivors(best.nodes, intent.site, case) for case in loss_cases(intent.survive))
     allowed = utilisation_before_loss(best.nodes, best.nodes - left, intent.utilisation_max)
     busy = best.utilisation.value
@@ -61,7 +62,8 @@ def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
 
 def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
     """Check the cores against square-root staffing, c = a + Q sqrt(a), which assumes one shared queue."""
-    service, best = plan.intent.demand.service, plan.chosen
+    service = plan.intent.demand.service
+    best = plan.chosen
     if service is None:
         return
     offered = middle_scenario(plan).per_s * estimate(service.mean_ms).value / 1000 / best.kind.speed
@@ -78,9 +80,11 @@ def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
     """Check cores and memory against Google's sizing rule for Kafka."""
     if plan.intent.streams is None:
         return
-    flow, best = middle_scenario(plan), plan.chosen
+    flow = middle_scenario(plan)
+    best = plan.chosen
     recommended = sizing_rules.kafka_cluster(flow.produce_mb_per_s, flow.consume_mb_per_s, plan.groups["streams"].total)
-    have, memory = best.nodes * best.kind.cores, best.nodes * best.kind.memory_gb
+    have = best.nodes * best.kind.cores
+    memory = best.nodes * best.kind.memory_gb
     text = (
         f"{format_number(recommended.write_equivalent)} MB/s of write equivalents need"
         f" {recommended.cores} cores and {recommended.memory_gib} GiB"
@@ -121,7 +125,8 @@ def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
     """Check the node count and memory against the HDFS rules for DataNode density and NameNode heap."""
     if plan.intent.data is None:
         return
-    best, replication = plan.chosen, plan.groups["data"].total
+    best = plan.chosen
+    replication = plan.groups["data"].total
     size_gb = middle_scenario(plan).data_gb
     raw_tb = size_gb * replication / 1000
     least = sizing_rules.datanodes(raw_tb)
@@ -137,7 +142,8 @@ def check_voters(plan: Plan) -> Iterator[CrossCheck]:
     group = plan.groups.get("voters")
     if group is None:
         return
-    survive, best = plan.intent.survive, plan.chosen
+    survive = plan.intent.survive
+    best = plan.chosen
     lost = group.total - min(survivors(group.total, plan.intent.site, case) for case in loss_cases(survive))
     if lost <= 3:
         servers = sizing_rules.zookeeper_ensemble(lost)

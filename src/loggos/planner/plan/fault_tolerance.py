@@ -70,18 +70,23 @@ def survivors(total: int, site: Topology, lost: Losses) -> int:
 
 def min_total(needed: int, site: Topology, survive: Survive) -> int | None:
     """Return the fewest members of which `needed` remain in every failure case, or None if no number is enough."""
-    low, high = needed - 1, max(1, needed)
+    low = needed - 1
+    high = max(1, needed)
 
     def enough(total: int) -> bool:
         return all(survivors(total, site, case) >= needed for case in loss_cases(survive))
 
     while not enough(high):
-        low, high = high, high * 2
+        low = high
+        high = high * 2
         if high > 64 * PLANNER_MEMBERS_MAX:
             return None
     while high - low > 1:
         middle = (low + high) // 2
-        low, high = (low, middle) if enough(middle) else (middle, high)
+        if enough(middle):
+            high = middle
+        else:
+            low = middle
     return high
 
 
@@ -103,46 +108,48 @@ def failure_domains(total: int, site: Topology) -> tuple[availability.FailureDom
     return tuple(regions)
 
 
-def k_of_n_availability(part: KOfN, site: Topology) -> float:
+def k_of_n_availability(system: KOfN, site: Topology) -> float:
     """Return the exact availability of one k-of-n system."""
-    if part.needed > part.total:
+    if system.needed > system.total:
         return 0.0
-    return joint_availability([part], site)
+    return joint_availability([system], site)
 
 
-def joint_availability(parts: list[KOfN], site: Topology) -> float:
+def joint_availability(systems: list[KOfN], site: Topology) -> float:
     """Return the fraction of time during which all these systems work: exact for one system, and a lower bound for several."""
-    if any(part.needed > part.total for part in parts):
+    if any(system.needed > system.total for system in systems):
         return 0.0
     if site.regions * site.zones > ZONES_JOINT_MAX:
-        whole = 1.0
-        for part in parts:
-            whole *= availability.k_of_n(part.needed, failure_domains(part.total, site)) if part.needed else 1.0
-        return whole
+        product = 1.0
+        for system in systems:
+            product *= availability.k_of_n(system.needed, failure_domains(system.total, site)) if system.needed else 1.0
+        return product
     from scipy.special import bdtrc
 
-    states, shares = zone_states(site)
-    # The final sum adds the smallest terms first, to preserve precision.
-    failing = np.ones(len(states))
-    for part in parts:
-        reached = states @ np.array([size for region in spread_over_zones(part.total, site) for size in region], dtype=np.float64)
-        works = np.where(reached >= part.needed, 1.0, 0.0)
-        if part.needed:
-            inside = np.maximum(reached, part.needed).astype(np.int64)
-            works *= bdtrc(part.needed - 1, inside, site.node_availability)
-        failing *= works
-    return 1.0 - float(np.sort((1.0 - failing) * shares).sum())
+    states, probabilities = zone_states(site)
+    all_work = np.ones(len(states))  # for each combination of working zones
+    for system in systems:
+        zone_sizes = [size for region in spread_over_zones(system.total, site) for size in region]
+        in_working_zones = states @ np.array(zone_sizes, dtype=np.float64)
+        works = np.where(in_working_zones >= system.needed, 1.0, 0.0)
+        if system.needed:
+            trials = np.maximum(in_working_zones, system.needed).astype(np.int64)
+            works *= bdtrc(system.needed - 1, trials, site.node_availability)  # the binomial tail: at least `needed` are up
+        all_work *= works
+    # Adding the smallest terms first preserves precision.
+    return 1.0 - float(np.sort((1.0 - all_work) * probabilities).sum())
 
 
 def zone_states(site: Topology) -> tuple[Floats, Floats]:
     """Return every combination of working (1) and failed (0) zones as a row, and the probability of each."""
     zones = site.regions * site.zones
-    patterns = np.arange(1 << zones)[:, None] >> np.arange(zones) & 1
-    up, down = site.zone_availability, 1 - site.zone_availability
-    shares = np.ones(len(patterns))
+    patterns = (np.arange(1 << zones)[:, None] >> np.arange(zones)) & 1  # the bits of each row number
+    up = site.zone_availability
+    down = 1 - site.zone_availability
+    probabilities = np.ones(len(patterns))
     for region in range(site.regions):
-        inside = patterns[:, region * site.zones : (region + 1) * site.zones].sum(axis=1)
-        within = up**inside * down ** (site.zones - inside) * site.region_availability
-        shares *= within + (inside == 0) * (1 - site.region_availability)
-    assert abs(float(shares.sum()) - 1) < 1e-9
-    return patterns.astype(np.float64), shares
+        zones_up = patterns[:, region * site.zones : (region + 1) * site.zones].sum(axis=1)
+        with_region_up = up**zones_up * down ** (site.zones - zones_up) * site.region_availability
+        probabilities *= with_region_up + (zones_up == 0) * (1 - site.region_availability)
+    assert abs(float(probabilities.sum()) - 1) < 1e-9
+    return patterns.astype(np.float64), probabilities

@@ -220,7 +220,7 @@ Problem = tuple[tuple[str | int, ...], str]
 
 def find_problems(intent: Intent) -> list[Problem]:
     """Return (key path, message) for each inconsistency that the field types and ranges cannot express."""
-    found = demand_problems(intent.demand)
+    problems = demand_problems(intent.demand)
     named: dict[str, Quantity | None] = {
         "load.per_s": intent.load.per_s,
         "load.growth_per_year": intent.load.growth_per_year,
@@ -236,8 +236,8 @@ def find_problems(intent: Intent) -> list[Problem]:
         keys = ("produce_mb_per_s", "consume_mb_per_s", "growth_per_year")
         named |= {f"streams.{key}": getattr(intent.streams, key) for key in keys}
     for key, quantity in named.items():
-        found += quantity_problems(key, quantity)
-    return found + replica_problems(intent) + site_problems(intent) + node_problems(intent)
+        problems += quantity_problems(key, quantity)
+    return problems + replica_problems(intent) + site_problems(intent) + node_problems(intent)
 
 
 def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
@@ -251,9 +251,10 @@ def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
     if key.endswith("growth_per_year"):
         bad = value.low <= -1
         return [(path, f"{key} is {value.low:g}: it must be above -1 (0.4 means 40 % more each year)")] if bad else []
-    least_open = key in ("load.per_s", "demand.service.mean_ms", "demand.scaling.gamma", "data.size_gb")
-    if value.low < 0 or (least_open and value.low == 0) or value.high == float("inf") or value.value != value.value:
-        bound = "above 0" if least_open else "0 or more"
+    must_be_positive = key in ("load.per_s", "demand.service.mean_ms", "demand.scaling.gamma", "data.size_gb")
+    is_too_low = value.low <= 0 if must_be_positive else value.low < 0
+    if is_too_low or value.high == float("inf"):
+        bound = "above 0" if must_be_positive else "0 or more"
         return [(path, f"{key} is {value.low:g}: it must be finite and {bound}")]
     return []
 
@@ -278,38 +279,38 @@ def demand_problems(demand: Demand) -> list[Problem]:
 
 def replica_problems(intent: Intent) -> list[Problem]:
     """Check that `in_sync_min` does not exceed the replication factor."""
-    found: list[Problem] = []
-    for key, kept in (("data", intent.data), ("streams", intent.streams)):
-        if kept is not None and kept.in_sync_min > kept.replication:
-            text = f"{key}.in_sync_min is {kept.in_sync_min} of {kept.replication} replicas: nothing could ever be written"
-            found.append(((key, "in_sync_min"), f"{text}: at most {kept.replication}"))
-    return found
+    problems: list[Problem] = []
+    for key, section in (("data", intent.data), ("streams", intent.streams)):
+        if section is not None and section.in_sync_min > section.replication:
+            text = f"{key}.in_sync_min is {section.in_sync_min} of {section.replication} replicas: nothing could ever be written"
+            problems.append(((key, "in_sync_min"), f"{text}: at most {section.replication}"))
+    return problems
 
 
 def site_problems(intent: Intent) -> list[Problem]:
     """Check that at least one zone remains after the tolerated failures."""
-    found: list[Problem] = []
+    problems: list[Problem] = []
     if intent.survive.zones >= intent.zones:
         text = f"survive.zones is {intent.survive.zones}, and the site has {intent.zones} in all: nothing would be left"
-        found.append((("survive", "zones"), f"{text}: add zones or tolerate fewer losses"))
+        problems.append((("survive", "zones"), f"{text}: add zones or tolerate fewer losses"))
     if intent.survive.regions >= intent.site.regions:
         text = f"survive.regions is {intent.survive.regions}, and site.regions is {intent.site.regions}: nothing would be left"
-        found.append((("survive", "regions"), f"{text}: add regions or tolerate fewer losses"))
+        problems.append((("survive", "regions"), f"{text}: add regions or tolerate fewer losses"))
     lost = intent.survive.zones + intent.survive.regions * intent.site.zones
-    if intent.survive.together and lost >= intent.zones and not found:
+    if intent.survive.together and lost >= intent.zones and not problems:
         text = f"{lost} of {intent.zones} zones would be lost together: nothing would be left"
-        found.append((("survive", "together"), f"{text}: add zones, or set together = false"))
-    return found
+        problems.append((("survive", "together"), f"{text}: add zones, or set together = false"))
+    return problems
 
 
 def node_problems(intent: Intent) -> list[Problem]:
     """Check that node types have unique names and enough memory to run."""
-    found: list[Problem] = []
+    problems: list[Problem] = []
     names = [kind.name for kind in intent.node]
     for number, kind in enumerate(intent.node):
         if kind.name in names[:number]:
-            found.append((("node", number, "name"), f"two node types are called {kind.name!r}: give each its own name"))
+            problems.append((("node", number, "name"), f"two node types are called {kind.name!r}: give each its own name"))
         if intent.demand.memory_base_gb >= kind.memory_gb * intent.utilisation_max:
             text = f"{kind.name} has {kind.memory_gb:g} GB of memory, and an idle node needs"
-            found.append((("node", number, "memory_gb"), f"{text} {intent.demand.memory_base_gb:g} GB of it"))
-    return found
+            problems.append((("node", number, "memory_gb"), f"{text} {intent.demand.memory_base_gb:g} GB of it"))
+    return problems

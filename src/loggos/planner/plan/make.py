@@ -25,7 +25,7 @@ from loggos.planner.plan.node_count import InfeasibleType, NodeCount, availabili
 from loggos.planner.plan.placement import place_replicas, reassign
 from loggos.planner.plan.quorum import QuorumGroup, choose_groups
 from loggos.planner.plan.scenarios import ExpectedLoad, LoadScenario, project_load
-from loggos.planner.plan.toml_reader import locate as place_of
+from loggos.planner.plan.toml_reader import locate
 from loggos.planner.types import Estimate
 
 
@@ -118,7 +118,7 @@ def plan_text(
     try:
         return make_plan(intent, forecast, source, measured_per_s)
     except capacity.UnreachableLatencyError as error:
-        raise InputError(f"{place_of(text, where, ('objective', 'latency_ms'))}: {error}") from None
+        raise InputError(f"{locate(text, where, ('objective', 'latency_ms'))}: {error}") from None
 
 
 def make_plan(
@@ -132,46 +132,46 @@ def make_plan(
     """
     points = intent.demand.points
     intent, notes = fit_load_test(intent)
-    demand_forecast = project_load(intent, forecast, source, measured_per_s)
-    found, groups, why = search_node_counts(intent, demand_forecast)
-    needs = [one for one in found if isinstance(one, NodeCount)]
-    bad = [one for one in found if isinstance(one, InfeasibleType)]
-    if not any(one.scenario == demand_forecast.middle.name for one in needs):
-        bad = [one for one in bad if one.scenario == demand_forecast.middle.name]
-        slow = [one.zero_load_ms for one in bad if one.zero_load_ms is not None]
-        if bad and len(slow) == len(bad):
-            raise capacity.UnreachableLatencyError(min(slow), intent.objective)
-        reasons = dict.fromkeys([*why, *(f"{one.kind.name}: {one.why}" for one in bad)])
-        return Refusal(intent, tuple(reasons), suggest_relaxations(intent, demand_forecast))
-    options = rank_options(intent, demand_forecast, needs, groups)
+    expected_load = project_load(intent, forecast, source, measured_per_s)
+    found, groups, why = search_node_counts(intent, expected_load)
+    needs = [result for result in found if isinstance(result, NodeCount)]
+    infeasible = [result for result in found if isinstance(result, InfeasibleType)]
+    if not any(result.scenario == expected_load.middle.name for result in needs):
+        infeasible = [result for result in infeasible if result.scenario == expected_load.middle.name]
+        idle_latencies = [result.zero_load_ms for result in infeasible if result.zero_load_ms is not None]
+        if infeasible and len(idle_latencies) == len(infeasible):
+            raise capacity.UnreachableLatencyError(min(idle_latencies), intent.objective)
+        reasons = dict.fromkeys([*why, *(f"{result.kind.name}: {result.why}" for result in infeasible)])
+        return Refusal(intent, tuple(reasons), suggest_relaxations(intent, expected_load))
+    options = rank_options(intent, expected_load, needs, groups)
     best = options[0]
     today = None
-    if demand_forecast.today is not None:
-        now = count_nodes(intent, best.kind, demand_forecast.today, groups)
+    if expected_load.today is not None:
+        now = count_nodes(intent, best.kind, expected_load.today, groups)
         today = now if isinstance(now, NodeCount) else None
     return Plan(
-        intent,
-        demand_forecast,
-        tuple(options),
-        tuple(bad),
-        groups,
-        tuple(tuple(region) for region in spread_over_zones(best.nodes, intent.site)),
-        today,
-        plan_partitions(intent, demand_forecast, best.nodes, today.nodes if today else best.nodes, groups),
-        unreached_scenarios(needs, bad),
-        points,
-        tuple(notes),
+        intent=intent,
+        expected=expected_load,
+        options=tuple(options),
+        impossible=tuple(infeasible),
+        groups=groups,
+        per_zone=tuple(tuple(region) for region in spread_over_zones(best.nodes, intent.site)),
+        today=today,
+        partitions=plan_partitions(intent, expected_load, best.nodes, today.nodes if today else best.nodes, groups),
+        unreached=unreached_scenarios(needs, infeasible),
+        points=points,
+        notes=tuple(notes),
     )
 
 
-def unreached_scenarios(needs: list[NodeCount], bad: list[InfeasibleType]) -> dict[str, str]:
+def unreached_scenarios(needs: list[NodeCount], infeasible: list[InfeasibleType]) -> dict[str, str]:
     """Return the scenarios that no node type can serve, each with a reason."""
-    carried = [one.scenario for one in needs]
-    return {one.scenario: one.why for one in bad if one.scenario not in carried}
+    served = [result.scenario for result in needs]
+    return {result.scenario: result.why for result in infeasible if result.scenario not in served}
 
 
 def search_node_counts(
-    intent: Intent, demand_forecast: ExpectedLoad
+    intent: Intent, expected_load: ExpectedLoad
 ) -> tuple[list[NodeCount | InfeasibleType], dict[str, QuorumGroup], list[str]]:
     """Return the node count per type and scenario, the voter and replica groups, and the reasons if no groups are feasible.
 
@@ -181,13 +181,14 @@ def search_node_counts(
     outage = 1 - intent.objective.availability
     found: list[NodeCount | InfeasibleType] = []
     groups: dict[str, QuorumGroup] = {}
-    for stricter in range(PLAN_STRICTER_TRIES):
-        tried, why = choose_groups(intent, 1 - outage / 2**stricter)
+    for halvings in range(PLAN_STRICTER_TRIES):
+        tried, why = choose_groups(intent, 1 - outage / 2**halvings)
         if why:
             return (found, groups, []) if found else ([], tried, why)
         groups = tried
-        found = [count_nodes(intent, kind, scenario, groups) for kind in intent.node for scenario in demand_forecast.scenarios]
-        if any(isinstance(one, NodeCount) and one.scenario == demand_forecast.middle.name for one in found) or not groups:
+        found = [count_nodes(intent, kind, scenario, groups) for kind in intent.node for scenario in expected_load.scenarios]
+        serves_middle = any(isinstance(result, NodeCount) and result.scenario == expected_load.middle.name for result in found)
+        if serves_middle or not groups:
             break
     return found, groups, []
 
@@ -213,25 +214,29 @@ def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
 
 
 def rank_options(
-    intent: Intent, demand_forecast: ExpectedLoad, needs: list[NodeCount], groups: dict[str, QuorumGroup]
+    intent: Intent, expected_load: ExpectedLoad, needs: list[NodeCount], groups: dict[str, QuorumGroup]
 ) -> list[PlanOption]:
     """Return an option for each node type and each scenario's node count, with the smallest maximum regret first."""
-    by_kind = {kind.name: [one for one in needs if one.kind.name == kind.name] for kind in intent.node}
-    reached = [scenario for scenario in demand_forecast.scenarios if any(one.scenario == scenario.name for one in needs)]
-    best = {}
-    for scenario in reached:
-        best[scenario.name] = min(one.nodes * one.kind.price_per_month for one in needs if one.scenario == scenario.name)
+    by_kind = {kind.name: [result for result in needs if result.kind.name == kind.name] for kind in intent.node}
+    served = [scenario for scenario in expected_load.scenarios if any(result.scenario == scenario.name for result in needs)]
+    lowest_cost = {}
+    for scenario in served:
+        lowest_cost[scenario.name] = min(
+            result.nodes * result.kind.price_per_month for result in needs if result.scenario == scenario.name
+        )
     options = []
-    for own in by_kind.values():
-        for nodes in dict.fromkeys(sorted(one.nodes for one in own)):
-            regrets = [cost_in_scenario(intent, nodes, own, scenario.name) - best[scenario.name] for scenario in reached]
-            options.append(build_option(intent, demand_forecast, nodes, own, max(regrets), groups))
+    for counts_of_type in by_kind.values():
+        for nodes in dict.fromkeys(sorted(result.nodes for result in counts_of_type)):
+            regrets = [
+                cost_in_scenario(intent, nodes, counts_of_type, scenario.name) - lowest_cost[scenario.name] for scenario in served
+            ]
+            options.append(build_option(intent, expected_load, nodes, counts_of_type, max(regrets), groups))
     return sorted(options, key=lambda option: (option.regret, option.cost, option.kind.name))
 
 
 def cost_in_scenario(intent: Intent, nodes: int, needs: list[NodeCount], scenario: str) -> float:
     """Return the monthly cost if this scenario occurs, including the surcharge on nodes that must be bought late."""
-    wanted = next((one.nodes for one in needs if one.scenario == scenario), None)
+    wanted = next((result.nodes for result in needs if result.scenario == scenario), None)
     if wanted is None:
         return inf
     return needs[0].kind.price_per_month * (nodes + intent.shortfall_factor * max(0, wanted - nodes))
@@ -239,7 +244,7 @@ def cost_in_scenario(intent: Intent, nodes: int, needs: list[NodeCount], scenari
 
 def build_option(
     intent: Intent,
-    demand_forecast: ExpectedLoad,
+    expected_load: ExpectedLoad,
     nodes: int,
     needs: list[NodeCount],
     regret: float,
@@ -248,69 +253,85 @@ def build_option(
     """Evaluate a number of nodes of one type in every scenario."""
     kind = needs[0].kind
     left = min(survivors(nodes, intent.site, case) for case in loss_cases(intent.survive))
-    before: list[float] = []
-    after: list[float] = []
-    busy: list[float] = []
-    carried = 0.0
-    for scenario in demand_forecast.scenarios:
+    latencies: list[float] = []
+    degraded_latencies: list[float] = []
+    utilisations: list[float] = []
+    max_load = 0.0
+    for scenario in expected_load.scenarios:
         try:
             model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
         except capacity.UnreachableLatencyError as error:
-            before, after, busy = [*before, error.zero_load_ms], [*after, inf], [*busy, busy[-1] if busy else inf]
+            latencies.append(error.zero_load_ms)
+            degraded_latencies.append(inf)
+            utilisations.append(utilisations[-1] if utilisations else inf)
             continue
-        before.append(model.latency_ms(scenario.per_s, nodes))
-        after.append(model.latency_ms(scenario.per_s, left) if left else inf)
-        busy.append(model.utilisation(scenario.per_s, nodes))
-        if scenario.name == demand_forecast.middle.name:
-            carried = model.max_load(left) if left else 0.0
-    wanted = {one.scenario: one for one in needs}
-    fails = [s.name for s in demand_forecast.scenarios if s.name not in wanted or wanted[s.name].nodes > nodes]
-    middle = wanted.get(demand_forecast.middle.name, needs[-1])
+        latencies.append(model.latency_ms(scenario.per_s, nodes))
+        degraded_latencies.append(model.latency_ms(scenario.per_s, left) if left else inf)
+        utilisations.append(model.utilisation(scenario.per_s, nodes))
+        if scenario.name == expected_load.middle.name:
+            max_load = model.max_load(left) if left else 0.0
+    by_scenario = {result.scenario: result for result in needs}
+    fails = [
+        each.name for each in expected_load.scenarios if each.name not in by_scenario or by_scenario[each.name].nodes > nodes
+    ]
+    middle = by_scenario.get(expected_load.middle.name, needs[-1])
+    # The scenarios are in the order low, middle, high.
     return PlanOption(
-        kind,
-        nodes,
-        left,
-        nodes * kind.price_per_month,
-        regret,
-        Estimate(before[1], before[0], before[2]),
-        Estimate(after[1], after[0], after[2]),
-        Estimate(busy[1], busy[0], busy[2]),
-        carried / demand_forecast.middle.per_s - 1 if demand_forecast.middle.per_s else inf,
-        availability(intent, nodes, min(middle.alive, nodes), groups),
-        tuple(fails),
-        tuple(needs),
+        kind=kind,
+        nodes=nodes,
+        alive=left,
+        cost=nodes * kind.price_per_month,
+        regret=regret,
+        latency_ms=Estimate(latencies[1], latencies[0], latencies[2]),
+        after_loss_ms=Estimate(degraded_latencies[1], degraded_latencies[0], degraded_latencies[2]),
+        utilisation=Estimate(utilisations[1], utilisations[0], utilisations[2]),
+        slack=max_load / expected_load.middle.per_s - 1 if expected_load.middle.per_s else inf,
+        availability=availability(intent, nodes, min(middle.alive, nodes), groups),
+        fails=tuple(fails),
+        needs=tuple(needs),
     )
 
 
 def plan_partitions(
-    intent: Intent, demand_forecast: ExpectedLoad, nodes: int, today: int, groups: dict[str, QuorumGroup]
+    intent: Intent, expected_load: ExpectedLoad, nodes: int, nodes_today: int, groups: dict[str, QuorumGroup]
 ) -> PartitionPlan | None:
     """Choose the partition count and place the replicas. It uses the high scenario, because the count is hard to change later."""
     streams = intent.streams
     if streams is None:
         return None
-    high: LoadScenario = demand_forecast.scenarios[-1]
-    count, why = streams.partitions or 1, "fixed by the application"
+    high: LoadScenario = expected_load.scenarios[-1]
+    count = streams.partitions or 1
+    why = "fixed by the application"
     if streams.partitions is None:
-        by_flow = round_up(high.produce_mb_per_s / streams.partition_produce_mb_per_s)
-        by_use = round_up(high.consume_mb_per_s / streams.partition_consume_mb_per_s)
-        count = max(by_flow, by_use)
-        why = f"{by_flow} to produce {format_number(high.produce_mb_per_s, 'MB/s')}, {by_use} to consume"
+        for_producers = round_up(high.produce_mb_per_s / streams.partition_produce_mb_per_s)
+        for_consumers = round_up(high.consume_mb_per_s / streams.partition_consume_mb_per_s)
+        count = max(for_producers, for_consumers)
+        why = f"{for_producers} to produce {format_number(high.produce_mb_per_s, 'MB/s')}, {for_consumers} to consume"
         why += f" {format_number(high.consume_mb_per_s, 'MB/s')}"
     replication = groups["streams"].total
-    today = max(replication, min(today, nodes))
-    if count * replication > PLAN_REPLICAS_PLACED_MAX:
-        floor, ceiling = count * replication // nodes, -(-count * replication // nodes)
-        led = (count // nodes, -(-count // nodes))
-        moved = count * replication * (nodes - today) // nodes
+    nodes_today = max(replication, min(nodes_today, nodes))
+    replicas = count * replication
+    if replicas > PLAN_REPLICAS_PLACED_MAX:
+        moved = replicas * (nodes - nodes_today) // nodes
         why += "; too many to place individually, so the counts are calculated"
-        return PartitionPlan(count, replication, (floor, ceiling), led, moved, today, why)
+        return PartitionPlan(count, replication, _even_range(replicas, nodes), _even_range(count, nodes), moved, nodes_today, why)
     zone_of = zones_in_order(intent, nodes)
     placed = place_replicas(count, replication, zone_of)
-    moved = reassign(place_replicas(count, replication, zone_of[:today]), zone_of).moved if today < nodes else 0
-    each, led_by = placed.per_node, placed.leaders
-    spread = (int(each.min()), int(each.max())), (int(led_by.min()), int(led_by.max()))
-    return PartitionPlan(count, replication, *spread, moved, today, why)
+    moved = 0
+    if nodes_today < nodes:
+        placed_today = place_replicas(count, replication, zone_of[:nodes_today])
+        moved = reassign(placed_today, zone_of).moved
+    replica_counts = placed.per_node
+    leader_counts = placed.leaders
+    replica_range = (int(replica_counts.min()), int(replica_counts.max()))
+    leader_range = (int(leader_counts.min()), int(leader_counts.max()))
+    return PartitionPlan(count, replication, replica_range, leader_range, moved, nodes_today, why)
+
+
+def _even_range(total: int, nodes: int) -> tuple[int, int]:
+    """Return the fewest and the most items that a node gets if `total` items are spread evenly over `nodes` nodes."""
+    each, remainder = divmod(total, nodes)
+    return each, each + (remainder > 0)
 
 
 def zones_in_order(intent: Intent, nodes: int) -> list[int]:
@@ -318,36 +339,37 @@ def zones_in_order(intent: Intent, nodes: int) -> list[int]:
     return [node % intent.zones for node in range(nodes)]
 
 
-def suggest_relaxations(intent: Intent, demand_forecast: ExpectedLoad) -> tuple[str, ...]:
+def suggest_relaxations(intent: Intent, expected_load: ExpectedLoad) -> tuple[str, ...]:
     """Describe the single changes to the intent that would allow a plan, each with the resulting nodes and cost."""
-    survive, objective = intent.survive, intent.objective
-    tries: list[tuple[str, Intent]] = []
+    survive = intent.survive
+    objective = intent.objective
+    changes: list[tuple[str, Intent]] = []
     for key in ("regions", "zones", "nodes"):
         lost = getattr(survive, key)
         if lost:
             fewer = msgspec.structs.replace(survive, **{key: lost - 1})
-            tries.append((f"survive.{key} = {lost - 1}", msgspec.structs.replace(intent, survive=fewer)))
+            changes.append((f"survive.{key} = {lost - 1}", msgspec.structs.replace(intent, survive=fewer)))
     if intent.site.zones < 50:
         wider = msgspec.structs.replace(intent.site, zones=intent.site.zones + 1)
-        tries.append((f"site.zones = {wider.zones}", msgspec.structs.replace(intent, site=wider)))
+        changes.append((f"site.zones = {wider.zones}", msgspec.structs.replace(intent, site=wider)))
     for asked in (0.999, 0.995, 0.99, 0.95, 0.9):
         if asked < objective.availability:
             softer = msgspec.structs.replace(objective, availability=asked)
-            tries.append((f"objective.availability = {asked:g}", msgspec.structs.replace(intent, objective=softer)))
+            changes.append((f"objective.availability = {asked:g}", msgspec.structs.replace(intent, objective=softer)))
     for factor in (1.25, 1.5, 2, 3):
         slower = msgspec.structs.replace(objective, latency_ms=objective.latency_ms * factor)
-        tries.append((f"objective.latency_ms = {slower.latency_ms:g}", msgspec.structs.replace(intent, objective=slower)))
+        changes.append((f"objective.latency_ms = {slower.latency_ms:g}", msgspec.structs.replace(intent, objective=slower)))
     suggestions: list[str] = []
-    done: list[str] = []
-    for text, changed in tries:
-        knob = text.split(" ")[0]
-        if knob in done:
+    suggested: list[str] = []
+    for text, changed in changes:
+        setting = text.split(" ")[0]
+        if setting in suggested:
             continue
-        found, groups, _ = search_node_counts(changed, demand_forecast)
-        needs = [one for one in found if isinstance(one, NodeCount)]
-        if any(one.scenario == demand_forecast.middle.name for one in needs):
-            best = rank_options(changed, demand_forecast, needs, groups)[0]
-            done.append(knob)
+        found, groups, _ = search_node_counts(changed, expected_load)
+        needs = [result for result in found if isinstance(result, NodeCount)]
+        if any(result.scenario == expected_load.middle.name for result in needs):
+            best = rank_options(changed, expected_load, needs, groups)[0]
+            suggested.append(setting)
             suggestions.append(f"{text} would give {best.nodes} × {best.kind.name}, {best.cost:,.0f} {intent.currency} a month")
     return tuple(suggestions)
 

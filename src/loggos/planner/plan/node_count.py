@@ -76,11 +76,11 @@ def resource_requirements(
     alive = model.nodes_needed(scenario.per_s)
     if alive is None:
         return InfeasibleType(kind, scenario.name, describe_overload(model, scenario))
-    carried = model.max_load(alive) / alive
+    load_per_node = model.max_load(alive) / alive
     objective = f"{intent.objective.words} within {intent.objective.latency_ms:g} ms and {100 * intent.utilisation_max:g} % busy"
     if isnan(model.latency_ms(scenario.per_s, alive)):
         objective = f"{100 * intent.utilisation_max:g} % busy at most; a scalability law over nodes does not model latency"
-    why = f"{format_number(scenario.per_s)} requests/s at {format_number(carried)} per node ({objective})"
+    why = f"{format_number(scenario.per_s)} requests/s at {format_number(load_per_node)} per node ({objective})"
     found = [Requirement("load", alive, why)]
     found += memory_requirements(intent, kind, scenario, groups)
     found += disk_requirements(intent, kind, scenario, groups)
@@ -91,13 +91,11 @@ def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> 
     """Explain that a scenario's load exceeds the peak of the cluster's scalability law."""
     assert isinstance(model, capacity.ClusterUslModel), "other models carry twice as much with twice the nodes"
     best = model.best_node_count()
-    far = (
-        f", within its valid range (up to {model.valid_up_to:g} nodes, twice what was measured)"
-        if model.valid_up_to < inf
-        else ""
-    )
+    valid_range = ""
+    if model.valid_up_to < inf:
+        valid_range = f", within its valid range (up to {model.valid_up_to:g} nodes, twice what was measured)"
     return (
-        f"{format_number(scenario.per_s)} requests/s exceed the peak of the scalability law{far}:"
+        f"{format_number(scenario.per_s)} requests/s exceed the peak of the scalability law{valid_range}:"
         f" {format_number(model.max_load(best))} on {best} nodes; split the load over independent"
         " clusters, lower alpha and beta, or measure with more nodes"
     )
@@ -126,25 +124,29 @@ def disk_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
     """Return the nodes needed for the disk space and the write throughput of all replicas."""
-    kept_gb, written, fill = 0.0, 0.0, 0.75
+    stored_gb = 0.0
+    written_mb_per_s = 0.0
+    fill = 0.75
     if intent.data is not None:
-        kept_gb += scenario.data_gb * groups["data"].total
-        written += scenario.per_s * intent.load.write_share * intent.load.request_kb / 1000 * groups["data"].total
+        stored_gb += scenario.data_gb * groups["data"].total
+        written_mb_per_s += scenario.per_s * intent.load.write_share * intent.load.request_kb / 1000 * groups["data"].total
         fill = intent.data.fill_max
     if intent.streams is not None:
-        flow = scenario.produce_mb_per_s * groups["streams"].total
-        kept_gb += flow * intent.streams.retention_hours * 3.6
-        written += flow
+        stream_mb_per_s = scenario.produce_mb_per_s * groups["streams"].total
+        stored_gb += stream_mb_per_s * intent.streams.retention_hours * 3.6  # 1 MB/s is 3.6 GB per hour
+        written_mb_per_s += stream_mb_per_s
     found = []
-    if kept_gb and kind.disk_gb:
+    if stored_gb and kind.disk_gb:
         why = (
-            f"{format_number(kept_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB,"
+            f"{format_number(stored_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB,"
             f" filled to {100 * fill:g} %"
         )
-        found.append(Requirement("disk", round_up(kept_gb / (kind.disk_gb * fill)), why))
-    if written and kind.disk_mb_per_s:
-        why = f"{format_number(written)} MB/s written by all replicas on disks of {format_number(kind.disk_mb_per_s)} MB/s"
-        found.append(Requirement("disk writes", round_up(written / (kind.disk_mb_per_s * intent.utilisation_max)), why))
+        found.append(Requirement("disk", round_up(stored_gb / (kind.disk_gb * fill)), why))
+    if written_mb_per_s and kind.disk_mb_per_s:
+        why = (
+            f"{format_number(written_mb_per_s)} MB/s written by all replicas on disks of {format_number(kind.disk_mb_per_s)} MB/s"
+        )
+        found.append(Requirement("disk writes", round_up(written_mb_per_s / (kind.disk_mb_per_s * intent.utilisation_max)), why))
     return found
 
 
@@ -154,13 +156,15 @@ def network_requirements(
     """Return the nodes needed for requests, responses and replication traffic in the busier direction."""
     if not kind.network_mb_per_s:
         return []
-    inward, outward = scenario.per_s * intent.load.request_kb / 1000, scenario.per_s * intent.load.response_kb / 1000
+    inward = scenario.per_s * intent.load.request_kb / 1000
+    outward = scenario.per_s * intent.load.response_kb / 1000
     replication_mb_per_s = 0.0
     if intent.data is not None:
         replication_mb_per_s += inward * intent.load.write_share * (groups["data"].total - 1)
     if intent.streams is not None:
         replication_mb_per_s += scenario.produce_mb_per_s * (groups["streams"].total - 1)
-        inward, outward = inward + scenario.produce_mb_per_s, outward + scenario.consume_mb_per_s
+        inward = inward + scenario.produce_mb_per_s
+        outward = outward + scenario.consume_mb_per_s
     busier = max(inward, outward) + replication_mb_per_s
     why = f"{format_number(busier)} MB/s one way, {format_number(replication_mb_per_s)} of it for replication, over"
     why += f" {format_number(kind.network_mb_per_s)} MB/s per node"
@@ -171,10 +175,10 @@ def count_nodes(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> NodeCount | InfeasibleType:
     """Return the fewest nodes of this type that satisfy the intent in this scenario, or the reason why no number does."""
-    found = resource_requirements(intent, kind, scenario, groups)
-    if isinstance(found, InfeasibleType):
-        return found
-    alive = max(requirement.alive for requirement in found)
+    requirements = resource_requirements(intent, kind, scenario, groups)
+    if isinstance(requirements, InfeasibleType):
+        return requirements
+    alive = max(requirement.alive for requirement in requirements)
     total = min_total(alive, intent.site, intent.survive)
     if total is None:
         return InfeasibleType(kind, scenario.name, "no node would remain after the tolerated failures")
@@ -183,22 +187,22 @@ def count_nodes(
         if group.total > total:
             total = group.total
             steps.append(Requirement(key, total, f"each of {group.total} {member_noun(key)} needs its own node"))
-    reached = nodes_for_availability(intent, total, alive, groups)
-    if reached is None:
+    nodes = nodes_for_availability(intent, total, alive, groups)
+    if nodes is None:
         ceiling = availability(intent, PLANNER_MEMBERS_MAX, alive, groups)
         why = f"enough nodes are up for {ceiling:.7g} of the time at most, but the objective is {intent.objective.availability:g}"
         return InfeasibleType(kind, scenario.name, f"{why}: add zones or more reliable ones, or relax the availability")
-    if reached > total:
+    if nodes > total:
         text = f"so that {alive} of them are up for {intent.objective.availability:g} of the time"
-        steps.append(Requirement("availability", reached, text))
+        steps.append(Requirement("availability", nodes, text))
     model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
-    if isinstance(model, capacity.ClusterUslModel) and reached > model.best_node_count():
-        text = f"{reached} nodes would be needed including spares, but more than {model.best_node_count()} serve less"
+    if isinstance(model, capacity.ClusterUslModel) and nodes > model.best_node_count():
+        text = f"{nodes} nodes would be needed including spares, but more than {model.best_node_count()} serve less"
         return InfeasibleType(kind, scenario.name, f"{text}, or were not measured: split the load over independent clusters")
-    if kind.most is not None and reached > kind.most:
-        return InfeasibleType(kind, scenario.name, f"{reached} nodes are needed, but only {kind.most} are available")
-    up_share = availability(intent, reached, alive, groups)
-    return NodeCount(kind, scenario.name, reached, alive, up_share, tuple(found), tuple(steps))
+    if kind.most is not None and nodes > kind.most:
+        return InfeasibleType(kind, scenario.name, f"{nodes} nodes are needed, but only {kind.most} are available")
+    up_share = availability(intent, nodes, alive, groups)
+    return NodeCount(kind, scenario.name, nodes, alive, up_share, tuple(requirements), tuple(steps))
 
 
 def member_noun(key: str) -> str:
@@ -216,12 +220,19 @@ def nodes_for_availability(intent: Intent, least: int, alive: int, groups: dict[
     asked = intent.objective.availability
     if availability(intent, least, alive, groups) >= asked:
         return least
-    low, high = least, least + 1
+    nodes_max = max(PLANNER_MEMBERS_MAX, 2 * least)
+    low = least
+    high = least + 1
     while availability(intent, high, alive, groups) < asked:
-        if high >= max(PLANNER_MEMBERS_MAX, 2 * least):
+        if high >= nodes_max:
             return None
-        low, high = high, min(max(PLANNER_MEMBERS_MAX, 2 * least), high + 2 * (high - low))
+        step = 2 * (high - low)
+        low = high
+        high = min(nodes_max, high + step)
     while high - low > 1:
         middle = (low + high) // 2
-        low, high = (low, middle) if availability(intent, middle, alive, groups) >= asked else (middle, high)
+        if availability(intent, middle, alive, groups) >= asked:
+            high = middle
+        else:
+            low = middle
     return high

@@ -82,9 +82,9 @@ def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], hel
 
 def per_zone_max(replication: int, nodes: Sequence[int]) -> int:
     """Return the smallest limit on a partition's replicas per zone with which all fit. Raises InputError if nodes are too few."""
-    for most in range(1, replication + 1):
-        if sum(min(most, size) for size in nodes) >= replication:
-            return most
+    for limit in range(1, replication + 1):
+        if sum(min(limit, size) for size in nodes) >= replication:
+            return limit
     raise InputError(f"{replication} replicas need {replication} nodes, and there are {sum(nodes)}: add nodes or replicate less")
 
 
@@ -95,25 +95,27 @@ def place_replicas(partitions: int, replication: int, zone_of: Sequence[int]) ->
     checks.count("partitions", partitions)
     checks.count("replication", replication)
     members = [[node for node, zone in enumerate(zone_of) if zone == number] for number in range(max(zone_of) + 1)]
-    most = per_zone_max(replication, [len(nodes) for nodes in members])
-    # A zone that takes several replicas of a partition is split into that many parts, which take one each.
-    parts = [nodes[cut::most] for nodes in members for cut in range(most) if nodes[cut::most]]
-    shares = zone_shares(partitions * replication, [partitions] * len(parts), [len(part) for part in parts], [0] * len(parts))
-    columns: list[list[NDArray[np.int32]]] = [[], []]  # partition numbers, and the node for each
-    slot = 0
-    for turn, (part, share) in enumerate(zip(parts, shares, strict=True)):
-        places = np.arange(share)
-        rounds, within = places // len(part), places % len(part)
-        # Each round rotates the part's nodes differently, so that any two nodes share few partitions.
-        nodes = np.array(part, dtype=np.int32)[(within + rounds * (turn + 1)) % len(part)]
-        columns[0].append(((slot + places) % partitions).astype(np.int32))
-        columns[1].append(nodes)
-        slot += share
-    order = np.argsort(np.concatenate(columns[0]), kind="stable")
-    replicas = np.concatenate(columns[1])[order].reshape(partitions, replication)
+    zone_limit = per_zone_max(replication, [len(nodes) for nodes in members])
+    # A zone that takes several replicas of a partition is split into that many subzones, which take one each.
+    subzones = [nodes[first::zone_limit] for nodes in members for first in range(zone_limit) if nodes[first::zone_limit]]
+    sizes = [len(subzone) for subzone in subzones]
+    shares = zone_shares(partitions * replication, [partitions] * len(subzones), sizes, [0] * len(subzones))
+    partition_of_replica: list[NDArray[np.int32]] = []
+    node_of_replica: list[NDArray[np.int32]] = []
+    assigned = 0
+    for number, (subzone, share) in enumerate(zip(subzones, shares, strict=True), 1):
+        indices = np.arange(share)
+        cycles, within_cycle = np.divmod(indices, len(subzone))
+        # Each cycle through the subzone's nodes is rotated differently, so that any two nodes share few partitions.
+        rotated = (within_cycle + cycles * number) % len(subzone)
+        node_of_replica.append(np.array(subzone, dtype=np.int32)[rotated])
+        partition_of_replica.append(((assigned + indices) % partitions).astype(np.int32))
+        assigned += share
+    order = np.argsort(np.concatenate(partition_of_replica), kind="stable")
+    replicas = np.concatenate(node_of_replica)[order].reshape(partitions, replication)
     placed = balance_leaders(Placement(replicas, tuple(zone_of)))
-    # The parts of a zone can differ in size by one node, which leaves an imbalance to correct.
-    return placed if most == 1 else reassign(placed, zone_of).placement
+    # The subzones of a zone can differ in size by one node, which leaves an imbalance to correct.
+    return placed if zone_limit == 1 else reassign(placed, zone_of).placement
 
 
 def balance_leaders(placement: Placement) -> Placement:
@@ -124,12 +126,12 @@ def balance_leaders(placement: Placement) -> Placement:
     led = [0] * len(placement.zone_of)
     rows: list[list[int]] = placement.replicas.tolist()
     for row in rows:
-        first = min(range(len(row)), key=lambda place: (led[row[place]], row[place]))
+        first = min(range(len(row)), key=lambda index: (led[row[index]], row[index]))
         row[0], row[first] = row[first], row[0]
         led[row[0]] += 1
     for _ in range(LEADER_PASSES):
         for row in rows:
-            least = min(range(len(row)), key=lambda place: (led[row[place]], place))
+            least = min(range(len(row)), key=lambda index: (led[row[index]], index))
             if led[row[least]] + 1 < led[row[0]]:
                 led[row[0]] -= 1
                 row[0], row[least] = row[least], row[0]
@@ -137,87 +139,99 @@ def balance_leaders(placement: Placement) -> Placement:
     return Placement(np.array(rows, dtype=np.int32), placement.zone_of)
 
 
-def reassign(placement: Placement, zone_of: Sequence[int], gone: Sequence[int] = ()) -> Reassignment:
-    """Rebalance after nodes were added (`zone_of` has grown) or removed (`gone`).
+def reassign(placement: Placement, zone_of: Sequence[int], removed: Sequence[int] = ()) -> Reassignment:
+    """Rebalance after nodes were added (`zone_of` has grown) or removed (`removed`).
 
     Replicas leave only nodes that exceed their new share, and zones that hold too many of one partition. Raises InputError if
     fewer nodes than replicas remain.
     """
     assert tuple(zone_of[: len(placement.zone_of)]) == placement.zone_of, "a node keeps its number and its zone"
-    move = _Reassigner(placement, tuple(zone_of), tuple(sorted(gone)))
-    move.separate_crowded()
-    for crossing in (True, False):
+    reassigner = _Reassigner(placement, tuple(zone_of), tuple(sorted(removed)))
+    reassigner.separate_crowded()
+    for across_zones in (True, False):
         for node in range(len(zone_of)):
-            move.move_surplus(node, crossing)
-    return Reassignment(balance_leaders(Placement(np.array(move.rows, dtype=np.int32), tuple(zone_of))), move.moved)
+            reassigner.move_surplus(node, across_zones)
+    rebalanced = Placement(np.array(reassigner.rows, dtype=np.int32), tuple(zone_of))
+    return Reassignment(balance_leaders(rebalanced), reassigner.moved)
 
 
 class _Reassigner:
     """The state of one reassignment: the replicas on each node, each node's target count, and the moves so far."""
 
-    def __init__(self, placement: Placement, zone_of: tuple[int, ...], gone: tuple[int, ...]) -> None:
-        self.zone_of, self.moved = zone_of, 0
+    def __init__(self, placement: Placement, zone_of: tuple[int, ...], removed: tuple[int, ...]) -> None:
+        self.zone_of = zone_of
+        self.moved = 0
         self.rows: list[list[int]] = placement.replicas.tolist()
         self.holds: list[dict[int, None]] = [{} for _ in zone_of]
         for partition, row in enumerate(self.rows):
             for node in row:
                 self.holds[node][partition] = None
-        here = np.ones(len(zone_of), dtype=bool)
-        here[list(gone)] = False
+        is_present = np.ones(len(zone_of), dtype=bool)
+        is_present[list(removed)] = False
         zones = range(max(zone_of) + 1)
-        self.members = [[node for node in range(len(zone_of)) if zone_of[node] == zone and here[node]] for zone in zones]
+        self.members = [[node for node in range(len(zone_of)) if zone_of[node] == zone and is_present[node]] for zone in zones]
         sizes = [len(nodes) for nodes in self.members]
         partitions, replication = placement.replicas.shape
-        self.most = per_zone_max(replication, sizes)
-        capacities = [partitions * min(self.most, size) for size in sizes]
+        self.zone_limit = per_zone_max(replication, sizes)
+        capacities = [partitions * min(self.zone_limit, size) for size in sizes]
         held = [sum(len(self.holds[node]) for node in range(len(zone_of)) if zone_of[node] == zone) for zone in zones]
         self.zone_target = zone_shares(partitions * replication, capacities, sizes, held)
         self.zone_held = held
         self.target = [0] * len(zone_of)
         for zone, nodes in enumerate(self.members):
             fullest = sorted(nodes, key=lambda node: (-len(self.holds[node]), node))
-            for place, node in enumerate(fullest):
-                self.target[node] = self.zone_target[zone] // len(nodes) + (place < self.zone_target[zone] % len(nodes))
+            for index, node in enumerate(fullest):
+                self.target[node] = self.zone_target[zone] // len(nodes) + (index < self.zone_target[zone] % len(nodes))
 
     def surplus(self, node: int) -> int:
         return len(self.holds[node]) - self.target[node]
 
+    def has_surplus(self, node: int, across_zones: bool) -> bool:
+        """Return whether a node holds more replicas than its target. With `across_zones`, its zone must do so too."""
+        zone = self.zone_of[node]
+        return self.surplus(node) > 0 and (not across_zones or self.zone_held[zone] > self.zone_target[zone])
+
     def separate_crowded(self) -> None:
         """Move replicas out of zones that hold more of one partition than the limit allows."""
         zones = np.sort(np.array(self.zone_of)[np.array(self.rows)], axis=1)
-        crowded = (zones[:, self.most :] == zones[:, : -self.most]).any(axis=1)
+        crowded = (zones[:, self.zone_limit :] == zones[:, : -self.zone_limit]).any(axis=1)
         for partition in np.flatnonzero(crowded).tolist():
             for zone in dict.fromkeys(self.zone_of[node] for node in self.rows[partition]):
-                for _ in range(self.in_zone(partition, zone) - self.most):
-                    close = [node for node in self.rows[partition] if self.zone_of[node] == zone]
-                    free = [other for other in range(len(self.members)) if self.in_zone(partition, other) < self.most]
+                for _ in range(self.in_zone(partition, zone) - self.zone_limit):
+                    sources = [node for node in self.rows[partition] if self.zone_of[node] == zone]
+                    free = [other for other in range(len(self.members)) if self.in_zone(partition, other) < self.zone_limit]
                     targets = [node for other in free for node in self.members[other] if partition not in self.holds[node]]
-                    self.move(partition, max(close, key=self.surplus), min(targets, key=self.surplus))
+                    self.move(partition, max(sources, key=self.surplus), min(targets, key=self.surplus))
 
-    def move_surplus(self, node: int, crossing: bool) -> None:
-        """Move a node's surplus to nodes below their target: in other zones if `crossing` is set, otherwise in its own zone."""
-        own = self.zone_of[node]
-        if self.surplus(node) <= 0 or (crossing and self.zone_held[own] <= self.zone_target[own]):
+    def move_surplus(self, node: int, across_zones: bool) -> None:
+        """Move the replicas that a node holds above its target count to nodes that are below theirs.
+
+        The receiving nodes are in other zones if `across_zones` is set, and otherwise in the node's own zone.
+        """
+        own_zone = self.zone_of[node]
+        if not self.has_surplus(node, across_zones):
             return
-        crowded = {partition: self.in_zone(partition, own) > self.most for partition in self.holds[node]}
+        crowded = {partition: self.in_zone(partition, own_zone) > self.zone_limit for partition in self.holds[node]}
         for partition in sorted(crowded, key=lambda partition: (not crowded[partition], partition)):
-            if self.surplus(node) <= 0 or (crossing and self.zone_held[own] <= self.zone_target[own]):
+            if not self.has_surplus(node, across_zones):
                 return
-            to = self.find_target(partition, own, crossing)
+            to = self.find_target(partition, own_zone, across_zones)
             if to is not None:
                 self.move(partition, node, to)
 
-    def find_target(self, partition: int, own: int, crossing: bool) -> int | None:
+    def find_target(self, partition: int, own_zone: int, across_zones: bool) -> int | None:
         """Return the node furthest below its target that may take the partition, or None if there is none."""
-        zones = [own]
-        if crossing:
+        zones = [own_zone]
+        if across_zones:
             lacking = [zone for zone in range(len(self.members)) if self.zone_held[zone] < self.zone_target[zone]]
-            zones = [zone for zone in lacking if self.in_zone(partition, zone) < self.most]
-        best, neediest = None, 0
+            zones = [zone for zone in lacking if self.in_zone(partition, zone) < self.zone_limit]
+        best = None
+        neediest = 0
         for zone in zones:
             for node in self.members[zone]:
                 if self.surplus(node) < neediest and partition not in self.holds[node]:
-                    best, neediest = node, self.surplus(node)
+                    best = node
+                    neediest = self.surplus(node)
         return best
 
     def in_zone(self, partition: int, zone: int) -> int:

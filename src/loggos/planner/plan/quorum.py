@@ -68,23 +68,25 @@ def smallest_group(
     counts: Iterable[int], needed_of: Callable[[int], int], site: Topology, survive: Survive, availability: float, what: str
 ) -> QuorumGroup | InfeasibleQuorum:
     """Return a group of the first size in `counts` that is enough. Its reason is the shortcoming of the previous size."""
-    before, nearly = "", None
+    previous_shortcoming = ""
+    nearly = None
     for count in counts:
-        group = evaluate_group(count, needed_of(count), site, before)
-        bad = find_shortcoming(group, site, survive, availability)
-        if not bad:
+        group = evaluate_group(count, needed_of(count), site, previous_shortcoming)
+        shortcoming = find_shortcoming(group, site, survive, availability)
+        if not shortcoming:
             return group
         if nearly is None or group.availability > nearly.availability:
             nearly = group
-        before = f"with {count}, {bad}"
+        previous_shortcoming = f"with {count}, {shortcoming}"
     assert nearly is not None
-    return InfeasibleQuorum(explain_infeasible(before, what, site, survive), nearly)
+    return InfeasibleQuorum(explain_infeasible(previous_shortcoming, what, site, survive), nearly)
 
 
 def evaluate_group(total: int, needed: int, site: Topology, why: str = "") -> QuorumGroup:
     """Spread a group of this size over the zones, and compute its availability."""
     sizes = tuple(tuple(region) for region in spread_over_zones(total, site))
-    up, read = k_of_n_availability(KOfN(needed, total), site), k_of_n_availability(KOfN(1, total), site)
+    up = k_of_n_availability(KOfN(needed, total), site)
+    read = k_of_n_availability(KOfN(1, total), site)
     return QuorumGroup(total, needed, sizes, up, read, why)
 
 
@@ -99,7 +101,7 @@ def find_shortcoming(group: QuorumGroup, site: Topology, survive: Survive, avail
     return ""
 
 
-def explain_infeasible(last: str, what: str, site: Topology, survive: Survive) -> str:
+def explain_infeasible(last_shortcoming: str, what: str, site: Topology, survive: Survive) -> str:
     """Explain why no group size is enough, and what would help."""
     lost = next((case for case in loss_cases(survive) if case.zones or case.regions), Losses(0))
     zones = site.regions * site.zones
@@ -107,7 +109,7 @@ def explain_infeasible(last: str, what: str, site: Topology, survive: Survive) -
         hint = "half of the zones cannot hold a majority: use one more zone or region, if only for a single voter"
         return f"no number of voters survives losing {lost} of {zones} zones: {hint}"
     more = "; raise voters.most" if what == "voters" else ""
-    return f"{last}, and more are not tried: add zones, relax the availability, or tolerate fewer losses{more}"
+    return f"{last_shortcoming}, and more are not tried: add zones, relax the availability, or tolerate fewer losses{more}"
 
 
 def choose_groups(intent: Intent, availability: float) -> tuple[dict[str, QuorumGroup], list[str]]:
@@ -115,8 +117,8 @@ def choose_groups(intent: Intent, availability: float) -> tuple[dict[str, Quorum
     found: dict[str, QuorumGroup | InfeasibleQuorum] = {}
     if intent.voters is not None:
         found["voters"] = choose_voters(intent.site, intent.survive, availability, intent.voters.most)
-    for key, kept in (("data", intent.data), ("streams", intent.streams)):
-        if kept is not None:
-            found[key] = choose_replicas(intent.site, intent.survive, availability, kept.replication, kept.in_sync_min)
-    good = {key: group for key, group in found.items() if isinstance(group, QuorumGroup)}
-    return good, [f"{key}: {group.why}" for key, group in found.items() if isinstance(group, InfeasibleQuorum)]
+    for key, section in (("data", intent.data), ("streams", intent.streams)):
+        if section is not None:
+            found[key] = choose_replicas(intent.site, intent.survive, availability, section.replication, section.in_sync_min)
+    feasible = {key: group for key, group in found.items() if isinstance(group, QuorumGroup)}
+    return feasible, [f"{key}: {group.why}" for key, group in found.items() if isinstance(group, InfeasibleQuorum)]

@@ -62,14 +62,16 @@ def project_load(
     """
     if forecast is None and intent.load.per_s is None:
         raise InputError("the load is not known: write load.per_s, or pass a measured series with --data")
-    scenarios, is_grown = [], False
+    scenarios = []
+    is_grown = False
     for name, level in LEVELS.items():
         if forecast is not None:
             per_s = float(getattr(forecast, level))
             if measured_per_s is not None and estimate(intent.load.growth_per_year).value > 0:
                 stated = apply_growth(measured_per_s, intent.load.growth_per_year, intent.years, level)
                 if stated > per_s:
-                    per_s, is_grown = stated, True
+                    per_s = stated
+                    is_grown = True
         else:
             assert intent.load.per_s is not None
             per_s = apply_growth(intent.load.per_s, intent.load.growth_per_year, intent.years, level)
@@ -87,7 +89,8 @@ def project_load(
 
 def scenario(intent: Intent, name: str, level: IntervalEnd, per_s: float, years: float) -> LoadScenario:
     """Build a scenario with this request rate, and with data size and stream throughput grown over `years`."""
-    data, streams = intent.data, intent.streams
+    data = intent.data
+    streams = intent.streams
     return LoadScenario(
         name,
         level,

@@ -26,42 +26,44 @@ class SensitivityResult(NamedTuple):
 def sensitivity(plan: Plan) -> list[SensitivityResult]:
     """Return the best option for each change of a single input."""
     changes = []
-    for what, intent, demand_forecast in variations(plan.intent, plan.expected):
-        found, groups, why = search_node_counts(intent, demand_forecast)
-        needs = [one for one in found if isinstance(one, NodeCount)]
-        if any(one.scenario == demand_forecast.middle.name for one in needs):
-            best = rank_options(intent, demand_forecast, needs, groups)[0]
-            missed = unreached_scenarios(needs, [one for one in found if not isinstance(one, NodeCount)])
-            text = f"; no option serves the {', '.join(missed)} scenario" if missed else ""
-            changes.append(SensitivityResult(what, best.nodes, best.kind.name, best.cost, best.binding.binding.what + text))
+    for what, intent, expected_load in variations(plan.intent, plan.expected):
+        found, groups, why = search_node_counts(intent, expected_load)
+        needs = [result for result in found if isinstance(result, NodeCount)]
+        infeasible = [result for result in found if not isinstance(result, NodeCount)]
+        if any(result.scenario == expected_load.middle.name for result in needs):
+            best = rank_options(intent, expected_load, needs, groups)[0]
+            constraint = best.binding.binding.what
+            if missed := unreached_scenarios(needs, infeasible):
+                constraint += f"; no option serves the {', '.join(missed)} scenario"
+            changes.append(SensitivityResult(what, best.nodes, best.kind.name, best.cost, constraint))
         else:
-            reasons = [*why, *(one.why for one in found if not isinstance(one, NodeCount))]
+            reasons = [*why, *(result.why for result in infeasible)]
             changes.append(SensitivityResult(what, None, "", 0.0, reasons[0] if reasons else "no plan"))
     return changes
 
 
-def variations(intent: Intent, demand_forecast: ExpectedLoad) -> Iterator[tuple[str, Intent, ExpectedLoad]]:
+def variations(intent: Intent, expected_load: ExpectedLoad) -> Iterator[tuple[str, Intent, ExpectedLoad]]:
     """Yield a description, an intent and the load scenarios for each change of a single input."""
     replace = msgspec.structs.replace
     for factor in (0.5, 1.25, 1.5, 2.0):
-        scaled = tuple(scenario._replace(per_s=scenario.per_s * factor) for scenario in demand_forecast.scenarios)
-        yield f"load × {factor:g}", intent, demand_forecast._replace(scenarios=scaled)
+        scaled = tuple(scenario._replace(per_s=scenario.per_s * factor) for scenario in expected_load.scenarios)
+        yield f"load × {factor:g}", intent, expected_load._replace(scenarios=scaled)
     for factor in (0.8, 1.25, 1.5):
-        yield f"cost of a request × {factor:g}", replace(intent, demand=scale_demand(intent.demand, factor)), demand_forecast
+        yield f"cost of a request × {factor:g}", replace(intent, demand=scale_demand(intent.demand, factor)), expected_load
     for factor in (0.5, 2.0):
         objective = replace(intent.objective, latency_ms=intent.objective.latency_ms * factor)
-        yield f"latency objective {objective.latency_ms:g} ms", replace(intent, objective=objective), demand_forecast
+        yield f"latency objective {objective.latency_ms:g} ms", replace(intent, objective=objective), expected_load
     tenfold = replace(intent.objective, availability=1 - (1 - intent.objective.availability) / 10)
-    yield f"availability {tenfold.availability:.7g}", replace(intent, objective=tenfold), demand_forecast
+    yield f"availability {tenfold.availability:.7g}", replace(intent, objective=tenfold), expected_load
     more = replace(intent.survive, nodes=intent.survive.nodes + 1)
-    yield f"survive {more.nodes} lost nodes", replace(intent, survive=more), demand_forecast
+    yield f"survive {more.nodes} lost nodes", replace(intent, survive=more), expected_load
     if intent.survive.zones:
         fewer = replace(intent.survive, zones=intent.survive.zones - 1)
-        yield f"survive {fewer.zones} lost zones", replace(intent, survive=fewer), demand_forecast
+        yield f"survive {fewer.zones} lost zones", replace(intent, survive=fewer), expected_load
     if intent.data is not None:
         data = replace(intent.data, size_gb=scale_quantity(intent.data.size_gb, 2))
-        doubled = tuple(scenario._replace(data_gb=scenario.data_gb * 2) for scenario in demand_forecast.scenarios)
-        yield "data × 2", replace(intent, data=data), demand_forecast._replace(scenarios=doubled)
+        doubled = tuple(scenario._replace(data_gb=scenario.data_gb * 2) for scenario in expected_load.scenarios)
+        yield "data × 2", replace(intent, data=data), expected_load._replace(scenarios=doubled)
 
 
 def scale_quantity(quantity: Quantity, factor: float) -> Interval:

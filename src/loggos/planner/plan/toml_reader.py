@@ -68,17 +68,16 @@ def locate(text: str, where: str, path: KeyPath) -> str:
 
 def find_line(text: str, path: KeyPath) -> int:
     """Return the line of a key (from 1), or else that of its nearest enclosing table, or else 0."""
-    names = [part for part in path if isinstance(part, str)]
-    wanted = {len(path): tuple(path)} | {depth: tuple(path[:depth]) for depth in range(1, len(path))}
-    best, depth_best = 0, 0
+    has_names = any(isinstance(part, str) for part in path)
+    best_line = 0
+    best_depth = 0
     table: KeyPath = ()
     arrays: dict[tuple[str, ...], int] = {}
     for number, line in enumerate(text.splitlines(), 1):
-        head = TABLE.match(line)
-        if head:
-            parts = split_key(head.group(2))
-            table = (*parts,)
-            if head.group(1) == "[[":
+        header = TABLE.match(line)
+        if header:
+            parts = split_key(header.group(2))
+            if header.group(1) == "[[":
                 arrays[parts] = arrays.get(parts, -1) + 1
             table = with_array_indices(parts, arrays)
             found = table
@@ -87,9 +86,11 @@ def find_line(text: str, path: KeyPath) -> int:
             if not key:
                 continue
             found = (*table, *split_key(key.group(1)))
-        if names and len(found) > depth_best and wanted.get(len(found)) == found:
-            best, depth_best = number, len(found)
-    return best
+        is_prefix = found == path[: len(found)]
+        if has_names and is_prefix and len(found) > best_depth:
+            best_line = number
+            best_depth = len(found)
+    return best_line
 
 
 def with_array_indices(parts: tuple[str, ...], arrays: dict[tuple[str, ...], int]) -> KeyPath:

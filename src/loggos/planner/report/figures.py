@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from math import isfinite
 from typing import Final, NamedTuple
 
@@ -61,29 +62,38 @@ class Outlook(NamedTuple):
 def load_plot(
     plan: Plan,
     outlook: Outlook | None,
-    path: Sequence[PeakUntil],
+    peaks: Sequence[PeakUntil],
     levels: Sequence[ReferenceLine],
     moments: Sequence[ReferenceLine],
 ) -> Plot:
-    """Plot the load over time. `path` is the running peak, `levels` marks capacities, and `moments` marks when they run out."""
+    """Plot the load over time. `peaks` is the running peak, `levels` marks capacities, and `moments` marks when they run out."""
     middle = plan.expected.load
-    text = f"The expected peak at the horizon is {format_interval(middle, 'requests/s')}."
+    caption = f"The expected peak at the horizon is {format_interval(middle, 'requests/s')}."
     if outlook is None:
-        low, high = [one.low for one in path], [one.high for one in path]
-        band = [Line("expected", [(at, value) for at, value, _, _ in path], low, high, dashed=True)]
-        label = "load over the months ahead"
-        return Plot(charts.line_chart(label, band, "months from now", "requests/s", levels, moments=moments), text)
+        lows = [peak.low for peak in peaks]
+        highs = [peak.high for peak in peaks]
+        expected = Line("expected", [(peak.at, peak.value) for peak in peaks], lows, highs, dashed=True)
+        chart = charts.line_chart(
+            "load over the months ahead", [expected], "months from now", "requests/s", levels, moments=moments
+        )
+        return Plot(chart, caption)
     span = outlook.forecast[-1][0] - (outlook.history or outlook.forecast)[0][0]
-    each, each_ahead = (rows_per_span(span / POINTS_MAX, rows) for rows in (outlook.history, outlook.forecast))
-    lines = [Line("measured", downsample_max(outlook.history, each))] if outlook.history else []
-    ahead, least, most = (downsample_max([(row[0], row[place]) for row in outlook.forecast], each_ahead) for place in (1, 2, 3))
-    lines.append(Line("forecast", ahead, [value for _, value in least], [value for _, value in most], dashed=True))
+    history_group = rows_per_span(span / POINTS_MAX, outlook.history)
+    forecast_group = rows_per_span(span / POINTS_MAX, outlook.forecast)
+    lines = []
+    if outlook.history:
+        lines.append(Line("measured", downsample_max(outlook.history, history_group)))
+    medians = downsample_max([(at, value) for at, value, _, _ in outlook.forecast], forecast_group)
+    lower = downsample_max([(at, low) for at, _, low, _ in outlook.forecast], forecast_group)
+    upper = downsample_max([(at, high) for at, _, _, high in outlook.forecast], forecast_group)
+    lines.append(Line("forecast", medians, [low for _, low in lower], [high for _, high in upper], dashed=True))
     if plan.expected.is_grown:
-        lines.append(Line("with the stated growth", [(at, value) for at, value, _, _ in path], dashed=True))
-    text += f" Each measured point is the highest of {each} values." if each > 1 else ""
-    named = date_ticks(lines[0].points[0][0], ahead[-1][0])
-    drawn = charts.line_chart("load over time", lines, "", "requests/s", levels, outlook.say, x_ticks=named, moments=moments)
-    return Plot(drawn, text)
+        lines.append(Line("with the stated growth", [(peak.at, peak.value) for peak in peaks], dashed=True))
+    if history_group > 1:
+        caption += f" Each measured point is the highest of {history_group} values."
+    ticks = date_ticks(lines[0].points[0][0], medians[-1][0])
+    chart = charts.line_chart("load over time", lines, "", "requests/s", levels, outlook.say, x_ticks=ticks, moments=moments)
+    return Plot(chart, caption)
 
 
 def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
@@ -93,25 +103,34 @@ def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
     """
     if not 1e8 <= begin <= end <= 1e11:
         return []
-    first, last = (int(np.datetime64(int(at), "s").astype("M8[M]").astype(np.int64)) for at in (begin, end))
-    for each in (1, 2, 3, 6, 12, 24, 60):
-        if 3 <= last - first <= TICKS_MAX * each:
-            months = [np.datetime64(month, "M") for month in range(first + 1, last + 1) if month % each == 0]
-            return [
-                ReferenceLine(f"{_month(str(month))} {str(month)[:4]}", float(month.astype("M8[s]").astype(np.int64)))
-                for month in months
-            ]
-    for hours in (1, 3, 6, 24, 48, 168, 336):
-        if end - begin <= TICKS_MAX * hours * 3_600:
-            step = hours * 3_600
-            seconds = range(int(begin // step + 1) * step, int(end) + 1, step)
-            texts = [str(np.datetime64(second, "s")) for second in seconds]
-            days = [f"{int(text[8:10])} {_month(text)}" if hours >= 6 else "" for text in texts]
-            clocks = [text[11:16] if hours < 24 else "" for text in texts]
-            return [
-                ReferenceLine(f"{day} {clock}".strip(), float(at)) for at, day, clock in zip(seconds, days, clocks, strict=True)
-            ]
+    first_month = _months_since_epoch(begin)
+    last_month = _months_since_epoch(end)
+    for step_months in (1, 2, 3, 6, 12, 24, 60):
+        if 3 <= last_month - first_month <= TICKS_MAX * step_months:
+            return [_month_tick(month) for month in range(first_month + 1, last_month + 1) if month % step_months == 0]
+    for step_hours in (1, 3, 6, 24, 48, 168, 336):
+        step_s = step_hours * 3_600
+        if end - begin <= TICKS_MAX * step_s:
+            first_s = int(begin // step_s + 1) * step_s
+            return [_hour_tick(time_s, step_hours) for time_s in range(first_s, int(end) + 1, step_s)]
     return []
+
+
+def _months_since_epoch(time_s: float) -> int:
+    return int(np.datetime64(int(time_s), "s").astype("M8[M]").astype(np.int64))
+
+
+def _month_tick(months_since_epoch: int) -> ReferenceLine:
+    month = np.datetime64(months_since_epoch, "M")
+    start_s = float(month.astype("M8[s]").astype(np.int64))
+    return ReferenceLine(f"{_month(str(month))} {str(month)[:4]}", start_s)
+
+
+def _hour_tick(time_s: int, step_hours: int) -> ReferenceLine:
+    iso = str(np.datetime64(time_s, "s"))
+    day = f"{int(iso[8:10])} {_month(iso)}" if step_hours >= 6 else ""
+    clock = iso[11:16] if step_hours < 24 else ""
+    return ReferenceLine(f"{day} {clock}".strip(), float(time_s))
 
 
 def _month(text: str) -> str:
@@ -121,35 +140,41 @@ def _month(text: str) -> str:
 
 def rows_per_span(span: float, rows: Sequence[Sequence[float]]) -> int:
     """Return how many rows cover the time `span`, at least 1. A forecast may have longer steps than its history."""
-    whole = rows[-1][0] - rows[0][0] if rows else 0.0
-    return max(1, int(len(rows) * span / whole)) if whole else 1
+    total_span = rows[-1][0] - rows[0][0] if rows else 0.0
+    return max(1, int(len(rows) * span / total_span)) if total_span else 1
 
 
-def downsample_max(points: Sequence[tuple[float, float]], each: int) -> list[tuple[float, float]]:
-    """Downsample to the maximum of each group of about `each` points, dated at the group's start.
+def downsample_max(points: Sequence[tuple[float, float]], group_size: int) -> list[tuple[float, float]]:
+    """Downsample to the maximum of each group of about `group_size` points, dated at the group's start.
 
     The groups have nearly equal sizes, so a short last group cannot make the line dip. The line is extended to the last time.
     """
-    count = max(len(points) // each, 1)
-    groups = [points[len(points) * number // count : len(points) * (number + 1) // count] for number in range(count)]
-    found = [(group[0][0], max(value for _, value in group)) for group in groups]
-    return found if len(groups[-1]) == 1 else [*found, (points[-1][0], found[-1][1])]
+    count = max(len(points) // group_size, 1)
+    edges = [len(points) * number // count for number in range(count + 1)]
+    groups = [points[begin:end] for begin, end in pairwise(edges)]
+    maxima = [(group[0][0], max(value for _, value in group)) for group in groups]
+    if len(groups[-1]) > 1:
+        maxima.append((points[-1][0], maxima[-1][1]))
+    return maxima
 
 
 def latency_plot(plan: Plan) -> Plot | None:
     """Plot latency against load, with all nodes and after failures. Returns None if there is no latency to plot."""
-    best, objective = plan.chosen, plan.intent.objective
+    best = plan.chosen
+    objective = plan.intent.objective
     model = capacity.model(plan.intent.demand, best.kind, objective, plan.intent.utilisation_max, "value")
     if isinstance(model, capacity.ClusterUslModel):
         return None
     lines = []
-    for name, nodes in dict.fromkeys(((f"{best.nodes} nodes", best.nodes), (f"{best.alive} left", best.alive))):
-        if nodes:
-            top = 1.25 * max(model.max_load(best.nodes), plan.expected.middle.per_s)
-            loads = [top * (step + 1) / CURVE_POINTS for step in range(CURVE_POINTS)]
-            values = [(at, model.latency_ms(at, nodes)) for at in loads]
-            shown = [(at, value) for at, value in values if isfinite(value) and value <= 2.5 * objective.latency_ms]
-            lines += [Line(name, shown, dashed=nodes != best.nodes)] if shown else []
+    for name, nodes in ((f"{best.nodes} nodes", best.nodes), (f"{best.alive} left", best.alive)):
+        if not nodes:
+            continue
+        top = 1.25 * max(model.max_load(best.nodes), plan.expected.middle.per_s)
+        loads = [top * (step + 1) / CURVE_POINTS for step in range(CURVE_POINTS)]
+        values = [(load, model.latency_ms(load, nodes)) for load in loads]
+        shown = [(load, value) for load, value in values if isfinite(value) and value <= 2.5 * objective.latency_ms]
+        if shown:
+            lines.append(Line(name, shown, dashed=nodes != best.nodes))
     if not lines:
         return None
     text = (
@@ -173,13 +198,18 @@ def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
     """Return the bar of one option in the cost plot."""
     price = option.kind.price_per_month
     alive = min(option.nodes, option.binding.alive)
-    note = "(chosen)" if option is plan.chosen else f"(fails {', '.join(option.fails)})" if option.fails else ""
+    note = ""
+    if option is plan.chosen:
+        note = "(chosen)"
+    elif option.fails:
+        note = f"(fails {', '.join(option.fails)})"
     return StackedBar(f"{option.nodes} × {option.kind.name}", (alive * price, (option.nodes - alive) * price), note)
 
 
 def scaling_plot(plan: Plan) -> Plot | None:
     """Plot the load test and the scalability law fitted to it. Returns None if there was no load test."""
-    law, points = plan.intent.demand.scaling, plan.points
+    law = plan.intent.demand.scaling
+    points = plan.points
     if law is None or points is None:
         return None
     alpha, beta, gamma = (estimate(getattr(law, key)).value for key in ("alpha", "beta", "gamma"))

@@ -13,7 +13,7 @@ from loggos.base.errors import InputError
 from loggos.planner.plan import capacity
 from loggos.planner.plan.fault_tolerance import loss_cases, survivors
 from loggos.planner.plan.formatting import format_number
-from loggos.planner.plan.intent import estimate
+from loggos.planner.plan.intent import Quantity, estimate
 from loggos.planner.plan.make import Plan
 from loggos.planner.plan.node_count import NodeCount, count_nodes
 from loggos.planner.plan.scenarios import LEVELS, apply_growth, scenario
@@ -58,52 +58,67 @@ def running_peaks(forecast: Sequence[Sequence[float]]) -> list[PeakUntil]:
     """Return the running maximum of a forecast's (time, value, low, high) rows, sampled at about `STEPS` times."""
     rows = np.asarray(forecast, dtype=np.float64)
     rows[:, 1:] = np.maximum.accumulate(rows[:, 1:], axis=0)
-    return [PeakUntil(*row) for row in rows[:: -max(1, len(rows) // STEPS)][::-1].tolist()]
+    stride = max(1, len(rows) // STEPS)
+    sampled = rows[::-stride][::-1]  # counted from the end, so that the last row is included
+    return [PeakUntil(*row) for row in sampled.tolist()]
 
 
 def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
     """Return the running peak load over time, from the forecast or from the intent's growth rate where that is higher."""
-    load, years = plan.intent.load, plan.intent.years
+    load = plan.intent.load
+    levels = [LEVELS[name] for name in ("middle", "low", "high")]  # in the order of the fields of PeakUntil
+
+    def grown(per_s: Quantity, years: float) -> list[float]:
+        return [apply_growth(per_s, load.growth_per_year, years, level) for level in levels]
+
+    peaks = []
+    if outlook is not None:
+        for peak in outlook.peaks or running_peaks(outlook.forecast):
+            if plan.expected.is_grown:
+                value, low, high = grown(outlook.today, (peak.at - outlook.begin) / YEAR_S)
+                peak = PeakUntil(peak.at, max(peak.value, value), max(peak.low, low), max(peak.high, high))
+            peaks.append(peak)
+    elif load.per_s is not None:
+        for step in range(STEPS + 1):
+            months = 12 * plan.intent.years * step / STEPS
+            peaks.append(PeakUntil(months, *grown(load.per_s, months / 12)))
     extra = estimate(load.extra_per_s)
-    if outlook is None:
-        if load.per_s is None:
-            return []
-        months = [12 * years * step / STEPS for step in range(STEPS + 1)]
-        levels = [LEVELS[name] for name in ("middle", "low", "high")]
-        rows = [[at, *(apply_growth(load.per_s, load.growth_per_year, at / 12, level) for level in levels)] for at in months]
-    else:
-        rows = [list(row) for row in outlook.peaks or running_peaks(outlook.forecast)]
-        for row in rows if plan.expected.is_grown else ():
-            for place, name in ((1, "middle"), (2, "low"), (3, "high")):
-                stated = apply_growth(outlook.today, load.growth_per_year, (row[0] - outlook.begin) / YEAR_S, LEVELS[name])
-                row[place] = max(row[place], stated)
-    return [PeakUntil(at, value + extra.value, low + extra.low, high + extra.high) for at, value, low, high in rows]
+    return [PeakUntil(at, value + extra.value, low + extra.low, high + extra.high) for at, value, low, high in peaks]
 
 
 def growth_schedule(plan: Plan, outlook: Outlook | None) -> GrowthSchedule | None:
     """Return when each node count is needed, or None if the load over time is unknown."""
-    path = projected_peaks(plan, outlook)
-    if not path:
+    peaks = projected_peaks(plan, outlook)
+    if not peaks:
         return None
-    first = path[0].at if outlook is None else outlook.begin
-    in_year = 12.0 if outlook is None else YEAR_S
-    now = path[0].value if outlook is None else outlook.today
-    today = nodes_needed(plan, "middle", now, 0.0) or plan.chosen.nodes
-    reached = [
-        [(one.at, nodes_needed(plan, name, per_s, (one.at - first) / in_year) or 0) for one, per_s in rows]
-        for name, rows in (("middle", [(one, one.value) for one in path]), ("high", [(one, one.high) for one in path]))
-    ]
-    numbers = sorted({nodes for one in reached for _, nodes in one if nodes > today})
-    found = [
-        ScaleUpStep(number, *(next((at for at, nodes in one if nodes >= number), None) for one in reached)) for number in numbers
-    ]
-    format_time = outlook.say if outlook is not None else lambda months: f"month {ceil(months)}" if months else "today"
-    return GrowthSchedule(today, tuple(found), format_time)
+    # Times are months from today without a measured load, and seconds since the epoch with one.
+    begin = peaks[0].at if outlook is None else outlook.begin
+    year_length = 12.0 if outlook is None else YEAR_S
+    format_time = _format_month if outlook is None else outlook.say
+    load_today = peaks[0].value if outlook is None else outlook.today
+    nodes_today = nodes_needed(plan, "middle", load_today, 0.0) or plan.chosen.nodes
+    expected = []  # (time, nodes needed)
+    pessimistic = []
+    for peak in peaks:
+        years = (peak.at - begin) / year_length
+        expected.append((peak.at, nodes_needed(plan, "middle", peak.value, years) or 0))
+        pessimistic.append((peak.at, nodes_needed(plan, "high", peak.high, years) or 0))
+    counts = sorted({nodes for _, nodes in expected + pessimistic if nodes > nodes_today})
+    steps = [ScaleUpStep(count, _first_time(expected, count), _first_time(pessimistic, count)) for count in counts]
+    return GrowthSchedule(nodes_today, tuple(steps), format_time)
 
 
-def nodes_needed(plan: Plan, name: str, per_s: float, years: float) -> int | None:
+def _first_time(nodes_over_time: Sequence[tuple[float, int]], count: int) -> float | None:
+    return next((at for at, nodes in nodes_over_time if nodes >= count), None)
+
+
+def _format_month(months: float) -> str:
+    return f"month {ceil(months)}" if months else "today"
+
+
+def nodes_needed(plan: Plan, scenario_name: str, per_s: float, years: float) -> int | None:
     """Return how many nodes of the chosen type a load needs `years` from today, or None if no number is enough."""
-    load_scenario = scenario(plan.intent, name, LEVELS[name], per_s, years)
+    load_scenario = scenario(plan.intent, scenario_name, LEVELS[scenario_name], per_s, years)
     found = count_nodes(plan.intent, plan.chosen.kind, load_scenario, plan.groups)
     return found.nodes if isinstance(found, NodeCount) else None
 
@@ -119,37 +134,47 @@ def max_load_after_losses(plan: Plan, nodes: int) -> float:
     return model.max_load(left) if left else 0.0
 
 
-def describe_schedule(plan: Plan, found: GrowthSchedule) -> str:
+def describe_schedule(plan: Plan, schedule: GrowthSchedule) -> str:
     """Describe when today's node count stops being enough, and how many nodes are needed then."""
-    kind, format_time = plan.chosen.kind.name, found.format_time
-    begin = f"Today's peak needs {found.today} × {kind}"
-    if not found.steps:
+    kind = plan.chosen.kind.name
+    format_time = schedule.format_time
+    begin = f"Today's peak needs {schedule.today} × {kind}"
+    if not schedule.steps:
         return f"{begin}, which is enough until the horizon."
-    first, last = found.steps[0], found.steps[-1]
-    likely = [(step.expected, step.nodes) for step in found.steps if step.expected is not None]
+    first = schedule.steps[0]
+    last = schedule.steps[-1]
+    likely = [(step.expected, step.nodes) for step in schedule.steps if step.expected is not None]
     if not likely:
         return f"{begin}, as does the expected load; at the high end, {last.nodes} from {format_time(first.earliest or 0.0)} on."
-    (at, _), (end, most) = likely[0], likely[-1]
-    then = max(nodes for when, nodes in likely if when == at)
-    early = "" if first.earliest is None or first.earliest == at else f" ({format_time(first.earliest)} at the earliest)"
-    text = f"{begin}. From {format_time(at)} on{early} {then} are needed"
-    text += f", from {format_time(end)} on {most}" if most > then else ""
-    text += f"; {last.nodes} at the high end of the forecast" if last.nodes > most else ""
-    days = plan.intent.lead_time_days
-    return f"{text}." + (f" An order takes {days:g} day{'s' if days != 1 else ''}: place it that much earlier." if days else "")
+    first_at, _ = likely[0]
+    last_at, last_nodes = likely[-1]
+    first_nodes = max(nodes for at, nodes in likely if at == first_at)
+    text = f"{begin}. From {format_time(first_at)} on"
+    if first.earliest is not None and first.earliest != first_at:
+        text += f" ({format_time(first.earliest)} at the earliest)"
+    text += f" {first_nodes} are needed"
+    if last_nodes > first_nodes:
+        text += f", from {format_time(last_at)} on {last_nodes}"
+    if last.nodes > last_nodes:
+        text += f"; {last.nodes} at the high end of the forecast"
+    text += "."
+    if days := plan.intent.lead_time_days:
+        text += f" An order takes {days:g} day{'s' if days != 1 else ''}: place it that much earlier."
+    return text
 
 
-def schedule_table(plan: Plan, found: GrowthSchedule) -> Table:
+def schedule_table(plan: Plan, schedule: GrowthSchedule) -> Table:
     """Return the schedule as a table with one row per node count."""
-    shown = found.steps
+    shown = schedule.steps
     if len(shown) > ROWS_MAX:
-        shown = tuple(shown[round(place * (len(shown) - 1) / (ROWS_MAX - 1))] for place in range(ROWS_MAX))
+        shown = tuple(shown[round(index * (len(shown) - 1) / (ROWS_MAX - 1))] for index in range(ROWS_MAX))
     rows = []
-    for nodes, expected, earliest in (ScaleUpStep(found.today, None, None), *shown):
-        is_first = nodes == found.today
-        dates = ("today", "") if is_first else tuple("–" if at is None else found.format_time(at) for at in (expected, earliest))
-        most = max_load_after_losses(plan, nodes)
+    for nodes, expected, earliest in (ScaleUpStep(schedule.today, None, None), *shown):
+        dates = ["–" if at is None else schedule.format_time(at) for at in (expected, earliest)]
+        if nodes == schedule.today:
+            dates = ["today", ""]
+        max_load = max_load_after_losses(plan, nodes)
         price = format_number(nodes * plan.chosen.kind.price_per_month)
-        rows.append((str(nodes), price, *dates, format_number(most) if isfinite(most) else "–"))
+        rows.append((str(nodes), price, *dates, format_number(max_load) if isfinite(max_load) else "–"))
     columns = (plan.chosen.kind.name, f"{plan.intent.currency} a month", "needed from", "at the earliest", "capacity, requests/s")
     return Table(columns, rows)

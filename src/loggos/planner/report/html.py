@@ -24,26 +24,26 @@ def render(report: Report) -> str:
     """Return the report as a complete HTML document."""
     head = f"<h1>{escape(report.title)}</h1><p class='soft'>{escape(report.question)}</p>"
     head += f'<p class="answer">{escape(report.answer)}</p>'
-    return page(report.title, head + render_block(report.tiles) + "".join(render_section(part) for part in report.sections))
+    return page(report.title, head + render_block(report.tiles) + "".join(render_section(section) for section in report.sections))
 
 
-def render_section(part: Section) -> str:
+def render_section(section: Section) -> str:
     """Render a section with its heading, note and blocks."""
-    note = f'<p class="soft">{escape(part.note)}</p>' if part.note else ""
+    note = f'<p class="soft">{escape(section.note)}</p>' if section.note else ""
     inner = "".join(
-        f'<div class="card">{render_block(one)}</div>' if needs_card(one) else render_block(one) for one in part.blocks
+        f'<div class="card">{render_block(block)}</div>' if needs_card(block) else render_block(block) for block in section.blocks
     )
-    return f"<section><h2>{escape(part.title)}</h2>{note}{inner}</section>"
+    return f"<section><h2>{escape(section.title)}</h2>{note}{inner}</section>"
 
 
-def needs_card(one: Block) -> bool:
+def needs_card(block: Block) -> bool:
     """Return whether a block is shown inside a bordered card."""
-    return not isinstance(one, Paragraph | Tiles)
+    return not isinstance(block, Paragraph | Tiles)
 
 
-def render_block(one: Block) -> str:
+def render_block(block: Block) -> str:
     """Render one block."""
-    match one:
+    match block:
         case Paragraph(text, soft):
             return f'<p class="soft">{escape(text)}</p>' if soft else f"<p>{escape(text)}</p>"
         case BulletList(lines):
@@ -55,11 +55,11 @@ def render_block(one: Block) -> str:
             cards = (f'<div class="card"><b>{escape(value)}</b><span>{escape(what)}</span></div>' for value, what in shown)
             return '<div class="tiles">' + "".join(cards) + "</div>"
         case Table():
-            return render_table(one)
+            return render_table(block)
         case Checklist(shown):
             return '<ul class="proofs">' + "".join(render_check(*claim) for claim in shown) + "</ul>"
-        case Plot(svg, words):
-            return f"{svg}<p class='soft'>{escape(words)}</p>" if words else svg
+        case Plot(svg, caption):
+            return f"{svg}<p class='soft'>{escape(caption)}</p>" if caption else svg
 
 
 def render_list(lines: Sequence[str]) -> str:
@@ -73,17 +73,18 @@ def render_check(claim: str, evidence: str, holds: bool | None) -> str:
     return f'<li class="{kind}"><span class="mark">{mark}</span><b>{escape(claim)}</b><div>{escape(evidence)}</div></li>'
 
 
-def render_table(one: Table) -> str:
+def render_table(table: Table) -> str:
     """Render a table. In numeric columns, an interval in brackets is shown below its value."""
 
     def cell(tag: str, column_index: int, text: str) -> str:
-        kind = ' class="words"' if column_index in one.words else ""
+        kind = ' class="words"' if column_index in table.words else ""
         value, bracket, interval = text.partition(" [")
-        below = f"<small>[{escape(interval)}</small>" if bracket and column_index not in one.words else ""
+        below = f"<small>[{escape(interval)}</small>" if bracket and column_index not in table.words else ""
         return f"<{tag}{kind}>{escape(value if below else text)}{below}</{tag}>"
 
-    head = "".join(cell("th", column_index, column) for column_index, column in enumerate(one.columns))
-    rows = (
-        "<tr>" + "".join(cell("td", column_index, text) for column_index, text in enumerate(row)) + "</tr>" for row in one.rows
-    )
-    return f"<table><thead><tr>{head}</tr></thead><tbody>{''.join(rows)}</tbody></table>"
+    def table_row(tag: str, texts: Sequence[str]) -> str:
+        return "<tr>" + "".join(cell(tag, column_index, text) for column_index, text in enumerate(texts)) + "</tr>"
+
+    head = table_row("th", table.columns)
+    body = "".join(table_row("td", row) for row in table.rows)
+    return f"<table><thead>{head}</thead><tbody>{body}</tbody></table>"

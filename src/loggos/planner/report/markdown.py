@@ -16,10 +16,10 @@ def render(report: Report) -> str:
         f"**{escape(report.answer)}**",
         render_block(report.tiles),
     ]
-    for part in report.sections:
-        parts += (
-            [f"## {escape(part.title)}"] + ([escape(part.note)] if part.note else []) + [render_block(one) for one in part.blocks]
-        )
+    for section in report.sections:
+        parts.append(f"## {escape(section.title)}")
+        parts.append(escape(section.note))
+        parts += [render_block(block) for block in section.blocks]
     return "\n\n".join(part for part in parts if part) + "\n"
 
 
@@ -28,9 +28,9 @@ def escape(text: str) -> str:
     return re.sub(r"([\\`*_<\[\]|])", r"\\\1", " ".join(text.split()))
 
 
-def render_block(one: Block) -> str:
+def render_block(block: Block) -> str:
     """Render one block."""
-    match one:
+    match block:
         case Paragraph(text):
             return escape(text)
         case BulletList(lines):
@@ -39,14 +39,14 @@ def render_block(one: Block) -> str:
             return "\n\n".join(f"**{escape(name)}**\n\n{render_block(BulletList(lines))}" for name, lines in groups)
         case Tiles(shown):
             return "\n".join(f"- **{escape(value)}** {escape(what)}" for value, what in shown)
-        case Table(columns, rows, words):
-            rule = ["---" if place in (0, *words) else "---:" for place in range(len(columns))]
+        case Table(columns, rows, text_columns):
+            rule = ["---" if index in (0, *text_columns) else "---:" for index in range(len(columns))]
             grid = [escape_row(columns), rule, *(escape_row(row) for row in rows)]
             return "\n".join("| " + " | ".join(cells) + " |" for cells in grid)
         case Checklist(shown):
             return "\n".join(f"- {MARKS[holds]} **{escape(claim)}**: {escape(evidence)}" for claim, evidence, holds in shown)
-        case Plot(_, words):
-            return escape(words)
+        case Plot(_, caption):
+            return escape(caption)
 
 
 MARKS = {True: "✓", False: "✗", None: "·"}

@@ -17,11 +17,12 @@ def report(advice: Advice) -> Report:
     """Return the report of an advice."""
     needs = advice.needs
     where = f"in {len(needs.regions)} regions" if len(needs.regions) > 1 else "in one region"
+    loss = "nothing" if needs.survive == "nothing" else f"a {needs.survive}"
     question = (
         f"{needs.name} shares {', '.join(needs.uses)}: {format_number(needs.writes_per_s)} writes/s,"
         f" {format_number(needs.reads_per_s)} reads/s, {format_number(needs.data_gb, 'GB')}, {needs.consistency},"
         f" within {needs.latency_ms:g} ms, {where}, up for {needs.availability:g} of the time; it must survive the loss of"
-        f" {needs.survive if needs.survive == 'nothing' else 'a ' + needs.survive}."
+        f" {loss}."
     )
     sections = [Section("Voter placement", voters_note(advice), layout_blocks(advice))] if advice.layouts else []
     sections += [Section(heading(verdict), verdict.service.what, verdict_blocks(verdict)) for verdict in advice.verdicts]
@@ -74,7 +75,7 @@ def layout_blocks(advice: Advice) -> list[Block]:
     columns = ("layout", "write, home", "write, worst region", "survives", "available", "downtime, min/year")
     rows = []
     for layout in advice.layouts:
-        down = downtime_s_per_year(min(1.0, layout.availability)) / 60
+        downtime_minutes = downtime_s_per_year(min(1.0, layout.availability)) / 60
         rows.append(
             (
                 layout.describe(needs.regions),
@@ -82,22 +83,24 @@ def layout_blocks(advice: Advice) -> list[Block]:
                 format_number(layout.write_far_ms, "ms"),
                 layout.survives,
                 f"{layout.availability:.7g}",
-                format_number(down),
+                format_number(downtime_minutes),
             )
         )
-    found: list[Block] = [Table(columns, rows, words=(0, 3))]
+    blocks: list[Block] = [Table(columns, rows, words=(0, 3))]
     if len(needs.regions) > 1:
-        found.insert(0, latency_plot(needs, advice.layouts))
+        blocks.insert(0, latency_plot(needs, advice.layouts))
     assumed = "; ".join(f"{one}–{other} {needs.rtt(one, other):g} ms" for one, other in needs.assumed_rtt_pairs())
     if assumed:
-        found.append(Paragraph(f"Round trips that were not given and are assumed: {assumed}; 40 to 120 ms are usual.", soft=True))
-    return found
+        blocks.append(
+            Paragraph(f"Round trips that were not given and are assumed: {assumed}; 40 to 120 ms are usual.", soft=True)
+        )
+    return blocks
 
 
-def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
+def latency_plot(needs: Needs, layouts: tuple[VoterLayout, ...]) -> Plot:
     """Plot the network time of a write for each layout."""
     rows = []
-    for layout in shown:
+    for layout in layouts:
         where = "+".join(str(count) for count in layout.voters)
         far = max(0.0, layout.write_far_ms - layout.write_home_ms)
         rows.append(

@@ -57,7 +57,8 @@ def question(intent: Intent) -> str:
 
 def answer_text(plan: Plan) -> str:
     """State the chosen option and its cost."""
-    best, currency = plan.chosen, plan.intent.currency
+    best = plan.chosen
+    currency = plan.intent.currency
     zones = [size for region in plan.per_zone for size in region]
     where = f" over {len(zones)} zones ({' + '.join(str(size) for size in zones)})" if 1 < len(zones) <= 12 else ""
     fails = "".join(f" It cannot serve the {name} scenario: {reason}." for name, reason in plan.unreached.items())
@@ -67,7 +68,7 @@ def answer_text(plan: Plan) -> str:
 def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
     """Return the report of a plan."""
     best = plan.chosen
-    down = downtime_s_per_year(min(1.0, best.availability)) / 60
+    downtime_minutes = downtime_s_per_year(min(1.0, best.availability)) / 60
     tiles = [
         (f"{best.nodes} × {best.kind.name}", f"also after losing {' or '.join(map(str, loss_cases(plan.intent.survive)))}"),
         (format_number(best.cost, plan.intent.currency), f"a month, {format_number(best.kind.price_per_month)} each"),
@@ -79,7 +80,7 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
             format_percent(best.utilisation.value),
             f"peak utilisation [{format_percent(best.utilisation.low)}, {format_percent(best.utilisation.high)}]",
         ),
-        (f"{best.availability:.6g}", f"availability, or {format_number(down)} minutes of downtime a year"),
+        (f"{best.availability:.6g}", f"availability, or {format_number(downtime_minutes)} minutes of downtime a year"),
     ]
     if "voters" in plan.groups:
         tiles.append((str(plan.groups["voters"].total), "voters"))
@@ -111,39 +112,40 @@ def interval_suffix(estimate: Estimate) -> str:
 
 def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
     """Return the section on when the load outgrows the nodes, with a plot and a table."""
-    path = growth.projected_peaks(plan, outlook)
-    ahead = growth.growth_schedule(plan, outlook)
-    if ahead is None:
+    peaks = growth.projected_peaks(plan, outlook)
+    schedule = growth.growth_schedule(plan, outlook)
+    if schedule is None:
         source = plan.expected.source
         return Section(TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
-    counts = dict.fromkeys((plan.chosen.nodes, ahead.today))
-    levels = [
-        ReferenceLine(f"{nodes} × {plan.chosen.kind.name} capacity", float(f"{growth.max_load_after_losses(plan, nodes):.4g}"))
-        for nodes in counts
-    ]
-    first = next((step for step in ahead.steps if step.expected is not None), None)
-    moments = (
-        [ReferenceLine(f"{ahead.format_time(first.expected)}: {first.nodes} needed", first.expected)]
-        if first and first.expected
-        else []
-    )
-    shown = [level for level in levels if isfinite(level.value)]
-    plot = figures.load_plot(plan, outlook, path, shown, moments)
-    return Section(TITLE, growth.describe_schedule(plan, ahead), [plot, growth.schedule_table(plan, ahead)])
+    capacities = []
+    for nodes in dict.fromkeys((plan.chosen.nodes, schedule.today)):
+        max_load = growth.max_load_after_losses(plan, nodes)
+        if isfinite(max_load):
+            capacities.append(ReferenceLine(f"{nodes} × {plan.chosen.kind.name} capacity", float(f"{max_load:.4g}")))
+    first = next((step for step in schedule.steps if step.expected is not None), None)
+    scale_up_times = []
+    if first and first.expected:
+        scale_up_times.append(ReferenceLine(f"{schedule.format_time(first.expected)}: {first.nodes} needed", first.expected))
+    plot = figures.load_plot(plan, outlook, peaks, capacities, scale_up_times)
+    return Section(TITLE, growth.describe_schedule(plan, schedule), [plot, growth.schedule_table(plan, schedule)])
 
 
 def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
     """Return a table of each scenario's demand, omitting columns that do not apply."""
     needed = {need.scenario: str(need.nodes) for need in plan.chosen.needs}
     columns = {
-        "scenario": [one.name for one in expected_load.scenarios],
-        "requests/s": [format_number(one.per_s) for one in expected_load.scenarios],
-        "data GB": [format_number(one.data_gb) for one in expected_load.scenarios if one.data_gb],
-        "produced MB/s": [format_number(one.produce_mb_per_s) for one in expected_load.scenarios if one.produce_mb_per_s],
-        f"{plan.chosen.kind.name} nodes needed": [needed.get(one.name, "infeasible") for one in expected_load.scenarios],
+        "scenario": [scenario.name for scenario in expected_load.scenarios],
+        "requests/s": [format_number(scenario.per_s) for scenario in expected_load.scenarios],
+        "data GB": [format_number(scenario.data_gb) for scenario in expected_load.scenarios if scenario.data_gb],
+        "produced MB/s": [
+            format_number(scenario.produce_mb_per_s) for scenario in expected_load.scenarios if scenario.produce_mb_per_s
+        ],
+        f"{plan.chosen.kind.name} nodes needed": [
+            needed.get(scenario.name, "infeasible") for scenario in expected_load.scenarios
+        ],
     }
-    there = {name: cells for name, cells in columns.items() if len(cells) == len(expected_load.scenarios)}
-    return Table(list(there), list(zip(*there.values(), strict=True)))
+    complete = {name: cells for name, cells in columns.items() if len(cells) == len(expected_load.scenarios)}
+    return Table(list(complete), list(zip(*complete.values(), strict=True)))
 
 
 def reason_blocks(plan: Plan) -> Iterator[Block]:
@@ -151,8 +153,11 @@ def reason_blocks(plan: Plan) -> Iterator[Block]:
     need = plan.chosen.binding
     binding = need.binding
     yield Paragraph(f"{binding.what.capitalize()} is the binding constraint: {binding.why} need {binding.alive} working nodes.")
-    rows = [(one.what, str(one.alive), one.why) for one in sorted(need.requirements, key=lambda one: -one.alive)]
-    rows += [(one.what, str(one.alive), one.why) for one in need.steps]
+    rows = [
+        (requirement.what, str(requirement.alive), requirement.why)
+        for requirement in sorted(need.requirements, key=lambda requirement: -requirement.alive)
+    ]
+    rows += [(requirement.what, str(requirement.alive), requirement.why) for requirement in need.steps]
     yield Table(("requirement", "nodes", "because"), rows, words=(2,))
     lines = describe_groups(plan.groups)
     if plan.partitions is not None:
@@ -202,9 +207,10 @@ def alternatives_table(plan: Plan) -> Table:
                 f"{option.availability:.6g}",
             )
         )
-    seen = [option.kind.name for option in plan.options]
-    dropped = {one.kind.name: one for one in plan.impossible if one.kind.name not in seen}
-    rows += [(name, one.why, *"–––––––") for name, one in dropped.items()]
+    feasible = {option.kind.name for option in plan.options}
+    reasons = {result.kind.name: result.why for result in plan.impossible if result.kind.name not in feasible}
+    dashes = ["–"] * (len(columns) - 2)
+    rows += [(name, why, *dashes) for name, why in reasons.items()]
     return Table(columns, rows, words=(1,))
 
 
@@ -218,9 +224,8 @@ def sensitivity_table(plan: Plan) -> Table:
         difference = f"{100 * more:+.0f} %" if abs(more) >= 0.005 else "the same"
         return (change.what, f"{change.nodes} × {change.kind}", format_number(change.cost), difference, change.words)
 
-    return Table(
-        ("change", "best option", "cost", "cost change", "constraint"), [cells(c) for c in sensitivity(plan)], words=(4,)
-    )
+    columns = ("change", "best option", "cost", "cost change", "constraint")
+    return Table(columns, [cells(change) for change in sensitivity(plan)], words=(4,))
 
 
 def crosscheck_list(plan: Plan) -> Checklist:
@@ -232,7 +237,8 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
     """Yield the measurements and assumptions that the plan depends on."""
     intent = plan.intent
     yield f"Load: {plan.expected.source}: {format_interval(plan.expected.load, 'requests/s')} at the horizon."
-    yield from outlook.findings if outlook is not None else ()
+    if outlook is not None:
+        yield from outlook.findings
     if intent.demand.service is not None:
         given = intent.demand.service.mean_ms
         kind = "with its interval" if isinstance(given, Interval) else "as one number, so treated as exact"
@@ -244,7 +250,8 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
     yield from plan.notes
     if plan.points is None and intent.demand.scaling is not None:
         yield "Scalability law: its parameters were given, not fitted here."
-    if intent.objective.quantile is not None and intent.demand.scaling is not None and not isnan(plan.chosen.latency_ms.value):
+    has_usl_latency = intent.demand.scaling is not None and not isnan(plan.chosen.latency_ms.value)
+    if has_usl_latency and intent.objective.quantile is not None:
         yield "The quantile assumes exponential response times: the scalability law models only the mean."
     site = intent.site
     yield (
@@ -262,8 +269,10 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
 
 def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
     """Yield the measurements that would improve the plan, the most useful first."""
-    intent, best = plan.intent, plan.chosen
-    load, service = plan.expected.load, intent.demand.service
+    intent = plan.intent
+    best = plan.chosen
+    load = plan.expected.load
+    service = intent.demand.service
     has_exact_growth = plan.expected.is_grown and not isinstance(intent.load.growth_per_year, Interval)
     if outlook is not None and (load.low == load.high or has_exact_growth):
         yield "The growth: it was given as one number. Add low and high to show its uncertainty in the plan."
