@@ -38,9 +38,9 @@ def test_a_table_says_how_its_numbers_are_written(cells: list[str], numbers: lis
 
 
 def test_two_readings_are_said() -> None:
-    assert "'.' is taken as a mark of thousands" in detect_number_format([["797", "1.235"]]).doubt
-    assert "'.' is taken as a decimal mark" in detect_number_format([["1.234", "2.345"]]).doubt
-    assert detect_number_format([["1.234", "2.345"], ["0.5"]]).doubt == "", "another column settles it"
+    assert "'.' is taken as a mark of thousands" in detect_number_format([["797", "1.235"]]).ambiguity
+    assert "'.' is taken as a decimal mark" in detect_number_format([["1.234", "2.345"]]).ambiguity
+    assert detect_number_format([["1.234", "2.345"], ["0.5"]]).ambiguity == "", "another column settles it"
 
 
 @pytest.mark.parametrize("cell", ["1.5.3", "12.34,5", "1,2,3", "1_000", "0x1f", "2026-01-05", "abc", "1.2.3.4", "--5", "1e", ","])

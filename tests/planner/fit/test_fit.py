@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from loggos.base.errors import InputError
 from loggos.planner.fit import models
-from loggos.planner.fit.fit import Fit, fit, held_back_error, usl_peak
+from loggos.planner.fit.fit import Fit, cross_validation_error, fit, usl_peak
 from loggos.planner.fit.models import AMDAHL, LINEAR, POWER, USL, CurveModel
 from loggos.planner.fit.points import Points, points
 from loggos.planner.maths import queues
@@ -71,8 +71,10 @@ def test_the_model_that_made_the_points_is_chosen(truth: CurveModel, parameters:
     fitted = fit([LINEAR, POWER, AMDAHL, USL], noisy(truth, parameters, LOADS, 0.005, 4))
     assert fitted.model is truth, fitted.words
     assert fitted.words.startswith(f"{truth.name} is {truth.description}. It was fitted to 12 points; when some were held back")
-    assert [rival.held_back_error for rival in fitted.rivals] == sorted(rival.held_back_error for rival in fitted.rivals)
-    assert fitted.held_back_error <= min(rival.held_back_error for rival in fitted.rivals) * 1.01
+    assert [candidate.cross_validation_error for candidate in fitted.candidates] == sorted(
+        candidate.cross_validation_error for candidate in fitted.candidates
+    )
+    assert fitted.cross_validation_error <= min(candidate.cross_validation_error for candidate in fitted.candidates) * 1.01
 
 
 def test_the_number_of_servers_is_found_from_response_times() -> None:
@@ -143,7 +145,7 @@ def test_ordered_points_are_judged_by_what_came_after_them() -> None:
     rates = loads * np.linspace(1, 0.5, loads.size)
     shuffled = Points(loads, rates)
     in_time = Points(loads, rates, ordered=True)
-    assert held_back_error(LINEAR, in_time) > 1.3 * held_back_error(LINEAR, shuffled)
+    assert cross_validation_error(LINEAR, in_time) > 1.3 * cross_validation_error(LINEAR, shuffled)
     assert "each was predicted from those before it" in fit(LINEAR, in_time).words
 
 

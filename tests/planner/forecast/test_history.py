@@ -54,7 +54,7 @@ def test_a_year_of_minutes_becomes_hours_that_keep_their_peaks() -> None:
     minutes[30::60] *= 1.5
     ledger = FindingLog()
     history = prepare_history(series(minutes, 60.0), ledger)
-    assert history.step_s == HOUR_S and history.highest and history.start_s == START_S
+    assert history.step_s == HOUR_S and history.holds_maxima and history.start_s == START_S
     assert np.allclose(history.values, minutes.reshape(-1, 60).max(axis=1))
     [said] = ledger.findings()
     assert (

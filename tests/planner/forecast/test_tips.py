@@ -37,7 +37,7 @@ def test_holes_that_longer_steps_close() -> None:
 def test_means_instead_of_peaks() -> None:
     minutes = series(np.repeat(hourly(1, 8_760), 60) * np.resize([1.0, 1.5], 525_600), 60.0)
     ledger = FindingLog()
-    assert prepare_history(minutes, ledger).highest
+    assert prepare_history(minutes, ledger).holds_maxima
     [said] = ledger.findings()
     history = prepare_history(typed(minutes, said.advice), FindingLog())
     assert history.step_s == 3_600.0 and np.allclose(history.values, 1.25 * hourly(1, 8_760))

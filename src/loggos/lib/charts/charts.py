@@ -236,10 +236,10 @@ def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]
     return parts
 
 
-def horizontal_references(levels: Sequence[ReferenceLine], y: Axis) -> list[str]:
+def horizontal_references(horizontal_lines: Sequence[ReferenceLine], y: Axis) -> list[str]:
     """Return labelled horizontal reference lines."""
     parts = []
-    for level in levels:
+    for level in horizontal_lines:
         at = y.at(level.value)
         parts.append(f"<g><title>{escape(level.name)}: {format_number(level.value)}</title>")
         parts.append(f'<line class="level" x1="0" x2="100%" y1="{at:.1f}" y2="{at:.1f}"/></g>')
@@ -247,24 +247,27 @@ def horizontal_references(levels: Sequence[ReferenceLine], y: Axis) -> list[str]
     return parts
 
 
-def vertical_references(moments: Sequence[ReferenceLine], x: Axis) -> list[str]:
+def vertical_references(vertical_lines: Sequence[ReferenceLine], x: Axis) -> list[str]:
     """Return vertical reference lines, labelled at the top."""
     parts = []
-    for name, at in moments:
+    for name, at in vertical_lines:
         parts.append(f'<line class="level" x1="{x.share(at)}" x2="{x.share(at)}" y1="{TOP - 8}" y2="{BOTTOM}"/>')
         parts.append(text(x.share(at), TOP - 11, name, "level-name", inward_anchor(x, at)))
     return parts
 
 
 def draw_lines(
-    lines: Sequence[Line], x: Axis, y: Axis, format_x: Formatter, levels: Sequence[ReferenceLine], first: int = 0
+    lines: Sequence[Line], x: Axis, y: Axis, format_x: Formatter, horizontal_lines: Sequence[ReferenceLine], first_colour: int = 0
 ) -> list[str]:
-    """Return bands, reference lines, lines and tooltips, from back to front. `first` is the index of the first line's colour."""
-    kinds = [f"s{index % COLOURS}" for index in range(first, first + len(lines))]
+    """Return the SVG elements of a line chart's contents, back to front: interval bands, reference lines, lines, tooltips.
+
+    `first_colour` is the palette index of the first line's colour.
+    """
+    kinds = [f"s{index % COLOURS}" for index in range(first_colour, first_colour + len(lines))]
     bands = [part for line, kind in zip(lines, kinds, strict=True) for part in band(line, x, y, kind)]
     strokes = [stroke(line, x, y, kind) for line, kind in zip(lines, kinds, strict=True)]
     titles = [part for line in lines for part in hover_titles(line, x, y, format_x)]
-    return [*stretched(bands), *horizontal_references(levels, y), *stretched(strokes), *titles]
+    return [*stretched(bands), *horizontal_references(horizontal_lines, y), *stretched(strokes), *titles]
 
 
 # --- charts that fill the page's width ------------------------------------------------------------------------------------------
@@ -275,37 +278,47 @@ def line_chart(
     drawn: Sequence[Line],
     x_label: str,
     y_label: str,
-    levels: Sequence[ReferenceLine] = (),
+    horizontal_lines: Sequence[ReferenceLine] = (),
     format_x: Formatter = format_number,
     *,
     x_ticks: Sequence[ReferenceLine] = (),
-    moments: Sequence[ReferenceLine] = (),
+    vertical_lines: Sequence[ReferenceLine] = (),
 ) -> str:
-    """Return a line chart with interval bands, and with a legend if there are several lines.
+    """Return a line chart as an HTML figure, with shaded intervals, and with a legend if `drawn` holds several lines.
 
-    `levels` and `moments` are horizontal and vertical reference lines. `format_x` formats an x value, for example as a date.
-    `x_ticks` replaces the round ticks of the x axis.
+    `horizontal_lines` and `vertical_lines` are labelled reference lines. `format_x` formats an x value, for example as a date.
+    `x_ticks` replaces the default ticks of the x axis.
     """
     x_values = [at for line in drawn for at, _ in line.points]
     y_values = [value for line in drawn for value in (*(v for _, v in line.points), *line.low, *line.high)]
-    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in levels)], [one.value for one in x_ticks])
+    x, y = make_axes(
+        x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in horizontal_lines)], [one.value for one in x_ticks]
+    )
     names = {one.value: one.name for one in x_ticks}
     parts = draw_axes(x, y, lambda at: names.get(at) or format_x(at), x_label, y_label)
-    parts += [*vertical_references(moments, x), *draw_lines(drawn, x, y, format_x, levels)]
+    parts += [*vertical_references(vertical_lines, x), *draw_lines(drawn, x, y, format_x, horizontal_lines)]
     height = HEIGHT if x_label else HEIGHT - 22
     legend = [line.name for line in drawn] if len(drawn) > 1 else []
     return html_figure(label, height, legend, parts)
 
 
 def scatter_chart(
-    label: str, points: Sequence[Point], curves: Sequence[Line], x_label: str, y_label: str, levels: Sequence[ReferenceLine] = ()
+    label: str,
+    points: Sequence[Point],
+    curves: Sequence[Line],
+    x_label: str,
+    y_label: str,
+    horizontal_lines: Sequence[ReferenceLine] = (),
 ) -> str:
     """Return a scatter chart of measured points with fitted curves. The points get the first colour."""
     x_values = [at for at, _ in points] + [at for line in curves for at, _ in line.points]
     y_values = [value for _, value in points]
     y_values += [value for line in curves for value in (*(v for _, v in line.points), *line.low, *line.high)]
-    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in levels)])
-    parts = [*draw_axes(x, y, format_number, x_label, y_label), *draw_lines(curves, x, y, format_number, levels, first=1)]
+    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in horizontal_lines)])
+    parts = [
+        *draw_axes(x, y, format_number, x_label, y_label),
+        *draw_lines(curves, x, y, format_number, horizontal_lines, first_colour=1),
+    ]
     for at, value in points:
         parts.append(f'<circle class="s0 fill" cx="{x.share(at)}" cy="{y.at(value):.1f}" r="4">')
         parts.append(f"<title>measured at {format_number(at)}: {format_number(value)}</title></circle>")
@@ -346,46 +359,46 @@ def scaled_text(x: float, y: float, content: str, kind: str = "tick", anchor: st
     return f'<text class="{kind}" x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}">{escape(content)}</text>'
 
 
-def horizontal_grid(levels: Sequence[float], bottom: float, top: float) -> list[str]:
+def horizontal_grid(ticks: Sequence[float], bottom: float, top: float) -> list[str]:
     """Return horizontal grid lines, with their values on the left."""
     parts = []
-    for level in levels:
-        y = bottom - (bottom - top) * level / levels[-1]
+    for tick in ticks:
+        y = bottom - (bottom - top) * tick / ticks[-1]
         parts.append(f'<line class="grid" x1="{LEFT}" x2="{WIDTH - RIGHT}" y1="{y:.1f}" y2="{y:.1f}"/>')
-        parts.append(scaled_text(LEFT - 8, y + 4, format_number(level), anchor="end"))
+        parts.append(scaled_text(LEFT - 8, y + 4, format_number(tick), anchor="end"))
     return parts
 
 
-def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: float, marks: Sequence[TimeSpan]) -> str:
+def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: float, spans: Sequence[TimeSpan]) -> str:
     """Return an area chart over seconds. `points` holds (start of the step, value), and each mark is a labelled band."""
     top = 34.0
     bottom = 236.0
     height = 276
-    end = max([point[0] + step_s for point in points] + [mark.end for mark in marks] + [step_s])
-    levels = ticks_from_zero(max((value for _, value in points), default=1.0))
+    end = max([point[0] + step_s for point in points] + [span.end for span in spans] + [step_s])
+    ticks = ticks_from_zero(max((value for _, value in points), default=1.0))
 
     def x(seconds: float) -> float:
         return LEFT + (WIDTH - RIGHT - LEFT) * seconds / end
 
     def y(value: float) -> float:
-        return bottom - (bottom - top) * value / levels[-1]
+        return bottom - (bottom - top) * value / ticks[-1]
 
     bands = []
-    for mark in marks:
-        left = x(mark.begin)
-        width = max(2.0, x(mark.end) - x(mark.begin))
-        bands.append(f'<g class="{mark.kind}"><title>{escape(mark.title)}</title>')
+    for span in spans:
+        left = x(span.begin)
+        width = max(2.0, x(span.end) - x(span.begin))
+        bands.append(f'<g class="{span.kind}"><title>{escape(span.title)}</title>')
         bands.append(f'<rect class="band" x="{left:.1f}" y="{top}" width="{width:.1f}" height="{bottom - top}"/>')
         bands.append(f'<line class="edge" x1="{left:.1f}" x2="{left:.1f}" y1="{top - 6}" y2="{bottom}"/>')
         bands.append(f'<circle class="pin" cx="{left:.1f}" cy="{top - 16}" r="10"/>')
-        bands.append(scaled_text(left, top - 12, mark.label, "pin-text") + "</g>")
+        bands.append(scaled_text(left, top - 12, span.label, "pin-text") + "</g>")
     outline = " ".join(f"{x(at):.1f},{y(value):.1f} {x(at + step_s):.1f},{y(value):.1f}" for at, value in points)
     last = x(points[-1][0] + step_s) if points else LEFT
     area = f'<polygon class="area" points="{LEFT},{bottom} {outline} {last:.1f},{bottom}"/>'
     area += f'<polyline class="line" points="{outline}"/>'
     seconds = [scaled_text(x(at), bottom + 18, format_number(at)) for at in ticks_from_zero(end, 10) if at <= end]
     caption = scaled_text((LEFT + WIDTH - RIGHT) / 2, height - 4, "seconds since the beginning")
-    return scaled_svg(height, label, [*horizontal_grid(levels, bottom, top), *bands, area, *seconds, caption])
+    return scaled_svg(height, label, [*horizontal_grid(ticks, bottom, top), *bands, area, *seconds, caption])
 
 
 def column_chart(label: str, names: Sequence[str], counts: Sequence[int], caption: str) -> str:
@@ -393,11 +406,11 @@ def column_chart(label: str, names: Sequence[str], counts: Sequence[int], captio
     top = 24.0
     bottom = 196.0
     height = 238
-    levels = ticks_from_zero(max(counts, default=1))
+    ticks = ticks_from_zero(max(counts, default=1))
     slot = (WIDTH - RIGHT - LEFT) / max(1, len(names))
-    parts = horizontal_grid(levels, bottom, top)
+    parts = horizontal_grid(ticks, bottom, top)
     for index, (name, count) in enumerate(zip(names, counts, strict=True)):
-        tall = (bottom - top) * count / levels[-1]
+        tall = (bottom - top) * count / ticks[-1]
         left = LEFT + slot * index + 1
         parts.append(f'<g><title>{escape(name)}: {count:,}</title><rect class="bar" x="{left:.1f}" y="{bottom - tall:.1f}" ')
         parts.append(f'width="{slot - 2:.1f}" height="{tall:.1f}" rx="2"/></g>')

@@ -137,7 +137,7 @@ def _with_quoting(dialect: Dialect, lines: Sequence[str]) -> Dialect:
     with _reader(lines, dialect._replace(quoted=True, strict=False, cell_chars_max=len(text))) as reader:
         quoted = [cells for cells in reader if cells]
     plain = [line.rstrip("\r\n").split("\t") for line in lines if line.rstrip("\r\n")]
-    is_more_regular_quoted = len(quoted) > 1 and _misfits(quoted[:-1]) < _misfits(plain)
+    is_more_regular_quoted = len(quoted) > 1 and _count_uneven_rows(quoted[:-1]) < _count_uneven_rows(plain)
     if is_more_regular_quoted and _splits_quoted_cell(quoted):
         return dialect._replace(quoted=True)
     if not _QUOTED_TSV.fullmatch(text):  # a writer that quotes leaves no quotation mark outside a quoted cell
@@ -158,7 +158,7 @@ def _splits_quoted_cell(rows: Sequence[list[str]]) -> bool:
     return any("\t" in cell or "\n" in cell or "\r" in cell for cells in rows for cell in cells)
 
 
-def _misfits(rows: Sequence[list[str]]) -> int:
+def _count_uneven_rows(rows: Sequence[list[str]]) -> int:
     return len(rows) - max(Counter(map(len, rows)).values(), default=0)
 
 
@@ -218,7 +218,7 @@ def delimiter_of(lines: Sequence[str], decimal: str = "", cell_chars_max: int = 
     samples = {dialect.delimiter: sample_rows(lines, dialect) for dialect in dialects}
     exact = sample_rows(lines, Dialect(",", strict=True, cell_chars_max=cell_chars_max))
     may_be_one_column = len(exact) == len(samples.get(",", ())) and all(len(row.cells) == 1 for row in exact)
-    fits = {mark: fit for mark, rows in samples.items() if (fit := _fit(rows, mark, may_be_one_column))}
+    fits = {mark: fit for mark, rows in samples.items() if (fit := _rank_delimiter(rows, mark, may_be_one_column))}
     return max(fits, key=fits.__getitem__, default=",")
 
 
@@ -227,7 +227,7 @@ def delimiter_below_title(lines: Sequence[str]) -> str:
     for mark in DELIMITERS:
         rows = sample_rows(lines[: 100 * SAMPLE_ROWS], dialect_of(mark))
         table = rows[header_index(rows) :]
-        if len(table) > 1 and len(table[0].cells) > 1 and 4 * _misfits([row.cells for row in table]) <= len(table):
+        if len(table) > 1 and len(table[0].cells) > 1 and 4 * _count_uneven_rows([row.cells for row in table]) <= len(table):
             return mark
     return ""
 
@@ -252,8 +252,8 @@ def _is_text_table(title: str, header: Sequence[str], body: Sequence[Row], delim
         return False
     has_footer = len(body[-1].cells) == 1
     misfits = len(body) - len(even) - has_footer
-    shapes = [{_shape(cell) for cell in column if cell.strip()} for column in zip(*even, strict=True)]
-    stands_out = any(name and len(own) == 1 and _shape(name) not in own for name, own in zip(header, shapes, strict=True))
+    shapes = [{_text_style(cell) for cell in column if cell.strip()} for column in zip(*even, strict=True)]
+    stands_out = any(name and len(own) == 1 and _text_style(name) not in own for name, own in zip(header, shapes, strict=True))
     if stands_out or delimiter == "\t":  # values hardly ever contain tabs
         return 4 * misfits <= len(body)
     is_column_name = title.isidentifier() and title.islower()
@@ -261,12 +261,12 @@ def _is_text_table(title: str, header: Sequence[str], body: Sequence[Row], delim
     return not (misfits or is_column_name or is_prose)
 
 
-def _shape(cell: str) -> tuple[bool, bool]:
+def _text_style(cell: str) -> tuple[bool, bool]:
     """Return whether the cell begins with a capital, and whether it is an e-mail address or a URL."""
     return cell.lstrip()[:1].isupper(), "@" in cell or "://" in cell
 
 
-def _fit(rows: Sequence[Row], delimiter: str, may_be_one_column: bool) -> tuple[bool, int, float, int] | None:
+def _rank_delimiter(rows: Sequence[Row], delimiter: str, may_be_one_column: bool) -> tuple[bool, int, float, int] | None:
     """Rank a delimiter by the rows that it gives. A consistent table that discards the fewest leading lines ranks highest."""
     index = header_index(rows)
     if index == len(rows):

@@ -3,7 +3,7 @@
 A table has one format, so all its columns are examined together. Some cells determine it (0,5 or 1.234,5 or 1.234.567), while
 others are ambiguous (1.234). If there are only ambiguous cells, a comma is a thousands separator. A point is one too if a column
 has numbers such as 797 and 1.235, but no longer number without a separator. Otherwise a point is a decimal mark.
-`NumberFormat.doubt` describes such a guess.
+`NumberFormat.ambiguity` describes such a guess.
 
 The separators are those of Unicode's CLDR number patterns.
 """
@@ -28,7 +28,9 @@ _UNITS: Final = re.compile(
     r"|rps|rpm|qps|count|number|utc|gmt|iso|local",
     re.IGNORECASE,
 )
-_LIKE: Final = re.compile(r"(?=.*\d)[+-]?[\d.,](?:[\d.,'\u2019 \t\u00a0\u2009\u202f]*\d)?[.,]?(?:[eE][+-]?\d+)?\s?%?", re.ASCII)
+_ANY_NUMBER: Final = re.compile(
+    r"(?=.*\d)[+-]?[\d.,](?:[\d.,'\u2019 \t\u00a0\u2009\u202f]*\d)?[.,]?(?:[eE][+-]?\d+)?\s?%?", re.ASCII
+)
 
 
 def _unambiguous(decimal: str, other: str) -> re.Pattern[str]:
@@ -56,10 +58,13 @@ _GROUPS: Final = {mark: re.compile(rf"[+-]?\d{{1,3}}(?:{re.escape(mark)}\d{{3}})
 
 
 class NumberFormat(NamedTuple):
-    """A table's decimal mark; the other mark separates thousands. `doubt` describes an ambiguity, or is "" if there is none."""
+    """How a table writes its numbers: `decimal` is the decimal mark ("." or ","), and the other of the two separates thousands.
+
+    If the format had to be guessed, `ambiguity` is a message about that guess for the user. Otherwise it is "".
+    """
 
     decimal: str = "."
-    doubt: str = ""
+    ambiguity: str = ""
 
     def number(self, cell: str) -> float | None:
         """Parse a cell, or return None if it is not a number in this format."""
@@ -92,7 +97,7 @@ def _signed(text: str) -> str:
 
 def looks_like_number(cell: str) -> bool:
     """Return whether the cell is a number in any supported format."""
-    return len(cell) <= _CELL_MAX and _LIKE.fullmatch(_signed(normalize(cell))) is not None
+    return len(cell) <= _CELL_MAX and _ANY_NUMBER.fullmatch(_signed(normalize(cell))) is not None
 
 
 def is_unit(text: str) -> bool:

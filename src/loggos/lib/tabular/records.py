@@ -41,7 +41,7 @@ class CsvOptions(NamedTuple):
 CsvRecord = dict[str, str] | BadRecord
 
 
-def _group(lines: Iterator[str]) -> list[str]:
+def _read_line_group(lines: Iterator[str]) -> list[str]:
     group: list[str] = []
     size = 0
     for line in lines:
@@ -70,8 +70,8 @@ class RecordReader:
 
     def blocks(self) -> Iterator[list[CsvRecord]]:
         """Yield the records in lists of bounded size. Raises InputError if the header or the quoting is invalid."""
-        group = _group(self._lines)
-        reader, header_line = self._start(group)
+        group = _read_line_group(self._lines)
+        reader, header_line = self._create_reader(group)
         while group:
             first_line = reader.lines_read + 1
             rows = reader.rows(group, self._lines)
@@ -79,12 +79,12 @@ class RecordReader:
                 rows = self._take_header([row for row in rows if row.cells and row.line >= header_line], group)
             if records := self._records(rows, group, first_line):
                 yield records
-            group = _group(self._lines)
+            group = _read_line_group(self._lines)
         if self._empty_rows:
-            advice = f"{_option(reader.dialect.delimiter)} keeps them"
+            advice = f"{_format_option(reader.dialect.delimiter)} keeps them"
             self._warn(f"{self._source}: {self._empty_rows:,} row(s) with only empty cells were left out; {advice}")
 
-    def _start(self, group: list[str]) -> tuple[CsvReader, int]:
+    def _create_reader(self, group: list[str]) -> tuple[CsvReader, int]:
         """Return the reader, and the line on which the header ends or an earlier line after the titles."""
         options = self._options
         if self._is_exact:
@@ -95,7 +95,7 @@ class RecordReader:
         if delimiter:
             group[0] = "\n"
         elif delimited.is_column_of_decimal_commas(group):
-            advice = f"if the first line is a title above two columns, remove it; {_option(';')} avoids this warning"
+            advice = f"if the first line is a title above two columns, remove it; {_format_option(';')} avoids this warning"
             self._warn(f"{self._source} is read as one column of numbers with a decimal comma: {advice}")
             return CsvReader(Dialect(";", strict=True, cell_chars_max=self._cell_chars_max), self._source), 0
         delimiter = delimiter or delimited.delimiter_of(group, cell_chars_max=self._cell_chars_max)
@@ -112,9 +112,11 @@ class RecordReader:
             if index:
                 title = delimiter.join(sample[0].cells)[:80]
                 what = f"{index} row(s) above the header were left out as a title, beginning with {title!r}"
-                self._warn(f"{self._source}: {what}; if that is the header, name the delimiter, as in {_option(',')}")
+                self._warn(f"{self._source}: {what}; if that is the header, name the delimiter, as in {_format_option(',')}")
             elif not later_names and (mark := delimited.delimiter_below_title(group)):
-                advice = f"if the first line is a title, put an empty line after it; {_option(delimiter)} avoids this warning"
+                advice = (
+                    f"if the first line is a title, put an empty line after it; {_format_option(delimiter)} avoids this warning"
+                )
                 self._warn(f"{self._source} is read as one column, although its values contain {mark!r}: {advice}")
         return CsvReader(dialect._replace(strict=True), self._source), header_line
 
@@ -131,18 +133,18 @@ class RecordReader:
         if not self._is_exact:
             is_quoted = header.line > len(group) or group[header.line - 1].rstrip("\r\n").endswith('"')
             names = header.cells if is_quoted else [name.strip().lstrip("\ufeff") for name in header.cells]
-            self._names = self._completed(names, body)
-            if any(map(delimited.is_number_or_date, names)) and body and _kinds(names) == _kinds(body[0].cells):
+            self._names = self._name_unnamed_columns(names, body)
+            if any(map(delimited.is_number_or_date, names)) and body and _numeric_flags(names) == _numeric_flags(body[0].cells):
                 advice = "if the file has no header, use --format 'csv?header=no'"
                 self._warn(f"{self._source}: the header {names[:5]} looks like a row of data; {advice}")
-        elif not self._options.quoted and (doubt := _doubt_about_tsv(header.cells)):
+        elif not self._options.quoted and (doubt := _describe_tsv_anomaly(header.cells)):
             self._warn(f"{self._source} is read as plain TSV, but its header {doubt}; --format csv detects the layout")
         if repeated := [name for name, count in Counter(self._names).items() if count > 1]:
             advice = "give them different names, or use --format 'csv?header=no'"
             raise InputError(f"{self._source} has several columns called {repeated[0]!r}: {advice}")
         return rows[1:]
 
-    def _completed(self, names: list[str], body: Sequence[Row]) -> list[str]:
+    def _name_unnamed_columns(self, names: list[str], body: Sequence[Row]) -> list[str]:
         """Name the unnamed columns by their position. The first keeps "", which is how pandas writes its index."""
         filled = Counter(position for row in body for position, cell in enumerate(row.cells) if cell)
         names = list(names)
@@ -192,11 +194,11 @@ class RecordReader:
         return is_empty_row
 
 
-def _option(delimiter: str) -> str:
+def _format_option(delimiter: str) -> str:
     return f"--format 'csv?delimiter={delimiter}'".replace("\t", "tab")
 
 
-def _doubt_about_tsv(names: Sequence[str]) -> str:
+def _describe_tsv_anomaly(names: Sequence[str]) -> str:
     """Return what suggests that a file with this header is not plain tab-separated values, or "" if nothing does."""
     if len(names) == 1 and any(mark in names[0] for mark in delimited.DELIMITERS):
         return f"{names[0][:80]!r} contains no tab"
@@ -207,5 +209,5 @@ def _doubt_about_tsv(names: Sequence[str]) -> str:
     return ""
 
 
-def _kinds(cells: Sequence[str]) -> list[bool]:
+def _numeric_flags(cells: Sequence[str]) -> list[bool]:
     return [delimited.is_number_or_date(cell.strip()) for cell in cells]

@@ -91,14 +91,14 @@ class Sheet:
             self.delimiter = self._hints.delimiter or named
         else:
             self.delimiter = self._hints.delimiter or separator_of(begin, self._hints.decimal or "")
-        self._commented = _uncommented(begin, self.delimiter) if self._hints.header is not False else ""
+        self._commented_header = _uncomment_header(begin, self.delimiter) if self._hints.header is not False else ""
         # Blanks before a number or a time mean nothing, and a row with bad quoting becomes a finding, not an error.
         self._reader = CsvReader(dialect_of(self.delimiter)._replace(padded=True), source)
         sample = [_Row(line, row) for line, row in self._parse_rows(begin)]
         if not sample:
             raise InputError(f"{source} holds no rows; expected a heading and rows of data")
         _join_units(sample)
-        heading = self._heading(sample)
+        heading = self._find_header(sample)
         self.line = sample[heading].line if heading is not None else sample[0].line
         body = sample[heading + 1 :] if heading is not None else sample
         self.names = self._column_names(sample[heading].cells if heading is not None else [], body)
@@ -106,7 +106,7 @@ class Sheet:
         self.first = RowBlock([row.line for row in body], [row.cells for row in body])
         self.percentages: set[int] = set()  # the columns whose cells end in "%"
         self._units = self._take_units()
-        self.marks = self._marks()
+        self.marks = self._detect_number_format()
         if heading:
             self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
 
@@ -187,20 +187,20 @@ class Sheet:
             if not line.startswith(_COMMENTS):
                 yield line
                 continue
-            if self._commented and self._commented != line and _are_names(line, self.delimiter):
+            if self._commented_header and self._commented_header != line and _are_names(line, self.delimiter):
                 what = "another table begins here, with other columns"
                 raise InputError(f"{self.source}:{number}: {what}: save each in a file of its own (sadf -d FILE -- -u)")
             yield "\n"
 
     # --- layout detection -------------------------------------------------------------------------------------------------------
 
-    def _heading(self, sample: Sequence[_Row]) -> int | None:
+    def _find_header(self, sample: Sequence[_Row]) -> int | None:
         """Return the index of the header among the sample rows, or None if there is no header."""
         if self._hints.header is not None:
             return 0 if self._hints.header else None
         data_above = 0
         for index, row in enumerate(sample[:_SAMPLE_ROWS]):
-            is_above_data = index + 1 < len(sample) and row.names(sample[index + 1])
+            is_above_data = index + 1 < len(sample) and row.is_header_above(sample[index + 1])
             if row.is_data and not is_above_data:
                 data_above += 1
                 if data_above > _ABOVE_MAX:
@@ -208,11 +208,11 @@ class Sheet:
                 continue
             has_no_data_below = index + 1 == len(sample) or index + 2 == len(sample) == 2
             if row.filled >= 2 and (is_above_data or has_no_data_below):
-                return index if not data_above or self._is_above(sample, index) else None
+                return index if not data_above or self._has_title_above(sample, index) else None
         single = all(row.filled <= 1 for row in sample[:_SAMPLE_ROWS])
         return 0 if single and not sample[0].is_data else None
 
-    def _is_above(self, sample: Sequence[_Row], index: int) -> bool:
+    def _has_title_above(self, sample: Sequence[_Row], index: int) -> bool:
         """Return whether the rows above this one are a title: they have fewer cells than it or the next row, or an empty line
         follows them.
         """
@@ -246,7 +246,7 @@ class Sheet:
             raise InputError(f"{self.source}:{self.line}: two columns have the same name, {twice!r}; rename one")
         return names
 
-    def _marks(self) -> NumberFormat:
+    def _detect_number_format(self) -> NumberFormat:
         if self._hints.decimal is not None:
             return NumberFormat(self._hints.decimal)
         width = len(self.names)
@@ -281,7 +281,7 @@ class _Row:
             self._is_data = any(is_number_or_date(cell.strip()) for cell in self.cells)
         return self._is_data
 
-    def names(self, below: _Row) -> bool:
+    def is_header_above(self, below: _Row) -> bool:
         """Return whether this row has a word above a number or a time in the next row. Other names, such as "50%", may be
         numbers.
         """
@@ -295,7 +295,7 @@ def _join_units(sample: list[_Row]) -> None:
     """Merge a row of units below the header into the header."""
     for index in range(1, min(len(sample) - 1, _ABOVE_MAX)):
         above, row, below = sample[index - 1 : index + 2]
-        if above.filled < 2 or not above.names(below):
+        if above.filled < 2 or not above.is_header_above(below):
             continue
         if all(not cell.strip("- ") or number_formats.is_unit(cell) for cell in row.cells):
             pairs = zip(above.cells, row.cells, strict=False)
@@ -308,7 +308,7 @@ def _with_unit(name: str, unit: str) -> str:
     return name if not unit or name.endswith((f"({unit})", f"[{unit}]")) else f"{name} ({unit})"
 
 
-def _uncommented(lines: list[str], delimiter: str) -> str:
+def _uncomment_header(lines: list[str], delimiter: str) -> str:
     """Uncomment the first comment that has as many names as the next row has cells. Returns that line, or "" if there is none."""
     for index, line in enumerate(lines[:_SAMPLE_ROWS]):
         if line.startswith("#") and _are_names(line, delimiter):

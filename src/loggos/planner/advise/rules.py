@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple
 
-from loggos.planner.advise import service_catalog as s
+from loggos.planner.advise import service_catalog as catalog
 from loggos.planner.advise.requirements import WAN_MS, Needs, Use
 from loggos.planner.advise.voter_layouts import VoterLayout
 
@@ -92,7 +92,7 @@ def tree_gb(context: RuleContext) -> float:
 
 def misses_latency_objective(context: RuleContext) -> bool:
     """Return whether a write from the home region exceeds the latency objective."""
-    return context.best.write_home_ms + s.WRITE_MS > context.needs.latency_ms
+    return context.best.write_home_ms + catalog.WRITE_MS > context.needs.latency_ms
 
 
 COORDINATION_RULES: Final = (
@@ -112,7 +112,9 @@ COORDINATION_RULES: Final = (
         "coordination",
         "why",
         lambda context: context.needs.uses_any("election"),
-        lambda context: f"when the leader is killed, writes resume after {s.FAILOVER_MS:g} ms at the median (measured, 3 nodes)",
+        lambda context: (
+            f"when the leader is killed, writes resume after {catalog.FAILOVER_MS:g} ms at the median (measured, 3 nodes)"
+        ),
     ),
     AdviceRule(
         "coordination",
@@ -123,10 +125,12 @@ COORDINATION_RULES: Final = (
     AdviceRule(
         "coordination",
         "why",
-        lambda context: context.needs.writes_per_s <= s.WRITES_PER_S / 2 and context.needs.reads_per_s <= s.READS_PER_S / 2,
+        lambda context: (
+            context.needs.writes_per_s <= catalog.WRITES_PER_S / 2 and context.needs.reads_per_s <= catalog.READS_PER_S / 2
+        ),
         lambda context: (
             f"{context.needs.writes_per_s:,.0f} writes/s and {context.needs.reads_per_s:,.0f} reads/s are within half of what was"
-            f" measured ({s.WRITES_PER_S:,.0f} and {s.READS_PER_S:,.0f} on 3 nodes of one 2-core machine)"
+            f" measured ({catalog.WRITES_PER_S:,.0f} and {catalog.READS_PER_S:,.0f} on 3 nodes of one 2-core machine)"
         ),
     ),
     AdviceRule("coordination", "configure", always, lambda context: context.best.describe(context.needs.regions)),
@@ -142,10 +146,10 @@ COORDINATION_RULES: Final = (
     AdviceRule(
         "coordination",
         "configure",
-        lambda context: s.WRITES_PER_S / 2 < context.needs.writes_per_s <= s.WRITES_PIPELINED_PER_S / 2,
+        lambda context: catalog.WRITES_PER_S / 2 < context.needs.writes_per_s <= catalog.WRITES_PIPELINED_PER_S / 2,
         lambda context: (
-            f"pipeline writes (do not wait for each reply): {s.WRITES_PIPELINED_PER_S:,.0f}/s were measured that way,"
-            f" {s.WRITES_PER_S:,.0f}/s one at a time"
+            f"pipeline writes (do not wait for each reply): {catalog.WRITES_PIPELINED_PER_S:,.0f}/s were measured that way,"
+            f" {catalog.WRITES_PER_S:,.0f}/s one at a time"
         ),
     ),
     AdviceRule(
@@ -183,9 +187,9 @@ COORDINATION_RULES: Final = (
     AdviceRule(
         "coordination",
         "limit",
-        lambda context: context.needs.writes_per_s > s.WRITES_PIPELINED_PER_S / 2,
+        lambda context: context.needs.writes_per_s > catalog.WRITES_PIPELINED_PER_S / 2,
         lambda context: (
-            f"{context.needs.writes_per_s:,.0f} writes/s are too close to the {s.WRITES_PIPELINED_PER_S:,.0f} that were"
+            f"{context.needs.writes_per_s:,.0f} writes/s are too close to the {catalog.WRITES_PIPELINED_PER_S:,.0f} that were"
             " measured with deep pipelines: shard the data over several clusters, or use a partitioned store (Kafka for events,"
             " Cassandra for records)"
         ),
@@ -194,27 +198,29 @@ COORDINATION_RULES: Final = (
         "coordination",
         "limit",
         lambda context: (
-            context.needs.item_kb > s.ITEM_KB_MAX and context.needs.uses_any(*COORDINATION_USES) and tree_gb(context) > 0
+            context.needs.item_kb > catalog.ITEM_KB_MAX and context.needs.uses_any(*COORDINATION_USES) and tree_gb(context) > 0
         ),
         lambda context: (
-            f"items of {context.needs.item_kb:,.0f} KB: one request is at most {s.ITEM_KB_MAX:,.0f} KB. Keep the bulk in"
+            f"items of {context.needs.item_kb:,.0f} KB: one request is at most {catalog.ITEM_KB_MAX:,.0f} KB. Keep the bulk in"
             " files and only its name here"
         ),
     ),
     AdviceRule(
         "coordination",
         "limit",
-        lambda context: tree_gb(context) > s.TREE_GB_MAX,
+        lambda context: tree_gb(context) > catalog.TREE_GB_MAX,
         lambda context: (
-            f"{context.needs.data_gb:,.4g} GB: the whole tree is in every node's memory; beyond about {s.TREE_GB_MAX:g} GB"
+            f"{context.needs.data_gb:,.4g} GB: the whole tree is in every node's memory; beyond about {catalog.TREE_GB_MAX:g} GB"
             " restarts get slow. Keep the bulk in a database or in files, and coordination for what must be agreed on"
         ),
     ),
     AdviceRule(
         "coordination",
         "limit",
-        lambda context: context.needs.clients > s.CLIENTS_MAX,
-        lambda context: f"{context.needs.clients:,} clients: beyond about {s.CLIENTS_MAX:,} sessions add a proxy or local caches",
+        lambda context: context.needs.clients > catalog.CLIENTS_MAX,
+        lambda context: (
+            f"{context.needs.clients:,} clients: beyond about {catalog.CLIENTS_MAX:,} sessions add a proxy or local caches"
+        ),
     ),
     AdviceRule(
         "coordination",
@@ -276,9 +282,9 @@ OTHER_RULES: Final = (
     AdviceRule(
         "streams",
         "limit",
-        lambda context: context.needs.write_mb_per_s > s.STREAM_MB_PER_S_MAX,
+        lambda context: context.needs.write_mb_per_s > catalog.STREAM_MB_PER_S_MAX,
         lambda context: (
-            f"{context.needs.write_mb_per_s:,.4g} MB/s: beyond about {s.STREAM_MB_PER_S_MAX:g} MB/s use Kafka or Redpanda"
+            f"{context.needs.write_mb_per_s:,.4g} MB/s: beyond about {catalog.STREAM_MB_PER_S_MAX:g} MB/s use Kafka or Redpanda"
         ),
     ),
     AdviceRule("files", "why", always, constant_text("large objects are written once, replicated whole, and read in sequence")),
@@ -297,8 +303,10 @@ OTHER_RULES: Final = (
     AdviceRule(
         "files",
         "limit",
-        lambda context: context.needs.data_gb > 1000 * s.FILES_TB_MAX,
-        lambda context: f"{context.needs.data_gb / 1000:,.4g} TB: beyond about {s.FILES_TB_MAX:g} TB use HDFS or an object store",
+        lambda context: context.needs.data_gb > 1000 * catalog.FILES_TB_MAX,
+        lambda context: (
+            f"{context.needs.data_gb / 1000:,.4g} TB: beyond about {catalog.FILES_TB_MAX:g} TB use HDFS or an object store"
+        ),
     ),
     AdviceRule(
         "files", "give up", always, constant_text("no TLS and no authentication yet: keep its ports in a network that you trust")
@@ -324,7 +332,7 @@ OTHER_RULES: Final = (
     AdviceRule(
         "jobs",
         "limit",
-        lambda context: context.needs.data_gb > 1000 * s.FILES_TB_MAX,
+        lambda context: context.needs.data_gb > 1000 * catalog.FILES_TB_MAX,
         constant_text("beyond seven machines use Apache Spark or Dask on a cluster made for it"),
     ),
     AdviceRule(

@@ -19,7 +19,7 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_FOLDS_MAX
-from loggos.planner.fit import models as known
+from loggos.planner.fit import models as curves
 from loggos.planner.fit import regression as regress
 from loggos.planner.fit.models import CurveModel
 from loggos.planner.fit.points import Points
@@ -34,21 +34,21 @@ Status = Literal["measured", "extrapolated", "out of range"]
 
 
 class Candidate(NamedTuple):
-    """A model that was tried.
+    """The result of trying one curve model during model selection. `parameters` is the number of its parameters.
 
-    `held_back_error` is its cross-validation error, in units of the value or as a fraction for a relative fit. It is infinite if
-    it could not be computed. `trouble` is the error message if the model could not be fitted.
+    `cross_validation_error` is in the unit of the measured values, or a fraction of them if relative errors were minimised. It is
+    infinite if it could not be computed. `fit_error` is the error message if the model could not be fitted.
     """
 
     name: str
-    held_back_error: float
+    cross_validation_error: float
     parameters: int
-    trouble: str = ""
+    fit_error: str = ""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fit:
-    """A fitted model. `words` explains the choice and the valid range, and `rivals` lists all candidates, best first."""
+    """A fitted model. `words` explains the choice and the valid range, and `candidates` lists all candidates, best first."""
 
     model: CurveModel
     points: Points
@@ -56,8 +56,8 @@ class Fit:
     standard_errors: dict[str, float]
     r_squared: float
     residual_standard_error: float
-    held_back_error: float
-    rivals: tuple[Candidate, ...]
+    cross_validation_error: float
+    candidates: tuple[Candidate, ...]
     words: str
     level: float
     relative: bool
@@ -139,37 +139,41 @@ def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: 
     """
     if not 0 < level < 1:
         raise InputError(f"level is {level:g}: a confidence level must be between 0 and 1")
-    candidates = [models] if isinstance(models, CurveModel) else list(models)
-    if not candidates:
+    to_try = [models] if isinstance(models, CurveModel) else list(models)
+    if not to_try:
         raise InputError("no model to fit: give at least one")
     if len(points) and np.ptp(points.load) == 0:
         raise InputError(
             f"{points.message_prefix}{points.load_name} is {points.load[0]:g} at all {len(points)} points: measure at other loads"
             " too, from a tenth of the expected peak up to saturation"
         )
-    rivals = []
+    candidates = []
     fitted = {}
     first_error = None
-    for model in candidates:
+    for model in to_try:
         try:
             found = _require_signal(model, points, regress.regress(model, points, relative))
             fitted[model.name] = model, found
-            cv_error = held_back_error(model, points, relative, near=found.parameters)
-            rivals.append(Candidate(model.name, cv_error, len(model.parameters)))
+            cv_error = cross_validation_error(model, points, relative, near=found.parameters)
+            candidates.append(Candidate(model.name, cv_error, len(model.parameters)))
         except InputError as error:
             first_error = first_error or error
-            rivals.append(Candidate(model.name, math.inf, len(model.parameters), str(error)))
+            candidates.append(Candidate(model.name, math.inf, len(model.parameters), str(error)))
     if not fitted:
         assert first_error is not None
         raise first_error
-    rivals.sort(key=lambda candidate: (candidate.name not in fitted, candidate.held_back_error))
-    best = rivals[0].held_back_error
-    tied = [candidate for candidate in rivals if candidate.name in fitted and candidate.held_back_error <= best * TIE_FACTOR]
+    candidates.sort(key=lambda candidate: (candidate.name not in fitted, candidate.cross_validation_error))
+    best = candidates[0].cross_validation_error
+    tied = [
+        candidate
+        for candidate in candidates
+        if candidate.name in fitted and candidate.cross_validation_error <= best * TIE_FACTOR
+    ]
     chosen = min(tied, key=lambda candidate: candidate.parameters)
-    return _build_fit(*fitted[chosen.name], points, chosen, tuple(rivals), relative, level)
+    return _build_fit(*fitted[chosen.name], points, chosen, tuple(candidates), relative, level)
 
 
-def held_back_error(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> float:
+def cross_validation_error(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> float:
     """Return the root-mean-square cross-validation error, or infinity if a fold cannot be fitted.
 
     `near` holds the parameters fitted to all points. Starting each search there only saves time.
@@ -193,7 +197,7 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
 
     The upper ends of both intervals are infinite if the curve may have no peak.
     """
-    if fitted.model is not known.USL:
+    if fitted.model is not curves.USL:
         raise InputError(f"{fitted.model.name} has no peak: fit the universal scalability law")
     # beta / (1 - alpha) stays well-behaved when beta is 0 and the peak is at infinity.
     bend = fitted.derive(lambda p: float(p[1] / max(1 - p[0], 1e-12)))
@@ -213,7 +217,7 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
 
 def _with_beta(beta: float) -> CurveModel:
     """Return the scalability law with a fixed coherency parameter."""
-    amdahl = known.AMDAHL
+    amdahl = curves.AMDAHL
     return replace(amdahl, name="usl", curve=lambda loads, p: usl.curve(loads, p[0], beta, p[1]))
 
 
@@ -252,7 +256,7 @@ def _build_fit(
     found: regress.Regression,
     points: Points,
     chosen: Candidate,
-    rivals: tuple[Candidate, ...],
+    candidates: tuple[Candidate, ...],
     relative: bool,
     level: float,
 ) -> Fit:
@@ -270,9 +274,9 @@ def _build_fit(
         standard_errors=dict(zip(model.parameters, (float(error) for error in errors), strict=True)),
         r_squared=found.r_squared,
         residual_standard_error=found.residual_standard_error,
-        held_back_error=chosen.held_back_error,
-        rivals=rivals,
-        words=_explain(model, found, points, chosen, rivals, relative),
+        cross_validation_error=chosen.cross_validation_error,
+        candidates=candidates,
+        words=_explain(model, found, points, chosen, candidates, relative),
         level=level,
         relative=relative,
         regression=found,
@@ -280,26 +284,31 @@ def _build_fit(
 
 
 def _explain(
-    model: CurveModel, found: regress.Regression, points: Points, chosen: Candidate, rivals: tuple[Candidate, ...], relative: bool
+    model: CurveModel,
+    found: regress.Regression,
+    points: Points,
+    chosen: Candidate,
+    candidates: tuple[Candidate, ...],
+    relative: bool,
 ) -> str:
     """Explain in a few sentences why this model was chosen and where it is valid."""
 
     def format_error(error: float) -> str:
         return f"{error:.1%}" if relative else f"{error:.4g}"
 
-    others = [candidate for candidate in rivals if candidate.name != chosen.name]
+    others = [candidate for candidate in candidates if candidate.name != chosen.name]
     method = "each was predicted from those before it" if points.ordered else "some were held back and predicted from the others"
     sentences = [f"{model.name} is {model.description}."]
-    if math.isfinite(chosen.held_back_error):
-        chosen_error = format_error(chosen.held_back_error)
+    if math.isfinite(chosen.cross_validation_error):
+        chosen_error = format_error(chosen.cross_validation_error)
         sentences.append(
             f"It was fitted to {len(points)} points; when {method}, its error was {chosen_error} (root mean square)."
         )
     for candidate in others:
-        error = format_error(candidate.held_back_error)
-        if candidate.trouble:
-            sentences.append(f"{candidate.name} could not be fitted: {candidate.trouble.split(';')[0]}.")
-        elif candidate.held_back_error < chosen.held_back_error:
+        error = format_error(candidate.cross_validation_error)
+        if candidate.fit_error:
+            sentences.append(f"{candidate.name} could not be fitted: {candidate.fit_error.split(';')[0]}.")
+        elif candidate.cross_validation_error < chosen.cross_validation_error:
             sentences.append(f"{candidate.name} had an error of {error}, about the same, but more parameters.")
         else:
             sentences.append(f"{candidate.name} had an error of {error}.")

@@ -29,9 +29,9 @@ from numpy.typing import NDArray
 from loggos.base.limits import FORECAST_ORIGINS_MAX
 from loggos.planner.forecast.history import History
 from loggos.planner.forecast.models import (
+    LEVEL_AND_SEASON,
     MODELS,
     NAIVE,
-    USUAL,
     FittedModel,
     Generator,
     ModelFitter,
@@ -133,11 +133,15 @@ def backtest(
 
 
 def _simplest_adequate_model(errors: dict[str, Floats], independent_windows: float) -> str:
-    """Return the simplest model that is not significantly worse than the best. `USUAL` is simplest, then the given order."""
+    """Return the name of the simplest forecasting model whose backtest error is not significantly above the lowest one.
+
+    `errors` maps each model's name to its error in each test window, and `independent_windows` counts the windows that do not
+    overlap. The model without a trend counts as the simplest, followed by the others in the order of `errors`.
+    """
     if not errors:
         return NAIVE
     best = min(errors, key=lambda name: float(errors[name].mean()))
-    for name in sorted(errors, key=lambda name: name != USUAL):
+    for name in sorted(errors, key=lambda name: name != LEVEL_AND_SEASON):
         excess = errors[name] - errors[best]
         tolerance = _TOLERANCE_STANDARD_ERRORS * float(excess.std()) / math.sqrt(independent_windows)
         if float(excess.mean()) <= tolerance:

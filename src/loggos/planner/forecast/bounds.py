@@ -74,12 +74,12 @@ def warn_if_fraction(series: Series, forecast_peak: float, given: float | None, 
         )
 
 
-def clip_to_bound(futures: Floats, bound: float, finding_log: FindingLog) -> None:
+def clip_to_bound(paths: Floats, bound: float, finding_log: FindingLog) -> None:
     """Cut paths (paths × steps, changed in place) off at the bound, and warn if the load may well reach it."""
     if bound == math.inf:
         return
-    if float((futures.max(axis=1) >= bound).mean()) > _SATURATED_SHARE:
+    if float((paths.max(axis=1) >= bound).mean()) > _SATURATED_SHARE:
         what = f"the forecast reaches its upper bound of {bound:g}: demand beyond that cannot be seen in this series"
         advice = "forecast the request rate to size the capacity; if the series has no such bound, use `plan forecast --max inf`"
         finding_log.add(FindingKind.SATURATED, Severity.WARNING, what, advice=advice)
-    np.minimum(futures, bound, out=futures)
+    np.minimum(paths, bound, out=paths)

@@ -40,26 +40,26 @@ class MeasuredCoverage(NamedTuple):
 MEASURED_COVERAGE = MeasuredCoverage(percentile=0.95, held=78 / 88, cuts=88)
 
 
-def add_drift(futures: Floats, median: Floats, history: Floats, season: int, rng: np.random.Generator) -> None:
+def add_drift(paths: Floats, median: Floats, history: Floats, season: int, rng: np.random.Generator) -> None:
     """Move each path (paths × steps, changed in place) by a change of level that grows with the root of the time ahead."""
     around_season = history - np.resize(phase_levels(history, season), len(history))
     scale = _DRIFT_OF_LEVEL * np.abs(median) + _DRIFT_OF_DEVIATION * float(around_season.std())
     scale *= np.sqrt(np.arange(1, len(median) + 1) / len(history))
-    draws = np.clip(rng.standard_t(_DRIFT_FREEDOM, len(futures)), -_DRIFT_SCALES_MAX, _DRIFT_SCALES_MAX)
+    draws = np.clip(rng.standard_t(_DRIFT_FREEDOM, len(paths)), -_DRIFT_SCALES_MAX, _DRIFT_SCALES_MAX)
     idle = _IDLE_OF_MEAN * float(history.mean()) if history.min() >= 0 else -math.inf
-    for path, draw in zip(futures, draws, strict=True):  # row by row: no second array of that size
+    for path, draw in zip(paths, draws, strict=True):  # row by row: no second array of that size
         np.add(path, draw * scale, out=path, where=path >= idle)
 
 
-def raise_record_peaks(futures: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
+def raise_record_peaks(paths: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
     """Raise the peak of the upper half of the paths (paths × steps, changed in place) to a Pareto tail.
 
     The tail starts at the median peak, and passes the recent record plus a margin at the 95th percentile. `history` has no
     yearly season, and `yearly_factor` is the highest factor of that season within the paths."""
-    count, steps = futures.shape
+    count, steps = paths.shape
     rows = np.arange(count)
-    positions = futures.argmax(axis=1)
-    peaks = futures[rows, positions]
+    positions = paths.argmax(axis=1)
+    peaks = paths[rows, positions]
     median_peak = float(np.median(peaks))
     if median_peak <= 0:
         return
@@ -68,7 +68,7 @@ def raise_record_peaks(futures: Floats, history: Floats, day: int, yearly_factor
     share_above = 1 - (np.argsort(np.argsort(peaks)) + 0.5) / count
     rarity = np.minimum(np.log10(0.5 / share_above), _MARGINS_MAX)  # 0 at the median, 1 at the 95th percentile
     tail = median_peak * (record / median_peak) ** np.minimum(rarity, 1.0) * np.exp(margin * rarity)
-    futures[rows, positions] = np.where(rarity > 0, np.maximum(peaks, tail), peaks)
+    paths[rows, positions] = np.where(rarity > 0, np.maximum(peaks, tail), peaks)
 
 
 def tail_index(history: Floats, day: int) -> float:

@@ -19,12 +19,12 @@ _SHAPE = -0.2  # tail shape, between that of normal noise and of a bounded load;
 _STEPS = 12  # steps that replace a day if the step does not divide one
 
 
-def extrapolate_peaks(futures: Floats, size: int, day: int, rng: np.random.Generator) -> None:
+def extrapolate_peaks(paths: Floats, size: int, day: int, rng: np.random.Generator) -> None:
     """Redraw the highest daily peaks of the paths (paths × steps, changed in place).
 
     `size` is the length of the history in steps. `day` is the number of steps per day, or 1 if the step does not divide a day.
     """
-    count, steps = futures.shape
+    count, steps = paths.shape
     day = day if day > 1 else min(_STEPS, steps)
     history_days = max(2, size // day)
     tail_days = max(2, round(math.sqrt(history_days)))  # days of the history that are in the tail
@@ -34,7 +34,7 @@ def extrapolate_peaks(futures: Floats, size: int, day: int, rng: np.random.Gener
     )  # counts each day twice, since the shape is fixed
     rows = np.arange(count)
     for start in range(0, steps, day):
-        one_day = futures[:, start : start + day]
+        one_day = paths[:, start : start + day]
         positions = one_day.argmax(axis=1)
         excess = one_day[rows, positions] - one_day.mean(axis=1)
         order = np.argsort(excess)

@@ -362,7 +362,7 @@ def _note_training(training: TrainingData, history: History, finding_log: Findin
         what = f"{len(spikes):,} of {len(training.raw):,} values are outliers, the largest {training.raw[worst]:,.4g}"
         advice = "they do not move the trend, but may recur in the peak; remove them if they were measurement errors"
         finding_log.add(FindingKind.OUTLIER, Severity.NOTE, what, format_time(history.time_s(worst)), advice)
-    if history.step_s >= 300 and not history.highest:
+    if history.step_s >= 300 and not history.holds_maxima:
         what = f"each value covers {format_duration(history.step_s)}: unless it is the maximum, shorter peaks are invisible"
         advice = f"export finer steps and use {every_option(history.step_s, 'max')}, or leave headroom for bursts"
         finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)

@@ -42,7 +42,7 @@ class History:
     step_s: float
     values: Floats
     measured: NDArray[np.bool_]
-    highest: bool = False
+    holds_maxima: bool = False
 
     @property
     def day(self) -> int:
@@ -74,7 +74,7 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
         at = format_time(float(times[int(np.argmax(steps <= 0))]))
         raise InputError(f"{name}: times do not increase after {at}; sort its rows by time first")
     _check_values(name, times, values, allow_negative)
-    start_s, step_s, grid, highest = _to_grid(name, times, values, finding_log)
+    start_s, step_s, grid, holds_maxima = _to_grid(name, times, values, finding_log)
     size = len(grid)
     measured = np.isfinite(grid)
     missing = size - int(measured.sum())
@@ -85,7 +85,7 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
         grid = _fill_gaps(grid, step_s)
         what = f"{name}: {missing:,} of {size:,} steps have no value: filled from nearby days, and excluded from the backtest"
         finding_log.add(FindingKind.FILLED, Severity.WARNING if missing > 0.05 * size else Severity.NOTE, what)
-    return History(series.name, series.unit, start_s, step_s, grid, measured, highest)
+    return History(series.name, series.unit, start_s, step_s, grid, measured, holds_maxima)
 
 
 def every_option(step_s: float, rule: str) -> str:
@@ -97,7 +97,7 @@ class _Grid(NamedTuple):
     start_s: float
     step_s: float
     values: Floats  # NaN for a missing value
-    highest: bool = False
+    holds_maxima: bool = False
 
 
 def _to_grid(name: str, times: Floats, values: Floats, finding_log: FindingLog) -> _Grid:
@@ -167,7 +167,7 @@ def _max_per_step(times: Floats, values: Floats, step_s: float) -> _Grid:
     starts = np.flatnonzero(np.concatenate(([True], np.diff(positions) > 0)))
     grid = np.full(int(positions[-1]) + 1, np.nan)
     grid[positions[starts]] = np.maximum.reduceat(values, starts)
-    return _Grid(first * step_s, step_s, grid, highest=True)
+    return _Grid(first * step_s, step_s, grid, holds_maxima=True)
 
 
 def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool) -> None:

@@ -388,9 +388,9 @@ def _slope_error(blocks: Floats, block: int) -> float:
     return spread * math.sqrt(12.0 / count**3) / math.sqrt(0.95) / block
 
 
-USUAL = "usual season"
+LEVEL_AND_SEASON = "usual season"
 MODELS: tuple[tuple[str, ModelFitter], ...] = (
-    (USUAL, fit_level_and_season),
+    (LEVEL_AND_SEASON, fit_level_and_season),
     ("Theil-Sen", fit_theil_sen),
     ("Theil-Sen of logarithms", fit_theil_sen_log),
 )

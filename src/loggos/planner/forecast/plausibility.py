@@ -18,14 +18,14 @@ _IDLE_SHARE_MIN = 0.1  # a smaller fraction of idle time is ignored
 _GROWTH_MAX = 10.0
 
 
-def find_implausibility(futures: Floats, history: Floats) -> str | None:
+def find_implausibility(paths: Floats, history: Floats) -> str | None:
     """Describe how the paths (paths × steps) differ implausibly from the history, or return None if they do not."""
-    steps = futures.shape[1]
+    steps = paths.shape[1]
     size = len(history)
     width = min(steps, size // 2)
     growth = _projected_growth(history, steps)
     highest, lowest = _peak_range(history, width)
-    peaks = futures.max(axis=1)
+    peaks = paths.max(axis=1)
     if not np.isfinite(peaks).all():
         return "infinite values"
     median_peak = float(np.median(peaks))
@@ -36,14 +36,14 @@ def find_implausibility(futures: Floats, history: Floats) -> str | None:
         return f"peaks of {median_peak:,.4g}, although every past period of that length reached {lowest:,.4g}"
     sums = np.concatenate(([0.0], np.cumsum(history)))
     means = (sums[width:] - sums[:-width]) / width
-    mean = float(np.median(futures.mean(axis=1)))
+    mean = float(np.median(paths.mean(axis=1)))
     mean_min = min(growth, 1.0) * float(means.min()) / _EXCESS_FACTOR_MAX
     mean_max = _EXCESS_FACTOR_MAX * max(growth, 1.0) * float(means.max())
     if not mean_min <= mean <= mean_max:
         return f"a mean of {mean:,.4g}, although it was {float(means.min()):,.4g} to {float(means.max()):,.4g}"
     idle_bound = _IDLE_OF_MEAN * float(np.abs(history).mean())
     past_idle = float((history <= idle_bound).mean())
-    future_idle = float((futures <= idle_bound).mean())
+    future_idle = float((paths <= idle_bound).mean())
     is_idle_similar = past_idle / 2 <= future_idle <= 2 * past_idle
     if max(past_idle, future_idle) > _IDLE_SHARE_MIN and not is_idle_similar:
         return f"no load for {future_idle:.0%} of the time, compared with {past_idle:.0%}"

@@ -42,13 +42,13 @@ _SHIFTS_MAX = 3
 class LevelShift(NamedTuple):
     """A change of level at step `at`, by the amount `size` or the factor `ratio`.
 
-    `scales` is true if the variation around the level changed by the same factor.
+    `is_multiplicative` is true if the variation around the level changed by the same factor.
     """
 
     at: int
     size: float
     ratio: float
-    scales: bool
+    is_multiplicative: bool
 
 
 def find_seasons(history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog) -> tuple[int, ...]:
@@ -282,7 +282,7 @@ def remove_shifts(values: Floats, shifts: Sequence[LevelShift]) -> Floats:
     """Adjust the values before each shift to the latest level: multiply them for a multiplicative shift, otherwise add."""
     result = values.copy()
     for shift in shifts:
-        if shift.scales:
+        if shift.is_multiplicative:
             result[: shift.at] *= shift.ratio
         else:
             result[: shift.at] += shift.size

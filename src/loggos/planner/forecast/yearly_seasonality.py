@@ -126,7 +126,7 @@ def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float)
     return np.asarray(np.nanmedian(found, axis=0))
 
 
-def repeat_yearly_peaks(futures: Floats, median: Floats, history: History, rng: np.random.Generator) -> None:
+def repeat_yearly_peaks(paths: Floats, median: Floats, history: History, rng: np.random.Generator) -> None:
     """Raise paths (paths × steps, changed in place) to the peaks of the same dates in an earlier year, scaled to the forecast
     level. Each path draws one of those years, or none."""
     size = len(history.values)
@@ -136,18 +136,18 @@ def repeat_yearly_peaks(futures: Floats, median: Floats, history: History, rng: 
     if not years or period < 3:
         return
     level = _half_year_level(np.concatenate((history.values, median)), history.step_s)
-    drawn = rng.integers(0, len(years) + 1, size=len(futures))
+    drawn = rng.integers(0, len(years) + 1, size=len(paths))
     window = max(1, round(_PEAK_WINDOW_S / history.step_s))
     for year in years:
         same_date = size + np.arange(steps) - round(year * period)
         known = np.flatnonzero((same_date >= 0) & (same_date < size))
         known = known[level[same_date[known]] > _FACTOR_MIN * level[size + known]]
         repeated = history.values[same_date[known]] * level[size + known] / level[same_date[known]]
-        paths = np.flatnonzero(drawn == year)
+        rows = np.flatnonzero(drawn == year)
         for start in range(0, len(known), window):
             highest = start + int(repeated[start : start + window].argmax())
             step = known[highest]
-            futures[paths, step] = np.maximum(futures[paths, step], repeated[highest])
+            paths[rows, step] = np.maximum(paths[rows, step], repeated[highest])
 
 
 def _half_year_level(values: Floats, step_s: float) -> Floats:

@@ -54,17 +54,17 @@ class RequestedColumns(NamedTuple):
 
 
 class ColumnLayout(NamedTuple):
-    """The column indices of a table's times, values and labels.
+    """The indices of the columns that hold a table's times, measured values and series labels.
 
-    `clock` is the time-of-day column if `time` holds only dates. `found` is true if the labels were detected rather than named.
-    `ignored` holds the names of the columns that are not read.
+    `clock` is the time-of-day column if `time` holds only dates. `are_labels_detected` is false if the user named the label
+    columns or there are none. `ignored` holds the names of the columns that are not read.
     """
 
     time: int
     clock: int | None
     values: list[int]
     labels: list[int]
-    found: bool
+    are_labels_detected: bool
     ignored: list[str]
 
 

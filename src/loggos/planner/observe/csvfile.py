@@ -155,10 +155,16 @@ class _CsvReader:
         add = self.finding_log.add
         for what in sheet.assumptions:
             add(FindingKind.FORMAT, Severity.NOTE, what, self.source)
-        if sheet.marks.doubt:
+        if sheet.marks.ambiguity:
             other = "," if sheet.marks.decimal == "." else "."
-            add(FindingKind.FORMAT, Severity.WARNING, sheet.marks.doubt, self.source, f"if that is wrong: --csv decimal={other}")
-        if layout.found:
+            add(
+                FindingKind.FORMAT,
+                Severity.WARNING,
+                sheet.marks.ambiguity,
+                self.source,
+                f"if that is wrong: --csv decimal={other}",
+            )
+        if layout.are_labels_detected:
             names = ", ".join(sheet.names[column_index] for column_index in layout.labels)
             add(FindingKind.FORMAT, Severity.NOTE, f"several rows have the same time: the series are labelled by {names}", where)
         if layout.ignored:

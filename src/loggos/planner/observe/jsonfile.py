@@ -15,15 +15,15 @@ from loggos.lib.tabular.text import decode_text, read_bytes
 from loggos.planner.observe.prometheus_text import parse_sample
 
 T = TypeVar("T")
-_LIKE: Final = re.compile(r"[{\[]\s*(?:[\[\]{}\"\d]|$)")
+_JSON_START: Final = re.compile(r"[{\[]\s*(?:[\[\]{}\"\d]|$)")
 _BEGIN: Final = re.compile(r"^[ \t]*[\[{]", re.MULTILINE)
-_AROUND: Final = ("```", "#", "//")  # lines that start with these are not part of the document
+_IGNORED_PREFIXES: Final = ("```", "#", "//")  # lines that start with these are not part of the document
 
 
 def is_json(begin: Sequence[str]) -> bool:
     """Return whether a file with these first lines holds JSON. Prometheus text can also start with a brace."""
-    first = next((line.strip() for line in begin if line.strip() and not line.startswith(_AROUND)), "")
-    return _LIKE.match(first) is not None and parse_sample(first) is None
+    first = next((line.strip() for line in begin if line.strip() and not line.startswith(_IGNORED_PREFIXES)), "")
+    return _JSON_START.match(first) is not None and parse_sample(first) is None
 
 
 def read_json_document(path: Path) -> bytes:

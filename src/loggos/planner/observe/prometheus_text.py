@@ -32,7 +32,9 @@ _LABEL = re.compile(r'\s*(?:([a-zA-Z_][a-zA-Z0-9_.]*)|"((?:[^"\\]|\\.)*)")\s*(?:
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPED = {"n": "\n"}
 _TYPE = re.compile(r"#\s*TYPE\s+(\S+)\s+(\w+)\s*$", re.ASCII)
-_STAMP = re.compile(r"#+\s*(?:scraped?|time|timestamp|date|at)?[\s:=]*([0-9][0-9T:.,+\-Zz ]{7,40})\s*$", re.ASCII | re.IGNORECASE)
+_TIME_COMMENT = re.compile(
+    r"#+\s*(?:scraped?|time|timestamp|date|at)?[\s:=]*([0-9][0-9T:.,+\-Zz ]{7,40})\s*$", re.ASCII | re.IGNORECASE
+)
 _FAMILY_SUFFIXES = ("_total", "_bucket", "_count", "_sum", "_created", "_info")
 _BAD_SHARE_MAX = 0.5
 _LABELS_MAX = 64  # per sample; servers allow about 30
@@ -99,7 +101,7 @@ def parse_sample(text: str) -> Sample | None:
     timestamp = parse_number(fields[1]) if len(fields) == 2 else None
     if value_read is None or (len(fields) == 2 and timestamp is None):
         return None
-    return name, tuple(labels), value_read, None if timestamp is None else _stamp_seconds(timestamp)
+    return name, tuple(labels), value_read, None if timestamp is None else _timestamp_to_seconds(timestamp)
 
 
 def parse_metric_value(text: str) -> float | None:
@@ -110,7 +112,7 @@ def parse_metric_value(text: str) -> float | None:
     return value
 
 
-def _stamp_seconds(timestamp: float) -> float:
+def _timestamp_to_seconds(timestamp: float) -> float:
     """Convert a timestamp to seconds, detecting its unit by magnitude. This works for times from 1973 on."""
     return timestamp * next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(timestamp) < high), 1.0)
 
@@ -129,7 +131,7 @@ class _ScrapeParser:
         self.interval_s = interval_s
         self.builder = SeriesBuilder(source, finding_log)
         self.types: dict[str, str] = {}
-        self.stamp_s: float | None = None  # the current scrape's time, from its comment
+        self.scrape_time_s: float | None = None  # the current scrape's time, from its comment
         self.scrape = 0
         self.seen: dict[tuple[str, Labels], None] = {}  # the samples of the current scrape
         self.samples = self.bad = self.timeless = 0
@@ -157,21 +159,21 @@ class _ScrapeParser:
             self._next_scrape()
         elif found := _TYPE.match(text):
             self.types[found[1]] = "unknown" if found[2] == "untyped" else found[2].lower()
-        elif found := _STAMP.match(text):
+        elif found := _TIME_COMMENT.match(text):
             self._next_scrape()
             value = parse_number(found[1].strip())
             moment = parse_iso8601(found[1].strip())
             if value is not None:
-                self.stamp_s = _stamp_seconds(value)
+                self.scrape_time_s = _timestamp_to_seconds(value)
             elif moment is not None:
-                self.stamp_s = moment.seconds
+                self.scrape_time_s = moment.seconds
 
     def _next_scrape(self) -> None:
         """End the current scrape. An empty scrape, such as between `# EOF` and a time comment, is not counted."""
         if self.seen:
             self.scrape += 1
             self.seen.clear()
-            self.stamp_s = None
+            self.scrape_time_s = None
 
     def _sample(self, line: int, sample: Sample) -> None:
         name, labels, value, own_s = sample
@@ -192,8 +194,8 @@ class _ScrapeParser:
         return family in self.types or f"{family}_total" in self.types or f"{family}_created" not in self.types
 
     def _scrape_time(self) -> float | None:
-        if self.stamp_s is not None:
-            return self.stamp_s
+        if self.scrape_time_s is not None:
+            return self.scrape_time_s
         if self.interval_s is not None:
             return (self.start_s or 0.0) + self.scrape * self.interval_s
         return self.start_s if self.scrape == 0 else None

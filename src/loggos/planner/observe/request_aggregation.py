@@ -16,7 +16,7 @@ from loggos.base.limits import OBSERVE_GRID_POINTS_MAX
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, format_duration
 from loggos.planner.types import Floats, Series
 
-_EDGES_FROM: Final = 5  # with fewer steps than this, the first and the last are kept
+_TRIMMED_STEPS_MIN: Final = 5  # with fewer steps than this, the first and the last are kept
 REQUESTS: Final = "requests"
 
 
@@ -64,7 +64,7 @@ class RequestAggregator:
         last = max(self._steps)
         if last - first >= OBSERVE_GRID_POINTS_MAX:
             raise self._too_long_error(last - first + 1)
-        if last - first + 1 >= _EDGES_FROM:
+        if last - first + 1 >= _TRIMMED_STEPS_MIN:
             first = first + 1
             last = last - 1
             what = f"the first and the last {format_duration(self._step_s)} are skipped: they may be incomplete"

@@ -17,9 +17,11 @@ from loggos.planner.observe.derived_metrics import arrival_rate
 from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, series_label
 from loggos.planner.types import Series
 
-_PER: Final = {"s": 1.0, "sec": 1.0, "second": 1.0, "min": 60.0, "minute": 60.0, "m": 60.0, "h": 3_600.0, "hour": 3_600.0,
-               "hr": 3_600.0, "d": 86_400.0, "day": 86_400.0, "sekunde": 1.0, "stunde": 3_600.0, "std": 3_600.0, "tag": 86_400.0,
-               "seconde": 1.0, "heure": 3_600.0, "jour": 86_400.0, "segundo": 1.0, "minuto": 60.0, "hora": 3_600.0}  # fmt: skip
+_SECONDS_PER_UNIT: Final = {
+    "s": 1.0, "sec": 1.0, "second": 1.0, "min": 60.0, "minute": 60.0, "m": 60.0, "h": 3_600.0, "hour": 3_600.0,
+    "hr": 3_600.0, "d": 86_400.0, "day": 86_400.0, "sekunde": 1.0, "stunde": 3_600.0, "std": 3_600.0, "tag": 86_400.0,
+    "seconde": 1.0, "heure": 3_600.0, "jour": 86_400.0, "segundo": 1.0, "minuto": 60.0, "hora": 3_600.0,
+}  # fmt: skip
 _LENGTH: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([a-zA-Z]*)", re.ASCII)
 _RATES: Final = {"rps": 1.0, "qps": 1.0, "tps": 1.0, "hz": 1.0, "ops": 1.0, "reqps": 1.0, "rpm": 60.0, "qpm": 60.0, "tpm": 60.0,
                  "cpm": 60.0, "rph": 3_600.0}  # fmt: skip
@@ -27,8 +29,8 @@ _PER_UNIT: Final = re.compile(r"(?:[a-zà-ÿ. ]*|1)\s*(?:/|p(?:er|ro|ar|or)[ _])
 _COUNTS: Final = ("", "1", "requests", "request", "req", "reqs", "hits", "calls", "count", "operations", "queries", "#")
 _REQUESTS: Final = re.compile(r"req|hits|calls|quer", re.IGNORECASE)
 _TOTALS: Final = ("aggregated", "total", "all", "sum")
-_TIMES: Final = "|".join(sorted(_PER, key=len, reverse=True))
-_IN_NAME: Final = re.compile(
+_TIMES: Final = "|".join(sorted(_SECONDS_PER_UNIT, key=len, reverse=True))
+_RATE_IN_NAME: Final = re.compile(
     rf"/ ?({_TIMES})$|(?:^|[_ ])(?:p(?:er|ro|ar|or)[_ ]|/[_ ]?)({_TIMES})s?(?:$|[_ ])|(?:^|[_ ])(rpm|qpm|rps|qps)$", re.IGNORECASE
 )
 _NON_RATE_NAMES: Final = re.compile(
@@ -61,7 +63,7 @@ def resample_by_option(series: Series, option: str) -> tuple[Series, tuple[Findi
     """
     length, _, rule = option.partition(":")
     match = _LENGTH.fullmatch(length.strip())
-    unit = _PER.get((match[2] or "s").lower().removesuffix("s") or "s") if match else None
+    unit = _SECONDS_PER_UNIT.get((match[2] or "s").lower().removesuffix("s") or "s") if match else None
     if match is None or unit is None:
         raise InputError(f"--every {option}: give a step and an aggregation, such as 1h:max or 15min:mean")
     found, findings = resample(series, float(match[1]) * unit, cast(Aggregation, rule or "max"))
@@ -72,7 +74,7 @@ def _is_requests(name: str, unit: str) -> bool:
     """Return whether a series' name and unit mark it as a request rate."""
     if not name.lower().startswith(("req", "http_req", "hits")):
         return False
-    return rate_period_s(unit) is not None or _IN_NAME.search(name) is not None
+    return rate_period_s(unit) is not None or _RATE_IN_NAME.search(name) is not None
 
 
 def request_rate(observation: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
@@ -123,7 +125,7 @@ def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
     seconds = rate_period_s(series.unit) if series.unit else None
     name = series_label(series.name, series.labels)
     if seconds is None and series.unit.lower() in _COUNTS:
-        inside = _IN_NAME.search(series.name)
+        inside = _RATE_IN_NAME.search(series.name)
         seconds = rate_period_s(inside[3] or f"1/{inside[1] or inside[2]}") if inside else None
         if seconds is None:
             what = f"{name} has no unit: assuming requests per second"
@@ -138,7 +140,7 @@ def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
     assert seconds is not None, "the caller rejects units that are not rates"
     if seconds == 1.0:
         return Series(series.name, "1/s", series.times_s, series.values, series.labels, series.source)
-    unit = series.unit or next((f"1/{time}" for time, length in _PER.items() if length == seconds), "")
+    unit = series.unit or next((f"1/{time}" for time, length in _SECONDS_PER_UNIT.items() if length == seconds), "")
     finding_log.add(
         FindingKind.FORMAT, Severity.NOTE, f"{name} is in {unit}: divided by {seconds:g} for requests per second", series.source
     )
@@ -150,7 +152,7 @@ def _explain_non_rate(series: Series) -> str:
     name = series_label(series.name, series.labels)
     if series.unit.lower() not in _COUNTS:
         return "" if rate_period_s(series.unit) is not None else f"{name} is in {series.unit}, which"
-    is_other = _NON_RATE_NAMES.search(series.name) and not _REQUESTS.search(series.name) and not _IN_NAME.search(series.name)
+    is_other = _NON_RATE_NAMES.search(series.name) and not _REQUESTS.search(series.name) and not _RATE_IN_NAME.search(series.name)
     return f"{name} has no unit, and by its name it" if is_other else ""
 
 
@@ -162,7 +164,7 @@ def rate_period_s(unit: str) -> float | None:
     match = _PER_UNIT.fullmatch(lowered)
     if match is None or lowered.split("/")[0].strip() in ("b", "bytes", "bit", "bits", "kb", "mb", "gb", "kib", "mib", "gib"):
         return None
-    return _PER.get(match[1].removesuffix("s") or "s")
+    return _SECONDS_PER_UNIT.get(match[1].removesuffix("s") or "s")
 
 
 def _sum_series(rates: list[Series], finding_log: FindingLog) -> Series:

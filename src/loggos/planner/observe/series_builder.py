@@ -50,7 +50,7 @@ class SeriesBuilder:
         self, source: str, finding_log: FindingLog, points_max: int = OBSERVE_POINTS_MAX, series_max: int = OBSERVE_SERIES_MAX
     ) -> None:
         self.source = source
-        self._ledger = finding_log
+        self._finding_log = finding_log
         self._points_max = points_max
         self._series_max = series_max
         self._series: dict[SeriesKey, _Points] = {}
@@ -69,12 +69,12 @@ class SeriesBuilder:
             where = self._where(line) or format_time(time_s)
             name = series_label(key.name, dict(key.labels))
             if math.isnan(value):
-                self._ledger.add(FindingKind.MISSING, Severity.NOTE, f"{name} has no value", where)
+                self._finding_log.add(FindingKind.MISSING, Severity.NOTE, f"{name} has no value", where)
             else:
-                self._ledger.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: skipped", where)
+                self._finding_log.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: skipped", where)
             return
         if not abs(time_s) <= TIME_MAX_S:
-            self._ledger.add(
+            self._finding_log.add(
                 FindingKind.BAD_TIME, Severity.SERIOUS, f"{time_s:g} s is not a valid time: skipped", self._where(line)
             )
             return
@@ -92,7 +92,7 @@ class SeriesBuilder:
             times = np.frombuffer(points.times_s, dtype=np.float64) if points.times_s else np.empty(0)
             if not len(times):
                 name = series_label(key.name, dict(key.labels))
-                self._ledger.add(
+                self._finding_log.add(
                     FindingKind.TOO_FEW, Severity.SERIOUS, f"{name} has no value at all", self.source, "the series is skipped"
                 )
                 continue
@@ -100,11 +100,11 @@ class SeriesBuilder:
             line_numbers = np.frombuffer(points.line_numbers, dtype=np.int64)
             name = series_label(key.name, dict(key.labels))
             times, values = sort_and_deduplicate(
-                name, times, values, self._ledger, line_numbers=line_numbers, where=self._where, duplicates=duplicates
+                name, times, values, self._finding_log, line_numbers=line_numbers, where=self._where, duplicates=duplicates
             )
             done.append(Series(key.name, key.unit, times, values, dict(key.labels), self.source))
         for one in done:
-            note_gaps(one, self._ledger)
+            note_gaps(one, self._finding_log)
         return tuple(done)
 
     def _where(self, line: int) -> str:

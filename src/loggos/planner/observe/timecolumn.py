@@ -35,9 +35,9 @@ class TimeColumnParser:
         self, cells: Sequence[str], marks: NumberFormat, source: str, finding_log: FindingLog,
         *, unit: str | None = None, is_unit_explicit: bool = False, zone: str | None = None, order: DateOrder | None = None,
     ) -> None:  # fmt: skip
-        self._marks = marks
+        self._number_format = marks
         self._source = source
-        self._ledger = finding_log
+        self._finding_log = finding_log
         self._zone = zone
         self._clocks: dict[Labels, LocalClock] = {}
         self._memo: dict[str, float] = {}
@@ -60,18 +60,20 @@ class TimeColumnParser:
             return UNIT_SECONDS[found], 0.0
         if are_serial_dates(numbers):
             what = f"times such as {numbers[0]:g} are read as spreadsheet days since 1899-12-30"
-            self._ledger.add(FindingKind.FORMAT, Severity.NOTE, what, self._source, "if they are seconds, use --csv time_unit=s")
+            self._finding_log.add(
+                FindingKind.FORMAT, Severity.NOTE, what, self._source, "if they are seconds, use --csv time_unit=s"
+            )
             return 86_400.0, SERIAL_EPOCH_S
         what = "times are too small for seconds since 1970: assuming elapsed seconds"
         advice = "seasons by hour of day or day of week cannot be known; name the unit (--csv time_unit=ms) or give full times"
-        self._ledger.add(FindingKind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
+        self._finding_log.add(FindingKind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
         return 1.0, 0.0
 
     def read(self, cells: Sequence[str], lines: Sequence[int], labels: Sequence[Labels] | None = None) -> Floats:
         """Parse a block of cells. Invalid cells become NaN. If a zone is configured, `labels` identifies each row's series."""
         if self._scale is not None:
             scale, origin_s = self._scale
-            numbers = np.frombuffer(number_formats.parse_column(cells, self._marks).values)
+            numbers = np.frombuffer(number_formats.parse_column(cells, self._number_format).values)
             times = np.round(numbers * scale + origin_s, 3) if origin_s else numbers * scale
             are_valid = np.isfinite(times).all() and (np.abs(times) <= TIME_MAX_S).all()
             if are_valid and not self._has_other_units(numbers):
@@ -130,7 +132,7 @@ class TimeColumnParser:
         return math.nan if time_s is None else time_s
 
     def _parse_cell(self, cell: str, line: int, labels: Labels) -> float | None:
-        value = self._marks.number(cell)
+        value = self._number_format.number(cell)
         if value is not None and self._scale is not None:
             scale, origin_s = self._scale
             unit = next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(value) < high), scale)
@@ -152,7 +154,7 @@ class TimeColumnParser:
         return self._local_to_utc(moment.seconds, labels, line)
 
     def _note_bad_time(self, what: str, line: int, advice: str = "") -> None:
-        self._ledger.add(FindingKind.BAD_TIME, Severity.SERIOUS, what, f"{self._source}:{line}", advice)
+        self._finding_log.add(FindingKind.BAD_TIME, Severity.SERIOUS, what, f"{self._source}:{line}", advice)
 
     def _local_to_utc(self, local_s: float, labels: Labels, line: int) -> float:
         assert self._zone is not None
@@ -163,10 +165,10 @@ class TimeColumnParser:
         where = f"{self._source}:{line}"
         if anomaly == "twice":
             what = "this local time occurs twice as the clock goes back: resolved by the order of the lines"
-            self._ledger.add(FindingKind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
+            self._finding_log.add(FindingKind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
         elif anomaly == "never":
             what = "this local time does not exist, the clock goes forward: read as an hour later"
-            self._ledger.add(
+            self._finding_log.add(
                 FindingKind.DAYLIGHT_SAVING, Severity.WARNING, what, where, "export times in UTC; is the zone right?"
             )
         return time_s

@@ -27,7 +27,7 @@ from loggos.planner.maths.usl import limit, usl
 from loggos.planner.plan.intent import Demand, NodeType, Objective, Quantity, Scaling, ServiceTime, estimate
 
 CONSTANT_CV2: Final = 1e-3  # below this, service time counts as constant: the gamma density would be too narrow to compute
-NO_BETA: Final = 1e-18  # a smaller beta puts the peak beyond 10^9, which counts as no peak
+BETA_MIN: Final = 1e-18  # a smaller beta puts the peak beyond 10^9, which counts as no peak
 RANGE_FACTOR: Final = 2.0  # times the largest measured N; planner/fit uses the same limit
 TOLERANCE: Final = 1e-9  # the relative precision of the search for the maximum load
 
@@ -184,7 +184,7 @@ def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float)
 
 def peak_load(alpha: float, beta: float) -> float:
     """Return the N at which the scalability law peaks, sqrt((1 - alpha) / beta), or infinity if beta is negligible."""
-    return inf if beta < NO_BETA else sqrt(max(0.0, 1 - alpha) / beta)
+    return inf if beta < BETA_MIN else sqrt(max(0.0, 1 - alpha) / beta)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,8 @@ from loggos.planner.plan.intent import Intent, NodeType
 from loggos.planner.plan.quorum import QuorumGroup
 from loggos.planner.plan.scenarios import LoadScenario
 
-GB: Final = 1024.0  # MB of memory in one GB
-ROUND: Final = 1e-9  # the relative floating-point error to ignore when rounding up
+MB_PER_GB: Final = 1024.0  # of memory
+ROUNDING_TOLERANCE: Final = 1e-9  # the relative floating-point error to ignore when rounding up
 
 
 class Requirement(NamedTuple):
@@ -62,7 +62,7 @@ class InfeasibleType(NamedTuple):
 
 def round_up(amount: float) -> int:
     """Round up to a whole number of at least 1, ignoring floating-point error."""
-    return max(1, ceil(amount * (1 - ROUND)))
+    return max(1, ceil(amount * (1 - ROUNDING_TOLERANCE)))
 
 
 def resource_requirements(
@@ -105,7 +105,7 @@ def memory_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
     """Return the nodes needed for in-memory data and for requests in flight (by Little's law, at the objective's latency)."""
-    in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / GB
+    in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / MB_PER_GB
     held_gb = 0.0
     if intent.data is not None:
         held_gb = scenario.data_gb * groups["data"].total * intent.data.memory_share
@@ -212,7 +212,7 @@ def member_noun(key: str) -> str:
 
 def availability(intent: Intent, nodes: int, alive: int, groups: dict[str, QuorumGroup]) -> float:
     """Return the fraction of time during which `alive` nodes, the voter quorum and the replica quorums are all up."""
-    return joint_availability([KOfN(alive, nodes), *(group.part for group in groups.values())], intent.site)
+    return joint_availability([KOfN(alive, nodes), *(group.k_of_n for group in groups.values())], intent.site)
 
 
 def nodes_for_availability(intent: Intent, least: int, alive: int, groups: dict[str, QuorumGroup]) -> int | None:

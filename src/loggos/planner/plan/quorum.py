@@ -31,7 +31,7 @@ class QuorumGroup(NamedTuple):
     why: str
 
     @property
-    def part(self) -> KOfN:
+    def k_of_n(self) -> KOfN:
         """The group as a k-of-n system."""
         return KOfN(self.needed, self.total)
 

@@ -28,17 +28,17 @@ class LoadScenario(NamedTuple):
 
 
 class ExpectedLoad(NamedTuple):
-    """The three scenarios, today's load, and a description of their source.
+    """The load to plan for: a low, a middle and a high scenario for the end of the planning period, and today's load.
 
-    `today` is None if the intent states no current load. `is_grown` is true if the intent's growth rate gave a higher load than
-    the forecast.
+    `today` is None if the user stated no current load. `source` tells the user where the numbers come from. `uses_stated_growth`
+    is true if the user's growth rate gave a higher load than the forecast from measurements, and so replaced it.
     """
 
     scenarios: tuple[LoadScenario, ...]
     today: LoadScenario | None
     load: Estimate
     source: str
-    is_grown: bool = False
+    uses_stated_growth: bool = False
 
     @property
     def middle(self) -> LoadScenario:
@@ -63,7 +63,7 @@ def project_load(
     if forecast is None and intent.load.per_s is None:
         raise InputError("the load is not known: write load.per_s, or pass a measured series with --data")
     scenarios = []
-    is_grown = False
+    uses_stated_growth = False
     for name, level in LEVELS.items():
         if forecast is not None:
             per_s = float(getattr(forecast, level))
@@ -71,7 +71,7 @@ def project_load(
                 stated = apply_growth(measured_per_s, intent.load.growth_per_year, intent.years, level)
                 if stated > per_s:
                     per_s = stated
-                    is_grown = True
+                    uses_stated_growth = True
         else:
             assert intent.load.per_s is not None
             per_s = apply_growth(intent.load.per_s, intent.load.growth_per_year, intent.years, level)
@@ -81,10 +81,10 @@ def project_load(
     today = None
     if intent.load.per_s is not None:
         today = scenario(intent, "today", "value", estimate(intent.load.per_s).value, 0.0)
-    if is_grown:
+    if uses_stated_growth:
         text = describe_growth(intent).removeprefix("the stated load")
         source = f"the measured peak of {measured_per_s:,.4g}{text}: more than the {source}"
-    return ExpectedLoad(tuple(scenarios), today, load, source or describe_growth(intent), is_grown)
+    return ExpectedLoad(tuple(scenarios), today, load, source or describe_growth(intent), uses_stated_growth)
 
 
 def scenario(intent: Intent, name: str, level: IntervalEnd, per_s: float, years: float) -> LoadScenario:

@@ -18,7 +18,7 @@ class Paragraph:
     """A paragraph. `soft` shows it as secondary text."""
 
     text: str
-    soft: bool = False
+    is_secondary: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,11 +37,11 @@ class Tiles:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A table. The first column and those whose indices are in `words` hold text, and the others hold numbers."""
+    """A table. The first column and those whose indices are in `text_columns` hold text, and the others hold numbers."""
 
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
-    words: Sequence[int] = ()
+    text_columns: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Plot:
     """An inline SVG chart, and a caption that states its message."""
 
     svg: str
-    words: str
+    caption: str
 
 
 Block = Paragraph | BulletList | DefinitionList | Tiles | Table | Checklist | Plot

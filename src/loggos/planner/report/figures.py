@@ -35,15 +35,16 @@ class PeakUntil(NamedTuple):
 
 
 class Outlook(NamedTuple):
-    """A measured load as (time, value) rows, and its forecast as (time, value, low, high) rows.
+    """The data for a report's load chart: the measured load as (time, value) rows, and its forecast as (time, value, low, high).
 
-    `say` formats a time, and `findings` lists data quality problems. `peaks` optionally gives the running peak from the simulated
-    paths, which is more accurate than the running maximum of the forecast.
+    Times are seconds since the epoch, and `format_time` formats one. `findings` lists data quality problems. `peaks` optionally
+    gives the highest load up to each future time, computed from the forecast's simulations. That is more accurate than the
+    running maximum of `forecast`.
     """
 
     history: Sequence[tuple[float, float]]
     forecast: Sequence[tuple[float, float, float, float]]
-    say: Callable[[float], str]
+    format_time: Callable[[float], str]
     findings: Sequence[str] = ()
     peaks: Sequence[PeakUntil] = ()
 
@@ -63,10 +64,14 @@ def load_plot(
     plan: Plan,
     outlook: Outlook | None,
     peaks: Sequence[PeakUntil],
-    levels: Sequence[ReferenceLine],
-    moments: Sequence[ReferenceLine],
+    capacities: Sequence[ReferenceLine],
+    scale_up_times: Sequence[ReferenceLine],
 ) -> Plot:
-    """Plot the load over time. `peaks` is the running peak, `levels` marks capacities, and `moments` marks when they run out."""
+    """Plot the request rate over time: measured and forecast if `outlook` is given, and otherwise the projected `peaks`.
+
+    `capacities` are horizontal lines for the load that a cluster size can serve. `scale_up_times` are vertical lines for the
+    times at which more nodes are needed.
+    """
     middle = plan.expected.load
     caption = f"The expected peak at the horizon is {format_interval(middle, 'requests/s')}."
     if outlook is None:
@@ -74,7 +79,7 @@ def load_plot(
         highs = [peak.high for peak in peaks]
         expected = Line("expected", [(peak.at, peak.value) for peak in peaks], lows, highs, dashed=True)
         chart = charts.line_chart(
-            "load over the months ahead", [expected], "months from now", "requests/s", levels, moments=moments
+            "load over the months ahead", [expected], "months from now", "requests/s", capacities, vertical_lines=scale_up_times
         )
         return Plot(chart, caption)
     span = outlook.forecast[-1][0] - (outlook.history or outlook.forecast)[0][0]
@@ -87,12 +92,14 @@ def load_plot(
     lower = downsample_max([(at, low) for at, _, low, _ in outlook.forecast], forecast_group)
     upper = downsample_max([(at, high) for at, _, _, high in outlook.forecast], forecast_group)
     lines.append(Line("forecast", medians, [low for _, low in lower], [high for _, high in upper], dashed=True))
-    if plan.expected.is_grown:
+    if plan.expected.uses_stated_growth:
         lines.append(Line("with the stated growth", [(peak.at, peak.value) for peak in peaks], dashed=True))
     if history_group > 1:
         caption += f" Each measured point is the highest of {history_group} values."
     ticks = date_ticks(lines[0].points[0][0], medians[-1][0])
-    chart = charts.line_chart("load over time", lines, "", "requests/s", levels, outlook.say, x_ticks=ticks, moments=moments)
+    chart = charts.line_chart(
+        "load over time", lines, "", "requests/s", capacities, outlook.format_time, x_ticks=ticks, vertical_lines=scale_up_times
+    )
     return Plot(chart, caption)
 
 

@@ -74,7 +74,7 @@ def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
     peaks = []
     if outlook is not None:
         for peak in outlook.peaks or running_peaks(outlook.forecast):
-            if plan.expected.is_grown:
+            if plan.expected.uses_stated_growth:
                 value, low, high = grown(outlook.today, (peak.at - outlook.begin) / YEAR_S)
                 peak = PeakUntil(peak.at, max(peak.value, value), max(peak.low, low), max(peak.high, high))
             peaks.append(peak)
@@ -94,7 +94,7 @@ def growth_schedule(plan: Plan, outlook: Outlook | None) -> GrowthSchedule | Non
     # Times are months from today without a measured load, and seconds since the epoch with one.
     begin = peaks[0].at if outlook is None else outlook.begin
     year_length = 12.0 if outlook is None else YEAR_S
-    format_time = _format_month if outlook is None else outlook.say
+    format_time = _format_month if outlook is None else outlook.format_time
     load_today = peaks[0].value if outlook is None else outlook.today
     nodes_today = nodes_needed(plan, "middle", load_today, 0.0) or plan.chosen.nodes
     expected = []  # (time, nodes needed)

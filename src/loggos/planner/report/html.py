@@ -44,8 +44,8 @@ def needs_card(block: Block) -> bool:
 def render_block(block: Block) -> str:
     """Render one block."""
     match block:
-        case Paragraph(text, soft):
-            return f'<p class="soft">{escape(text)}</p>' if soft else f"<p>{escape(text)}</p>"
+        case Paragraph(text, is_secondary):
+            return f'<p class="soft">{escape(text)}</p>' if is_secondary else f"<p>{escape(text)}</p>"
         case BulletList(lines):
             return render_list(lines)
         case DefinitionList(groups):
@@ -77,9 +77,9 @@ def render_table(table: Table) -> str:
     """Render a table. In numeric columns, an interval in brackets is shown below its value."""
 
     def cell(tag: str, column_index: int, text: str) -> str:
-        kind = ' class="words"' if column_index in table.words else ""
+        kind = ' class="words"' if column_index in table.text_columns else ""
         value, bracket, interval = text.partition(" [")
-        below = f"<small>[{escape(interval)}</small>" if bracket and column_index not in table.words else ""
+        below = f"<small>[{escape(interval)}</small>" if bracket and column_index not in table.text_columns else ""
         return f"<{tag}{kind}>{escape(value if below else text)}{below}</{tag}>"
 
     def table_row(tag: str, texts: Sequence[str]) -> str:

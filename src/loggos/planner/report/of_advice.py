@@ -86,13 +86,13 @@ def layout_blocks(advice: Advice) -> list[Block]:
                 format_number(downtime_minutes),
             )
         )
-    blocks: list[Block] = [Table(columns, rows, words=(0, 3))]
+    blocks: list[Block] = [Table(columns, rows, text_columns=(0, 3))]
     if len(needs.regions) > 1:
         blocks.insert(0, latency_plot(needs, advice.layouts))
     assumed = "; ".join(f"{one}–{other} {needs.rtt(one, other):g} ms" for one, other in needs.assumed_rtt_pairs())
     if assumed:
         blocks.append(
-            Paragraph(f"Round trips that were not given and are assumed: {assumed}; 40 to 120 ms are usual.", soft=True)
+            Paragraph(f"Round trips that were not given and are assumed: {assumed}; 40 to 120 ms are usual.", is_secondary=True)
         )
     return blocks
 
@@ -114,4 +114,4 @@ def latency_plot(needs: Needs, layouts: tuple[VoterLayout, ...]) -> Plot:
 def state_table() -> Table:
     """Return the table of all services and their status."""
     rows = [(service.name, service.what, service.state, service.instead) for service in SERVICES]
-    return Table(("service", "what it does", "state", "established alternative"), rows, words=(1, 2, 3))
+    return Table(("service", "what it does", "state", "established alternative"), rows, text_columns=(1, 2, 3))

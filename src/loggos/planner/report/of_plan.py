@@ -37,7 +37,7 @@ from loggos.planner.report.figures import Outlook
 from loggos.planner.types import Estimate
 
 NOTHING_FAILS: Final = "none"
-TITLE: Final = "Load and capacity"
+GROWTH_TITLE: Final = "Load and capacity"
 
 
 def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Report:
@@ -116,7 +116,7 @@ def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
     schedule = growth.growth_schedule(plan, outlook)
     if schedule is None:
         source = plan.expected.source
-        return Section(TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
+        return Section(GROWTH_TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
     capacities = []
     for nodes in dict.fromkeys((plan.chosen.nodes, schedule.today)):
         max_load = growth.max_load_after_losses(plan, nodes)
@@ -127,7 +127,7 @@ def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
     if first and first.expected:
         scale_up_times.append(ReferenceLine(f"{schedule.format_time(first.expected)}: {first.nodes} needed", first.expected))
     plot = figures.load_plot(plan, outlook, peaks, capacities, scale_up_times)
-    return Section(TITLE, growth.describe_schedule(plan, schedule), [plot, growth.schedule_table(plan, schedule)])
+    return Section(GROWTH_TITLE, growth.describe_schedule(plan, schedule), [plot, growth.schedule_table(plan, schedule)])
 
 
 def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
@@ -158,7 +158,7 @@ def reason_blocks(plan: Plan) -> Iterator[Block]:
         for requirement in sorted(need.requirements, key=lambda requirement: -requirement.alive)
     ]
     rows += [(requirement.what, str(requirement.alive), requirement.why) for requirement in need.steps]
-    yield Table(("requirement", "nodes", "because"), rows, words=(2,))
+    yield Table(("requirement", "nodes", "because"), rows, text_columns=(2,))
     lines = describe_groups(plan.groups)
     if plan.partitions is not None:
         lines += describe_partitions(plan.partitions)
@@ -211,7 +211,7 @@ def alternatives_table(plan: Plan) -> Table:
     reasons = {result.kind.name: result.why for result in plan.impossible if result.kind.name not in feasible}
     dashes = ["–"] * (len(columns) - 2)
     rows += [(name, why, *dashes) for name, why in reasons.items()]
-    return Table(columns, rows, words=(1,))
+    return Table(columns, rows, text_columns=(1,))
 
 
 def sensitivity_table(plan: Plan) -> Table:
@@ -225,7 +225,7 @@ def sensitivity_table(plan: Plan) -> Table:
         return (change.what, f"{change.nodes} × {change.kind}", format_number(change.cost), difference, change.words)
 
     columns = ("change", "best option", "cost", "cost change", "constraint")
-    return Table(columns, [cells(change) for change in sensitivity(plan)], words=(4,))
+    return Table(columns, [cells(change) for change in sensitivity(plan)], text_columns=(4,))
 
 
 def crosscheck_list(plan: Plan) -> Checklist:
@@ -273,7 +273,7 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
     best = plan.chosen
     load = plan.expected.load
     service = intent.demand.service
-    has_exact_growth = plan.expected.is_grown and not isinstance(intent.load.growth_per_year, Interval)
+    has_exact_growth = plan.expected.uses_stated_growth and not isinstance(intent.load.growth_per_year, Interval)
     if outlook is not None and (load.low == load.high or has_exact_growth):
         yield "The growth: it was given as one number. Add low and high to show its uncertainty in the plan."
     elif load.low == load.high:
