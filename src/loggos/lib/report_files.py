@@ -14,9 +14,9 @@ from loggos.base.errors import ConfigError
 
 
 def check_report_path(report: Path, can_access: Callable[[str, int], bool] = os.access, option: str = "--report") -> None:
-    """Raise ConfigError if the report cannot be written.
+    """Raise ConfigError if the file `report` cannot be written, so that a command fails before it starts its work.
 
-    `can_access` works like `os.access`, and `option` is the flag to name.
+    `can_access` works like `os.access`, and `option` is the command-line flag to name in the error.
     """
     if os.path.isdir(report):
         raise ConfigError(f"{option} {report} is a directory: specify a file in it")
@@ -42,5 +42,5 @@ def write_report(report: Path, text: str, option: str = "--report") -> None:
 
 
 def write_error(report: Path, error: OSError, option: str) -> ConfigError:
-    """Return the error for a report that cannot be written."""
+    """Return a ConfigError that explains why the file `report`, given by the command-line flag `option`, cannot be written."""
     return ConfigError(f"{option} {report} cannot be written: {error.strerror or error}: fix that, or choose another file")

@@ -12,7 +12,7 @@ Floats = NDArray[np.float64]
 
 
 class Estimate(NamedTuple):
-    """An estimated value with an interval that contains the true value with probability `level`."""
+    """An estimated value with an interval, from `low` to `high`, that contains the true value with probability `level`."""
 
     value: float
     low: float

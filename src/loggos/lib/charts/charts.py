@@ -37,7 +37,10 @@ Formatter = Callable[[float], str]
 
 
 class Line(NamedTuple):
-    """A named line. `low` and `high` optionally give an interval at each point. `dashed` marks values that were not measured."""
+    """One named data series of a line chart. `low` and `high` optionally give an interval at each point.
+
+    `dashed` draws it as a dashed line, for values that were not measured.
+    """
 
     name: str
     points: Sequence[Point]
@@ -54,7 +57,7 @@ class ReferenceLine(NamedTuple):
 
 
 class StackedBar(NamedTuple):
-    """One horizontal bar, with its parts in the order of the legend."""
+    """One bar of a horizontal stacked bar chart. `parts` holds the values of its segments, in the order of the legend."""
 
     name: str
     parts: Sequence[float]
@@ -81,7 +84,10 @@ class Bar(NamedTuple):
 
 
 class Axis(NamedTuple):
-    """A linear mapping from the values `low` … `high` to the positions `at_low` … `at_high`, with the tick values in `marks`."""
+    """A chart axis, which maps the data values `low` … `high` linearly to the SVG coordinates `at_low` … `at_high`.
+
+    `marks` holds the values of its ticks.
+    """
 
     low: float
     high: float
@@ -90,11 +96,11 @@ class Axis(NamedTuple):
     marks: Sequence[float]
 
     def at(self, value: float) -> float:
-        """Return the position of a value."""
+        """Return the SVG coordinate of a data value on this axis."""
         return self.at_low + (self.at_high - self.at_low) * (value - self.low) / (self.high - self.low)
 
     def share(self, value: float) -> str:
-        """Return the position of a value on an x axis, as a CSS percentage."""
+        """Return the position of a data value on this x axis as a CSS percentage of the chart's width, such as "37.50%"."""
         return f"{100 * self.at(value) / X_UNITS:.2f}%"
 
 
@@ -104,7 +110,7 @@ def format_number(value: float) -> str:
 
 
 def round_ticks(low: float, high: float, wanted: int = 5) -> list[float]:
-    """Return round ticks that cover `low` … `high`, in steps of 1, 2 or 5 times a power of ten."""
+    """Return about `wanted` axis tick values that cover `low` … `high`, in steps of 1, 2 or 5 times a power of ten."""
     assert isfinite(low) and isfinite(high) and low <= high
     most = max(abs(low), abs(high))
     span = max(high - low, 1e-6 * most)
@@ -118,12 +124,12 @@ def round_ticks(low: float, high: float, wanted: int = 5) -> list[float]:
 
 
 def ticks_from_zero(maximum: float, wanted: int = 4) -> list[float]:
-    """Return about `wanted` round steps from 0 to at least `maximum`."""
+    """Return about `wanted` evenly spaced, round axis tick values from 0 to at least `maximum`."""
     return round_ticks(0.0, maximum, wanted) if maximum > 0 else [0.0, 1.0]
 
 
 def downsample(points: Sequence[Point], columns: int = COLUMNS_MAX) -> list[Point]:
-    """Keep only the lowest and the highest point of each of `columns` groups, and both ends. The points must be sorted by x."""
+    """Thin out x-sorted chart points: keep both ends, and the lowest and highest of each of `columns` groups."""
     if len(points) <= 2 * columns:
         return list(points)
     kept: list[Point] = [points[0]]
@@ -153,7 +159,7 @@ def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Seq
 
 
 def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence[str], margin: str = " axes") -> str:
-    """Wrap SVG elements in a figure, with a legend if there are `names`.
+    """Wrap the SVG elements `parts` in an HTML figure, with a legend if there are series `names`.
 
     `margin` is the CSS class that makes space for a y axis.
     """
@@ -164,13 +170,13 @@ def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence
 
 
 def text(x: str, y: float, content: str, kind: str = "tick", anchor: str = "middle", shift: int = 0) -> str:
-    """Return a text element at the percentage `x`, offset by `shift` pixels."""
+    """Return an SVG text element with the CSS class `kind`. `x` is a percentage of the width, and `shift` adds pixels to it."""
     aside = f' dx="{shift}"' if shift else ""
     return f'<text class="{kind}" x="{x}" y="{y:.1f}"{aside} text-anchor="{anchor}">{escape(content)}</text>'
 
 
 def inward_anchor(x: Axis, value: float) -> str:
-    """Return the text anchor that keeps a label at this x value inside the chart."""
+    """Return the SVG text-anchor ("start", "middle" or "end") that keeps a label at this x value inside the chart."""
     share = 100 * x.at(value) / X_UNITS
     if share < EDGE_PERCENT:
         return "start"
@@ -178,7 +184,7 @@ def inward_anchor(x: Axis, value: float) -> str:
 
 
 def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str) -> list[str]:
-    """Return the grid, the tick labels and the labels of both axes."""
+    """Return the SVG elements for a chart's grid lines, tick labels and axis titles."""
     parts = []
     for mark in y.marks:
         parts.append(f'<line class="grid" x1="0" x2="100%" y1="{y.at(mark):.1f}" y2="{y.at(mark):.1f}"/>')
@@ -194,18 +200,18 @@ def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str)
 
 
 def stretched(parts: Sequence[str]) -> list[str]:
-    """Wrap lines and areas, whose x runs from 0 to `X_UNITS`, in an SVG that stretches to the width of the chart."""
+    """Wrap SVG lines and areas in a nested SVG that stretches their x coordinates, 0 to `X_UNITS`, to the chart's width."""
     head = f'<svg width="100%" height="{HEIGHT}" viewBox="0 0 {X_UNITS:g} {HEIGHT}" preserveAspectRatio="none">'
     return [head, *parts, "</svg>"]
 
 
 def outline(points: Sequence[Point], x: Axis, y: Axis) -> str:
-    """Return the `points` attribute of a polyline or a polygon."""
+    """Convert data points to SVG coordinates on the axes `x` and `y`, as the `points` attribute of a polyline or a polygon."""
     return " ".join(f"{x.at(at):.1f},{y.at(value):.1f}" for at, value in points)
 
 
 def band(line: Line, x: Axis, y: Axis, kind: str) -> list[str]:
-    """Return the shaded area of a line's interval, if it has one."""
+    """Return the SVG polygon that shades the interval around a chart's line, in a list that is empty if there is none."""
     if not line.low:
         return []
     assert len(line.low) == len(line.high) == len(line.points)
@@ -216,14 +222,14 @@ def band(line: Line, x: Axis, y: Axis, kind: str) -> list[str]:
 
 
 def stroke(line: Line, x: Axis, y: Axis, kind: str) -> str:
-    """Return the polyline of a line."""
+    """Return the SVG polyline that draws a chart's line, with the CSS colour class `kind`."""
     dashed = " dashed" if line.dashed else ""
     points = outline(downsample(line.points), x, y)
     return f'<polyline class="{kind} stroke{dashed}" points="{points}"><title>{escape(line.name)}</title></polyline>'
 
 
 def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]:
-    """Return invisible circles with tooltips for a line's points, or for a sample of them if there are many."""
+    """Return invisible SVG circles that show a tooltip at each point of a chart's line, or at a sample if there are many."""
     parts = []
     every = max(1, ceil(len(line.points) / TITLED_MAX))
     for index in range(0, len(line.points), every):
@@ -237,7 +243,7 @@ def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]
 
 
 def horizontal_references(horizontal_lines: Sequence[ReferenceLine], y: Axis) -> list[str]:
-    """Return labelled horizontal reference lines."""
+    """Return the SVG elements for labelled horizontal lines across a chart, such as a latency objective."""
     parts = []
     for level in horizontal_lines:
         at = y.at(level.value)
@@ -248,7 +254,7 @@ def horizontal_references(horizontal_lines: Sequence[ReferenceLine], y: Axis) ->
 
 
 def vertical_references(vertical_lines: Sequence[ReferenceLine], x: Axis) -> list[str]:
-    """Return vertical reference lines, labelled at the top."""
+    """Return the SVG elements for vertical lines across a chart, labelled at the top, such as a date."""
     parts = []
     for name, at in vertical_lines:
         parts.append(f'<line class="level" x1="{x.share(at)}" x2="{x.share(at)}" y1="{TOP - 8}" y2="{BOTTOM}"/>')
@@ -349,18 +355,18 @@ def stacked_bar_chart(label: str, part_names: Sequence[str], rows: Sequence[Stac
 
 
 def scaled_svg(height: int, label: str, parts: Sequence[str]) -> str:
-    """Wrap SVG elements in a drawing that is `WIDTH` units wide and scales as a whole with the page."""
+    """Wrap SVG elements in an <svg> with a fixed coordinate system, which the browser scales as a whole to the page's width."""
     head = f'<svg class="chart" viewBox="0 0 {WIDTH} {height}" role="img" aria-label="{escape(label, quote=True)}">'
     return "\n".join([head, *parts, "</svg>"])
 
 
 def scaled_text(x: float, y: float, content: str, kind: str = "tick", anchor: str = "middle") -> str:
-    """Return a text element for `scaled_svg`. `kind` is its CSS class."""
+    """Return an SVG text element with the CSS class `kind`, for a chart that scales as a whole and has absolute coordinates."""
     return f'<text class="{kind}" x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}">{escape(content)}</text>'
 
 
 def horizontal_grid(ticks: Sequence[float], bottom: float, top: float) -> list[str]:
-    """Return horizontal grid lines, with their values on the left."""
+    """Return the SVG elements for a horizontal grid line at each of the y values `ticks`, labelled on the left."""
     parts = []
     for tick in ticks:
         y = bottom - (bottom - top) * tick / ticks[-1]
@@ -370,7 +376,10 @@ def horizontal_grid(ticks: Sequence[float], bottom: float, top: float) -> list[s
 
 
 def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: float, spans: Sequence[TimeSpan]) -> str:
-    """Return an area chart over seconds. `points` holds (start of the step, value), and each mark is a labelled band."""
+    """Return an SVG area chart over time in seconds, with a shaded and labelled band for each of `spans`.
+
+    `points` holds (start time, value) for consecutive intervals of `step_s` seconds.
+    """
     top = 34.0
     bottom = 236.0
     height = 276

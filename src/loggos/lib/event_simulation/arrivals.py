@@ -1,7 +1,7 @@
-"""Arrival processes, as iterators of non-decreasing times in seconds. Most of them are infinite.
+"""Generates arrival times for simulated requests, as iterators of non-decreasing seconds. Most of them are infinite.
 
-`schedule_arrivals` passes them to a kernel one at a time, so an infinite process uses constant memory. Limit one with
-`itertools.islice` or `itertools.takewhile`.
+`schedule_arrivals` passes them to the simulation's event queue one at a time, so an infinite iterator uses constant memory. Limit
+one with `itertools.islice` or `itertools.takewhile`.
 
 Source: Lewis and Shedler, Simulation of nonhomogeneous Poisson processes by thinning (1979).
 """
@@ -20,14 +20,14 @@ from loggos.lib.event_simulation.randomness import RandomSource
 
 
 def poisson(rate_per_s: float, rng: RandomSource) -> Iterator[float]:
-    """Return a Poisson process with a constant rate."""
+    """Return an infinite iterator over the arrival times, in seconds, of a Poisson process with a constant rate."""
     if not 0.0 < rate_per_s < math.inf:
         raise InputError(f"a rate of {rate_per_s} arrivals per second: it must be above 0 and finite")
     return renewal(exponential(1.0 / rate_per_s), rng)
 
 
 def renewal(gaps: Distribution, rng: RandomSource) -> Iterator[float]:
-    """Return a renewal process, whose interarrival times are drawn independently from `gaps`."""
+    """Return an infinite iterator over arrival times in seconds, with intervals drawn independently from `gaps`."""
     return _accumulated(gaps.sampler(rng))
 
 
@@ -61,12 +61,17 @@ def recorded(times_s: Sequence[float], *, speed_up: float = 1.0) -> Iterator[flo
 
 
 def thinned(rate_per_s: Callable[[float], float], rate_max_per_s: float, rng: RandomSource) -> Iterator[float]:
-    """Return a Poisson process with a time-varying rate, by thinning one with the rate `rate_max_per_s`."""
+    """Return the arrival times of a Poisson process whose rate at each time is `rate_per_s(time)`, at most `rate_max_per_s`.
+
+    Arrivals are generated at the maximum rate, and a matching share of them is dropped at random (thinning).
+    """
     return _thinned(poisson(rate_max_per_s, rng), rate_per_s, rate_max_per_s, rng)
 
 
 def piecewise(rates: Sequence[tuple[float, float]], rng: RandomSource, *, period_s: float = math.inf) -> Iterator[float]:
-    """Return a Poisson process with piecewise constant `rates` of (from_s, rate_per_s), repeated every `period_s`.
+    """Return the arrival times of a Poisson process whose rate changes in steps, given as (start in seconds, rate per second).
+
+    The steps repeat every `period_s` seconds.
 
     The first piece must start at 0. The process ends if the last rate is 0 and there is no period. Raises InputError if the
     pieces are out of order or a rate is negative.
@@ -90,7 +95,10 @@ def piecewise(rates: Sequence[tuple[float, float]], rng: RandomSource, *, period
 
 
 def schedule_arrivals(kernel: Kernel, times: Iterable[float], action: Callable[[float], object]) -> None:
-    """Call `action(time)` at each of the times. Each time is drawn only when the previous one is reached."""
+    """Schedule `action(time)` in the simulation `kernel` at each of `times`.
+
+    Each time is read only when the previous one is reached.
+    """
     source = iter(times)
 
     def arrive(time_s: float) -> None:

@@ -37,7 +37,7 @@ def deterministic(mean_s: float) -> Distribution:
 
 
 def exponential(mean_s: float) -> Distribution:
-    """Return an exponential distribution, whose cv² is 1."""
+    """Return an exponential distribution of durations with this mean."""
     _check_positive("mean", mean_s)
 
     def sampler(rng: RandomSource) -> Sampler:
@@ -49,7 +49,7 @@ def exponential(mean_s: float) -> Distribution:
 
 
 def erlang(mean_s: float, phases: int) -> Distribution:
-    """Return the distribution of the sum of `phases` identical exponentials, whose cv² is 1 / phases."""
+    """Return an Erlang distribution of durations with this mean: the sum of `phases` identical exponential distributions."""
     _check_positive("mean", mean_s)
     if not 1 <= phases <= 256:  # with more, the product of the uniform numbers could underflow
         raise InputError(f"an Erlang distribution needs 1 to 256 phases, not {phases}: use gamma or deterministic for more")
@@ -72,7 +72,10 @@ def erlang(mean_s: float, phases: int) -> Distribution:
 
 
 def hyperexponential(mean_s: float, cv2: float) -> Distribution:
-    """Return a mixture of two exponentials with balanced means. `cv2` must be at least 1."""
+    """Return a mixture of two exponential distributions that contribute equally to the mean, for highly variable durations.
+
+    `cv2` is the squared coefficient of variation, and must be at least 1.
+    """
     _check_positive("mean", mean_s)
     if not 1.0 <= cv2 < math.inf:
         raise InputError(f"a hyperexponential cv² of {cv2}: it must be at least 1 and finite; below 1 use gamma or Erlang")
@@ -89,7 +92,7 @@ def hyperexponential(mean_s: float, cv2: float) -> Distribution:
 
 
 def gamma(mean_s: float, cv2: float) -> Distribution:
-    """Return a gamma distribution, whose shape is 1 / cv². `cv2` may be any positive number."""
+    """Return a gamma distribution of durations with this mean and any positive squared coefficient of variation `cv2`."""
     _check_positive("mean", mean_s)
     _check_positive("cv²", cv2)
     shape = 1.0 / cv2
@@ -181,9 +184,9 @@ def recorded(durations_s: Sequence[float]) -> Distribution:
 
 
 def from_moments(mean_s: float, cv2: float) -> Distribution:
-    """Return a distribution with this mean and cv².
+    """Return a distribution of durations with this mean and this squared coefficient of variation (variance / mean²).
 
-    It is deterministic at 0, gamma below 1, exponential at 1, and hyperexponential above.
+    It is constant if `cv2` is 0, gamma below 1, exponential at 1, and hyperexponential above.
     """
     if not 0.0 <= cv2 < math.inf:
         raise InputError(f"a cv² of {cv2}: it must be finite and not negative")

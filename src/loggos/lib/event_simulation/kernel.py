@@ -21,7 +21,7 @@ Action: TypeAlias = Callable[[Any], object]
 
 
 class Timer:
-    """An event that can be cancelled with `Kernel.cancel`."""
+    """A handle for a scheduled simulation event, with which `Kernel.cancel` can cancel it."""
 
     __slots__ = ("action", "argument")
 
@@ -36,7 +36,7 @@ class Timer:
 
 
 class Kernel:
-    """A virtual clock with a queue of scheduled events."""
+    """The core of a discrete-event simulation: a virtual clock and a queue of scheduled events."""
 
     __slots__ = ("now_s", "_heap", "_number", "_cancelled", "_is_stopped")
 
@@ -53,17 +53,17 @@ class Kernel:
         return len(self._heap) - self._cancelled
 
     def at(self, time_s: float, action: Action, argument: object = None) -> None:
-        """Schedule an event at a time that is not in the past."""
+        """Schedule the call `action(argument)` at the virtual time `time_s`, which must not be in the past."""
         assert time_s >= self.now_s, f"an event at {time_s} s, scheduled at {self.now_s} s"
         self._number = number = self._number + 1
         heapq.heappush(self._heap, (time_s, number, action, argument))
 
     def after(self, delay_s: float, action: Action, argument: object = None) -> None:
-        """Schedule an event `delay_s` seconds from the current time."""
+        """Schedule the call `action(argument)` in `delay_s` seconds of virtual time."""
         self.at(self.now_s + delay_s, action, argument)
 
     def timer(self, delay_s: float, action: Action, argument: object = None) -> Timer:
-        """Schedule an event that can be cancelled."""
+        """Schedule the call `action(argument)` in `delay_s` seconds of virtual time, and return a handle that can cancel it."""
         timer = Timer(action, argument)
         self.at(self.now_s + delay_s, _fire, timer)
         return timer
@@ -79,7 +79,7 @@ class Kernel:
         return True
 
     def stop(self) -> None:
-        """End the run after the current event."""
+        """Make `run` return after the event that is being processed."""
         self._is_stopped = True
 
     def run(self, until_s: float = math.inf, *, events_max: int = DES_EVENTS_MAX) -> int:
@@ -109,7 +109,7 @@ class Kernel:
         return ran
 
     def _purge_cancelled(self) -> None:
-        """Remove cancelled timers from the heap. It is changed in place, because `run` holds a reference to it."""
+        """Remove cancelled timers from the event heap. The list is changed in place, because `run` holds a reference to it."""
         self._heap[:] = [event for event in self._heap if event[2] is not _fire or event[3].action is not None]
         heapq.heapify(self._heap)
         self._cancelled = 0

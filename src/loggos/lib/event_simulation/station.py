@@ -1,4 +1,4 @@
-"""Queueing stations with identical servers: first come first served, or processor sharing.
+"""Simulated servers with a queue (stations), which serve jobs first come first served or by processor sharing.
 
 A job has an amount of work, in seconds at speed 1, and a token that the station passes back on completion.
 
@@ -25,7 +25,10 @@ from loggos.lib.event_simulation.kernel import Kernel
 
 
 class Station(ABC):
-    """The base class of both queueing disciplines. `done(token)` is called after a completed job has left the station."""
+    """A simulated group of identical servers with one queue. Subclasses decide the order in which jobs are served.
+
+    `done(token)` is called when a job completes, with the token that it was submitted with.
+    """
 
     __slots__ = (
         "_busy_s", "_done", "_jobs_s", "_kernel", "_since_s",
@@ -49,7 +52,12 @@ class Station(ABC):
         self._since_s = kernel.now_s
 
     def arrive(self, work_s: float, token: object = None) -> bool:
-        """Submit a job with `work_s` seconds of work. Returns False if the station is full or down."""
+        """Submit a job that needs `work_s` seconds of service.
+
+        Returns False if it is rejected because the servers are full or down.
+
+        `token` is passed to the completion callback.
+        """
         assert work_s >= 0.0, f"a job of {work_s} s"
         self.arrived += 1
         if not self.is_up or self.in_system >= self.capacity:
@@ -61,13 +69,16 @@ class Station(ABC):
         return True
 
     def set_speed(self, speed: float) -> None:
-        """Set the seconds of work that each server does per second. It must not be negative."""
+        """Set how fast the simulated servers work: 1 is normal, 0.5 doubles service times, and 0 stalls them."""
         _check_speed(speed)
         self._update_integrals()
         self._change_speed(speed)
 
     def fail(self) -> list[Any]:
-        """Take the station down and drop all jobs. Returns their tokens in order of arrival."""
+        """Simulate a crash: drop all jobs, and reject further ones until `repair`.
+
+        Returns the dropped jobs' tokens in order of arrival.
+        """
         self._update_integrals()
         tokens = self._clear()
         assert len(tokens) == self.in_system, "a job is neither served nor waiting"
@@ -77,7 +88,7 @@ class Station(ABC):
         return tokens
 
     def repair(self) -> None:
-        """Bring a failed station back up, empty."""
+        """Bring the simulated servers back up after `fail`, so that they accept jobs again."""
         self.is_up = True
 
     @property
@@ -94,7 +105,10 @@ class Station(ABC):
         return self._busy_s + min(self.in_system, self.servers) * (self._kernel.now_s - self._since_s)
 
     def _update_integrals(self) -> None:
-        """Advance both integrals to the current time. Call this before `in_system` changes."""
+        """Add the time since the last update to the totals of job-seconds and busy server-seconds.
+
+        Call it before the job count changes.
+        """
         now_s = self._kernel.now_s
         present = self.in_system
         if present:
@@ -119,7 +133,7 @@ class Station(ABC):
 
 
 class FifoStation(Station):
-    """A first-come-first-served station: each server works on one job, and the others wait in order of arrival."""
+    """Simulated servers that work first come first served: each works on one job, and the other jobs wait in order of arrival."""
 
     __slots__ = ("_number", "_serving", "_waiting")
 
@@ -170,10 +184,10 @@ class FifoStation(Station):
 
 
 class ProcessorSharingStation(Station):
-    """A processor-sharing station: n jobs on c servers all progress at once, each at speed · min(1, c / n).
+    """Simulated servers that all jobs share equally, without waiting: n jobs on c servers each progress at speed · min(1, c / n).
 
-    `_attained_s` is the service that a job would have received if it had been present throughout. A job completes when this has
-    grown by the job's work since its arrival.
+    One counter, `_attained_s`, accumulates the seconds of service that each present job receives. A job completes when that
+    counter has grown by the job's work since its arrival.
     """
 
     __slots__ = ("_attained_s", "_at_s", "_ends", "_number", "_planned")
@@ -195,7 +209,10 @@ class ProcessorSharingStation(Station):
         self._schedule_completion()
 
     def _advance(self, jobs: int) -> None:
-        """Advance the attained service to the current time, given that `jobs` jobs were present since the last update."""
+        """Add the service that each job has received since the last update to `_attained_s`.
+
+        `jobs` is the number of jobs that shared the servers during that time.
+        """
         now_s = self._kernel.now_s
         if jobs:
             self._attained_s += (now_s - self._at_s) * self.speed * min(1.0, self.servers / jobs)

@@ -63,7 +63,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def quantile_of(share: float) -> Callable[[Sequence[float]], float]:
-    """Return a statistic for `batch_estimate` that computes this quantile of unsorted values."""
+    """Return a function that computes the quantile `share` (0 to 1) of unsorted values, to pass to `batch_estimate`."""
     return lambda values: quantile(sorted(values), share)
 
 
@@ -83,7 +83,9 @@ def batch_estimate(
     sections: int = SECTIONS,
     confidence: float = CONFIDENCE,
 ) -> Estimate:
-    """Return a statistic of one run's values, which are in time order, with an interval from its variation across sections.
+    """Return a statistic (by default the mean) of one simulation run's values, with a confidence interval by batch means.
+
+    The values, in time order, are cut into `sections` consecutive parts, and the interval comes from the variation between those.
 
     Raises InputError if there are fewer than two sections, or fewer than two values per section.
     """
@@ -97,7 +99,7 @@ def batch_estimate(
 
 
 def warm_up_length(values: Sequence[float]) -> int:
-    """Return how many initial values to discard, by MSER-5, and at most half of them.
+    """Return how many initial values of a simulation run to discard as warm-up, by the MSER-5 rule, and at most half of them.
 
     MSER-5 averages groups of five values, and picks the truncation that minimises the standard error of the remaining mean.
     """
@@ -149,7 +151,7 @@ def _t_probability(t: float, dof: int) -> float:
 
 
 def _half_width(parts: Sequence[float], middle: float, confidence: float) -> float:
-    """Return the half-width of the Student's t interval around `middle`, from independent estimates."""
+    """Return the half-width of the Student's t confidence interval around `middle`, from the independent estimates `parts`."""
     count = len(parts)
     variance = math.fsum((part - middle) ** 2 for part in parts) / (count - 1)
     return student_t(confidence, count - 1) * math.sqrt(variance / count)

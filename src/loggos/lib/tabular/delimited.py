@@ -42,10 +42,10 @@ _LIMIT_LOCK: Final = threading.RLock()
 
 
 class Dialect(NamedTuple):
-    """How a file's cells are written.
+    """The delimiter and quoting rules of a CSV file.
 
-    `quoted` is None until the file shows whether it uses quoting. `padded` means that blanks after a delimiter are layout. With
-    `strict`, bad quoting raises an error.
+    `quoted` is None as long as the lines read so far do not show whether the file uses quoting. `padded` means that spaces after
+    a delimiter are ignored. With `strict`, bad quoting raises an error.
     """
 
     delimiter: str
@@ -73,13 +73,16 @@ def is_number_or_date(cell: str) -> bool:
 
 
 def dialect_of(delimiter: str) -> Dialect:
-    """Return the usual dialect of a file with this delimiter."""
+    """Return the default CSV dialect for a delimiter: quoted cells, except that for a tab the quoting is left to be detected."""
     return Dialect(delimiter, quoted=None if delimiter == "\t" else True)
 
 
 @contextmanager
 def _reader(lines: Iterable[str], dialect: Dialect) -> Iterator[Iterator[list[str]]]:
-    """The csv module has one cell limit for the whole process, so it is set for one thread at a time and then restored."""
+    """Provide a `csv.reader` over `lines` with the dialect's limit on cell size, as a context manager.
+
+    The csv module has one such limit for the whole process, so it is set under a lock and restored on exit.
+    """
     quoting: Literal[0, 3] = csv.QUOTE_MINIMAL if dialect.quoted else csv.QUOTE_NONE
     with _LIMIT_LOCK:
         before = csv.field_size_limit(dialect.cell_chars_max)
@@ -92,7 +95,7 @@ def _reader(lines: Iterable[str], dialect: Dialect) -> Iterator[Iterator[list[st
 
 
 class CsvReader:
-    """Splits one file into rows, a group of lines at a time. `lines_read` counts the lines that were consumed."""
+    """Splits one CSV file into rows of cells, a batch of lines at a time. `lines_read` counts the lines that were consumed."""
 
     def __init__(self, dialect: Dialect, source: str) -> None:
         self.dialect = dialect
@@ -100,7 +103,10 @@ class CsvReader:
         self._source = source
 
     def rows(self, group: Sequence[str], following: Iterable[str] = ()) -> list[Row]:
-        """Return the rows that begin in `group`. A quoted cell may continue in `following`. Raises InputError."""
+        """Parse a batch of lines (`group`) into rows. A quoted cell with line breaks may continue into the lines `following`.
+
+        Raises InputError for bad quoting or an oversized cell.
+        """
         self.dialect = _with_quoting(self.dialect, group)
         rows: list[Row] = []
         before = self.lines_read
@@ -121,7 +127,7 @@ class CsvReader:
 
 
 def sample_rows(lines: Sequence[str], dialect: Dialect) -> list[Row]:
-    """Return the first rows that are not blank, up to the first that cannot be read."""
+    """Parse up to 100 non-blank rows from the start of a CSV file, to detect its format from. Stops at the first parse error."""
     rows: list[Row] = []
     with _reader(lines, _with_quoting(dialect, lines)) as reader, suppress(csv.Error):
         filled = (cells for cells in reader if "".join(cells).strip())
@@ -131,7 +137,7 @@ def sample_rows(lines: Sequence[str], dialect: Dialect) -> list[Row]:
 
 
 def _with_quoting(dialect: Dialect, lines: Sequence[str]) -> Dialect:
-    """Settle whether a tab-separated file is quoted, if these lines show it."""
+    """Detect whether a tab-separated file quotes its cells, and return `dialect` with `quoted` set if these lines show it."""
     if dialect.quoted is not None or '"' not in (text := "".join(lines)):
         return dialect
     with _reader(lines, dialect._replace(quoted=True, strict=False, cell_chars_max=len(text))) as reader:
@@ -163,13 +169,13 @@ def _count_uneven_rows(rows: Sequence[list[str]]) -> int:
 
 
 def declared_delimiter(line: str) -> str:
-    """Return the delimiter that Excel's first line `sep=;` names, or "" for any other line."""
+    """Return the delimiter from a line such as `sep=;`, which may start a CSV file for Excel, or "" for any other line."""
     match = _DECLARATION.fullmatch(line)
     return match[1] if match else ""
 
 
 def header_index(rows: Sequence[Row]) -> int:
-    """Return the index of the header among sample rows; the rows above it are titles. Without a header it is len(rows)."""
+    """Return the index of the header among a CSV file's first rows, after titles and comments, or len(rows) if there is none."""
     widths = Counter(len(row.cells) for row in rows if not row.cells[0].startswith("#"))
     widths = widths or Counter(len(row.cells) for row in rows)
     width = max(widths, key=lambda each: (widths[each], each), default=1)
@@ -186,7 +192,10 @@ def header_index(rows: Sequence[Row]) -> int:
 
 
 def _after_preamble(rows: Sequence[Row], first: int) -> int:
-    """A preamble is rows such as "Exported,2026-01-05" that fill fewer cells than the header, and an empty row after them."""
+    """Return the index of the header row if the rows from `first` on begin with a preamble, and otherwise `first`.
+
+    A preamble is rows such as "Exported,2026-01-05" that fill fewer cells than the header, followed by an empty line.
+    """
     most = 0
     for index in range(first, len(rows) - 1):
         row = rows[index]
@@ -203,7 +212,7 @@ def _after_preamble(rows: Sequence[Row], first: int) -> int:
 
 
 def is_header_of(names: Sequence[str], body: Sequence[Row]) -> bool:
-    """Return whether `names` are all words, and one of them stands above a column of numbers or times."""
+    """Return whether `names` look like the header of the rows `body`: none is a number, and one heads numbers or times."""
     if any(is_number_or_date(name.strip()) for name in names):
         return False
     columns = zip(*[row.cells for row in body if len(row.cells) == len(names)], strict=True)
@@ -212,7 +221,10 @@ def is_header_of(names: Sequence[str], body: Sequence[Row]) -> bool:
 
 
 def delimiter_of(lines: Sequence[str], decimal: str = "", cell_chars_max: int = CELL_CHARS_MAX) -> str:
-    """Return the delimiter of a file that begins with these lines; "," for a single column. `decimal` is never chosen."""
+    """Detect the delimiter of a CSV file that begins with these lines, or return "," for a single column.
+
+    `decimal` is the file's decimal mark if it is known, which then cannot be the delimiter.
+    """
     lines = lines[: 100 * SAMPLE_ROWS]
     dialects = [dialect_of(mark)._replace(cell_chars_max=cell_chars_max) for mark in DELIMITERS if mark != decimal]
     samples = {dialect.delimiter: sample_rows(lines, dialect) for dialect in dialects}
@@ -223,7 +235,10 @@ def delimiter_of(lines: Sequence[str], decimal: str = "", cell_chars_max: int = 
 
 
 def delimiter_below_title(lines: Sequence[str]) -> str:
-    """Return the delimiter with which a file of one column could also be a table of text below a title, or "" if none."""
+    """Return a delimiter that would split these lines into a title and a regular table, or "" if there is none.
+
+    It is used to warn that a file which is read as a single column may really have several.
+    """
     for mark in DELIMITERS:
         rows = sample_rows(lines[: 100 * SAMPLE_ROWS], dialect_of(mark))
         table = rows[header_index(rows) :]
@@ -233,7 +248,7 @@ def delimiter_below_title(lines: Sequence[str]) -> str:
 
 
 def is_column_of_decimal_commas(lines: Sequence[str]) -> bool:
-    """Return whether the lines are one name above numbers such as 1,5, which a spreadsheet that uses ";" does not quote."""
+    """Return whether the lines are a single column, with a name above numbers such as 1,5 whose comma is not a delimiter."""
     filled = [line.strip() for line in lines[:SAMPLE_ROWS] if line.strip()]
     if len(filled) < 2 or any(mark in filled[0] for mark in DELIMITERS) or is_number_or_date(filled[0]):
         return False
@@ -241,7 +256,10 @@ def is_column_of_decimal_commas(lines: Sequence[str]) -> bool:
 
 
 def _is_text_table(title: str, header: Sequence[str], body: Sequence[Row], delimiter: str) -> bool:
-    """Return whether rows of text are a table below a title, and not one column of lists such as "red;green" below its name."""
+    """Return whether a file without numbers is a table below a one-line title, and not one column of values like "red;green".
+
+    Both begin with a line that lacks the delimiter, so the decision rests on whether `header` looks like column names for `body`.
+    """
     names = [name.strip() for name in header if name.strip()]
     are_names = all(len(name) <= _NAME_CHARS_MAX and _NAME.fullmatch(name) for name in names)
     even = [row.cells for row in body if len(row.cells) == len(header)]
@@ -262,12 +280,15 @@ def _is_text_table(title: str, header: Sequence[str], body: Sequence[Row], delim
 
 
 def _text_style(cell: str) -> tuple[bool, bool]:
-    """Return whether the cell begins with a capital, and whether it is an e-mail address or a URL."""
+    """Return whether a cell begins with a capital, and whether it is an e-mail address or a URL, to tell headers from values."""
     return cell.lstrip()[:1].isupper(), "@" in cell or "://" in cell
 
 
 def _rank_delimiter(rows: Sequence[Row], delimiter: str, may_be_one_column: bool) -> tuple[bool, int, float, int] | None:
-    """Rank a delimiter by the rows that it gives. A consistent table that discards the fewest leading lines ranks highest."""
+    """Return a sort key for a candidate delimiter from the `rows` that it produces, or None if they do not form a table.
+
+    The highest key goes to a table of consistent width that needs the fewest leading lines to be discarded as titles.
+    """
     index = header_index(rows)
     if index == len(rows):
         return None

@@ -22,7 +22,10 @@ _PARQUET: Final = b"PAR1\x15"  # a Parquet file of text columns has too few zero
 
 
 def encoding_of(begin: bytes, named: str = "") -> tuple[str, int]:
-    """Return the encoding of a file that begins with these bytes ("" if it is binary) and the size of its byte-order mark."""
+    """Return the text encoding of a file that begins with these bytes ("" if it is binary) and the size of its byte-order mark.
+
+    `named` is the encoding that the user specified, which applies unless there is a byte-order mark.
+    """
     for mark, encoding in _MARKS:
         if begin.startswith(mark):
             return encoding, len(mark)

@@ -34,10 +34,9 @@ _ANY_NUMBER: Final = re.compile(
 
 
 def _unambiguous(decimal: str, other: str) -> re.Pattern[str]:
-    """Return a pattern for numbers that can only have this decimal mark.
+    """Return a regular expression for numbers that prove `decimal` to be the decimal mark, and `other` the thousands separator.
 
-    Either the mark is not followed by exactly three digits, or the digits before it cannot begin a grouped number, or the other
-    mark separates thousands, twice or before this one.
+    For a decimal comma, 0,5 and 1.234,5 and 1.234.567 match, but 1,234 does not, because it could also mean 1234.
     """
     d = re.escape(decimal)
     o = re.escape(other)
@@ -85,12 +84,12 @@ PLAIN: Final = NumberFormat()
 
 
 def normalize(text: str) -> str:
-    """Normalize full-width digits and brackets, accents and the minus sign (Unicode NFKC)."""
+    """Convert full-width digits and the Unicode minus sign to ASCII, and compose accents (Unicode NFKC normalization)."""
     return text if text.isascii() else unicodedata.normalize("NFKC", text).replace("\u2212", "-")
 
 
 def _signed(text: str) -> str:
-    """Rewrite the negative numbers (5) and 5- as -5."""
+    """Rewrite the accounting notations for a negative number, "(5)" and "5-", as "-5". Other text is returned unchanged."""
     found = _ACCOUNTING_NEGATIVE.fullmatch(text) if text[-1:] in ("-", ")") else None
     return f"-{found[1] or found[2]}" if found else text
 
@@ -117,7 +116,7 @@ def common_unit(cells: Iterable[str]) -> str:
 
 
 def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
-    """Return the number format of a table with these columns."""
+    """Detect from a table's columns of text cells whether its decimal mark is a point or a comma."""
     texts = ["\n".join(column).translate(_BLANKS) for column in columns]
     texts = [text for text in texts if "." in text or "," in text]
     certain = [mark for mark in ".," if any(_UNAMBIGUOUS[mark].search(text) for text in texts)]
@@ -144,7 +143,7 @@ class NumericColumn(NamedTuple):
 
 
 def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
-    """Parse all cells of a column, with a fast path for plain numbers."""
+    """Parse a column of text cells as numbers in the format `marks`, and return the values and the indexes of invalid cells."""
     text = "\n".join(cells)
     plain = cells
     if marks.decimal == "," and "." not in text:
@@ -168,7 +167,7 @@ def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
 
 
 def _special_value(cell: str) -> float | None:
-    """Return NaN for a missing value, an infinity for "inf", and None for anything else."""
+    """Return NaN for a cell that marks a missing value (such as "n/a"), an infinity for "inf", and None for anything else."""
     lowered = cell.strip().lower()
     if lowered in MISSING:
         return math.nan

@@ -1,4 +1,4 @@
-"""The rows of a CSV or TSV file as dicts of text, keyed by the header.
+"""Reads the rows of a CSV or TSV file as dicts from column name to text, which are the input records of MapReduce jobs.
 
 With a named delimiter nothing is guessed: the first row is the header and every other row is a record. Otherwise the file is
 read as spreadsheets save it: titles above the header and empty rows are left out, and the caller is notified of both.
@@ -21,7 +21,7 @@ GROUP_LINES: Final = 8_192
 
 @dataclass(frozen=True)
 class BadRecord:
-    """Stands in for a record that cannot be read."""
+    """A placeholder for an input record that cannot be parsed, with its raw content and the reason."""
 
     raw: object
     why: str
@@ -53,7 +53,11 @@ def _read_line_group(lines: Iterator[str]) -> list[str]:
 
 
 class RecordReader:
-    """Reads one file. `lines` keep their line ends. `warn` receives a message for each thing that is left out or doubtful."""
+    """Reads the lines of one CSV or TSV file into dicts from column name to text.
+
+    `lines` must keep their line ends. `warn` is called with a message for skipped rows and for uncertain guesses about the
+    format.
+    """
 
     def __init__(
         self, lines: Iterator[str], source: str, options: CsvOptions, cell_chars_max: int, warn: Callable[[str], None]
@@ -85,7 +89,10 @@ class RecordReader:
             self._warn(f"{self._source}: {self._empty_rows:,} row(s) with only empty cells were left out; {advice}")
 
     def _create_reader(self, group: list[str]) -> tuple[CsvReader, int]:
-        """Return the reader, and the line on which the header ends or an earlier line after the titles."""
+        """Detect the CSV dialect from the file's first lines (`group`), and return a reader for it and the header's line number.
+
+        Rows that end before that line are titles, to be skipped. The number is 0 if nothing is to be skipped.
+        """
         options = self._options
         if self._is_exact:
             return CsvReader(
@@ -121,7 +128,7 @@ class RecordReader:
         return CsvReader(dialect._replace(strict=True), self._source), header_line
 
     def _take_header(self, rows: list[Row], group: Sequence[str]) -> list[Row]:
-        """Set the column names, and return the rows that are data."""
+        """Take the column names from the first of `rows`, or number the columns if there is no header. Returns the data rows."""
         if not rows:
             return rows
         if not self._options.header:
@@ -145,7 +152,10 @@ class RecordReader:
         return rows[1:]
 
     def _name_unnamed_columns(self, names: list[str], body: Sequence[Row]) -> list[str]:
-        """Name the unnamed columns by their position. The first keeps "", which is how pandas writes its index."""
+        """Return the header's `names` with each empty one replaced by "column N", and unused trailing columns dropped.
+
+        An empty first name is kept, because that is how pandas writes its index column.
+        """
         filled = Counter(position for row in body for position, cell in enumerate(row.cells) if cell)
         names = list(names)
         # A delimiter at the end of every line is no column, and a stray value there is a row that has slipped.
@@ -184,7 +194,10 @@ class RecordReader:
         return records
 
     def _is_left_out(self, cells: list[str], text: str) -> bool:
-        """Blank lines are no records, except in one unquoted column, which cannot write an empty cell in any other way."""
+        """Return whether a CSV row is blank and is to be skipped. `text` is its raw line.
+
+        In an unquoted file with a single column, a blank line is kept, because it is the only way to write an empty cell.
+        """
         if not cells:
             return self._options.quoted or len(self._names) > 1
         if len(cells) == 1 and len(self._names) > 1:
@@ -199,7 +212,7 @@ def _format_option(delimiter: str) -> str:
 
 
 def _describe_tsv_anomaly(names: Sequence[str]) -> str:
-    """Return what suggests that a file with this header is not plain tab-separated values, or "" if nothing does."""
+    """Return a phrase for a warning if these header cells suggest that a file is not plain tab-separated values, else ""."""
     if len(names) == 1 and any(mark in names[0] for mark in delimited.DELIMITERS):
         return f"{names[0][:80]!r} contains no tab"
     if len(names) > 1 and not any(names[1:]):

@@ -1,4 +1,4 @@
-"""Finds the table in a text: its delimiter, title rows, header and number format.
+"""Finds the table in a CSV file as people and spreadsheets write it: its delimiter, title rows, header and number format.
 
 The first SAMPLE_BYTES of the text decide, so a small file is examined completely. `Sheet.assumptions` describes what was guessed,
 and nothing that the caller gives in `CsvHints` is guessed. The rows are then returned in blocks with their line numbers, which
@@ -45,7 +45,10 @@ _ABOVE_MAX: Final = 20  # data-like rows that may precede a header; with more, t
 
 @dataclass(frozen=True, slots=True)
 class CsvHints:
-    """What the caller knows about a table. A field that is None is detected."""
+    """The format of a CSV file as far as the user has specified it: delimiter, header and decimal mark.
+
+    None means to detect it.
+    """
 
     delimiter: str | None = None
     header: bool | None = None
@@ -53,14 +56,17 @@ class CsvHints:
 
 
 class RowBlock(NamedTuple):
-    """Consecutive rows, with the line number of each."""
+    """A batch of consecutive CSV rows, split into cells, with the line number of each."""
 
     lines: list[int]
     rows: list[list[str]]
 
 
 class PlainRows(NamedTuple):
-    """Consecutive rows as unparsed text. All have the same number of cells, no quotes, and a non-empty first cell."""
+    """A batch of consecutive CSV rows as unparsed text, which is simple enough to split at every delimiter.
+
+    All rows have the same number of cells, no quotes, and a non-empty first cell.
+    """
 
     lines: Sequence[int]
     text: str
@@ -73,10 +79,12 @@ class PlainRows(NamedTuple):
 
 
 class Sheet:
-    """One table in a text. The constructor reads the sample, and raises InputError if it has no rows.
+    """Reads a CSV table, detecting its delimiter, header and number format from its first 8 MiB.
 
-    `names` holds the column names, such as "column 3" for an unnamed one. `first` holds the data rows of the sample, which may be
-    none.
+    Raises InputError if it has no rows.
+
+    `names` holds the column names, such as "column 3" for an unnamed one. `first` holds the data rows in that first part, which
+    may be none. `marks` is the number format, and `assumptions` describes what was guessed.
     """
 
     def __init__(self, lines: Iterator[str], source: str, known: CsvHints | None = None) -> None:
@@ -111,26 +119,29 @@ class Sheet:
             self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
 
     def without_unit(self, index: int, cells: Sequence[str]) -> Sequence[str]:
-        """Return a column's cells without the unit that they all repeat. That unit is part of the column's name."""
+        """Strip the unit, as in "12 ms", from the cells of the column `index`, if the whole column carries the same unit."""
         unit = self._units.get(index)
         return cells if unit is None else [number_formats.normalize(cell).strip().removesuffix(unit) for cell in cells]
 
     @property
     def is_plain(self) -> bool:
-        """Whether the numbers have a decimal point and no unit, so that `float` can parse them."""
+        """Whether the table's numbers use a decimal point and carry no unit, so that `float` can parse them."""
         return self.marks.decimal == "." and not self._units
 
     # --- rows -------------------------------------------------------------------------------------------------------------------
 
     def blocks(self) -> Iterator[RowBlock]:
-        """Yield all rows below the header. Cells keep their surrounding blanks. The rows can be iterated only once."""
+        """Yield all rows below the header, in batches. Cells are not stripped of spaces. The rows can be iterated only once."""
         for part in self.parts():
             if isinstance(part, PlainRows):
                 part = RowBlock(list(part.lines), [list(row) for row in zip(*part.columns(self.delimiter), strict=True)])
             yield part
 
     def parts(self) -> Iterator[RowBlock | PlainRows]:
-        """Like `blocks`, but yields simple rows as unparsed text, which is faster."""
+        """Yield all rows below the header in batches like `blocks`, but leave those without quotes or comments unparsed.
+
+        The caller can then give them to a faster parser.
+        """
         lines, rows = self.first
         for at in range(0, len(rows), BLOCK_ROWS):
             yield self._without_headers(lines[at : at + BLOCK_ROWS], rows[at : at + BLOCK_ROWS])
@@ -143,7 +154,7 @@ class Sheet:
                 yield self._without_headers([line for line, _ in parsed], [row for _, row in parsed])
 
     def _as_plain_rows(self, group: Sequence[str]) -> PlainRows | None:
-        """Return the lines as PlainRows, or None if any of them needs the CSV reader."""
+        """Return a batch of lines as unparsed text if splitting at the delimiter is enough, or None if they need parsing."""
         delimiter = self.delimiter
         delimiters_per_line = len(self.names) - 1
         if {*map(str.count, group, repeat(delimiter))} != {delimiters_per_line}:
@@ -169,8 +180,9 @@ class Sheet:
         return RowBlock(lines, rows)
 
     def _parse_rows(self, group: list[str]) -> Iterator[tuple[int, list[str]]]:
-        """Yield the line number and cells of each row that is neither a comment nor empty. A quoted cell may continue after
-        `group`.
+        """Parse a batch of lines, and yield the line number and cells of each row that is neither a comment nor empty.
+
+        If the last row has a quoted cell with line breaks, further lines are read from the file.
         """
         first = self._reader.lines_read + 1
         lines = list(self._without_comments(group, first))
@@ -195,7 +207,7 @@ class Sheet:
     # --- layout detection -------------------------------------------------------------------------------------------------------
 
     def _find_header(self, sample: Sequence[_Row]) -> int | None:
-        """Return the index of the header among the sample rows, or None if there is no header."""
+        """Return the index of the header among the file's first rows (`sample`), or None if there is no header."""
         if self._hints.header is not None:
             return 0 if self._hints.header else None
         data_above = 0
@@ -213,8 +225,9 @@ class Sheet:
         return 0 if single and not sample[0].is_data else None
 
     def _has_title_above(self, sample: Sequence[_Row], index: int) -> bool:
-        """Return whether the rows above this one are a title: they have fewer cells than it or the next row, or an empty line
-        follows them.
+        """Return whether the rows before `sample[index]` are a title, and not data of the table.
+
+        They are if they have fewer cells than that row or the next, or if an empty line follows them.
         """
         if index + 1 >= len(sample):
             return False
@@ -222,7 +235,10 @@ class Sheet:
         return all(row.filled < most for row in sample[:index]) or sample[index].line > sample[index - 1].line + 1
 
     def _take_units(self) -> dict[int, str]:
-        """Return the unit of each column whose cells all have the same one, and add that unit to the column's name."""
+        """Find the columns whose cells all carry the same unit, as in "12 ms", and append it to their names.
+
+        Returns the units by index.
+        """
         units = {}
         rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
         for index, cells in enumerate(zip(*rows, strict=True)):
@@ -262,7 +278,10 @@ class Sheet:
 
 
 class _Row:
-    """A sample row. `filled` counts its non-empty cells, and `is_data` is true if any cell is a number or a time."""
+    """One of a CSV file's first rows, which are examined to find the header.
+
+    `filled` counts its non-empty cells, and `is_data` is true if any cell is a number or a time.
+    """
 
     __slots__ = ("_is_data", "cells", "line")
 
@@ -273,17 +292,20 @@ class _Row:
 
     @property
     def filled(self) -> int:
+        """The number of cells in this row that are not blank."""
         return sum(1 for cell in self.cells if cell.strip())
 
     @property
     def is_data(self) -> bool:
+        """Whether any cell in this row is a number or a time."""
         if self._is_data is None:
             self._is_data = any(is_number_or_date(cell.strip()) for cell in self.cells)
         return self._is_data
 
     def is_header_above(self, below: _Row) -> bool:
-        """Return whether this row has a word above a number or a time in the next row. Other names, such as "50%", may be
-        numbers.
+        """Return whether this row looks like a header: it has a word in some column where the row `below` has a number or a time.
+
+        One such column is enough, because other column names, such as "50%", may look like numbers.
         """
         return any(
             not is_number_or_date(cell) and cell.lower() not in number_formats.MISSING and is_number_or_date(datum)
@@ -292,7 +314,7 @@ class _Row:
 
 
 def _join_units(sample: list[_Row]) -> None:
-    """Merge a row of units below the header into the header."""
+    """If the row below a table's header holds only units, append them to the column names and remove that row from `sample`."""
     for index in range(1, min(len(sample) - 1, _ABOVE_MAX)):
         above, row, below = sample[index - 1 : index + 2]
         if above.filled < 2 or not above.is_header_above(below):
@@ -309,7 +331,10 @@ def _with_unit(name: str, unit: str) -> str:
 
 
 def _uncomment_header(lines: list[str], delimiter: str) -> str:
-    """Uncomment the first comment that has as many names as the next row has cells. Returns that line, or "" if there is none."""
+    """Find a header that is written as a comment ("# time;cpu"), and remove its "#" in `lines`.
+
+    Such a comment has as many names as the next row has cells. Returns the original line, or "" if there is none.
+    """
     for index, line in enumerate(lines[:_SAMPLE_ROWS]):
         if line.startswith("#") and _are_names(line, delimiter):
             below = next((row for row in lines[index + 1 : index + _SAMPLE_ROWS] if row.strip() and row[0] != "#"), "")

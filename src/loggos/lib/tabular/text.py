@@ -69,7 +69,7 @@ class TextLines(Iterator[str]):
             raise InputError(f"{self.path}:{self._count + 1}: cannot be read further: {describe_error(error)}") from error
 
     def _decoded(self, block: bytes, encoding: str) -> Iterator[str]:
-        """Decode a block of whole lines, and yield them."""
+        """Decode a block of bytes that ends at a line boundary, and yield its lines, each ending with a line feed."""
         if not block:
             return
         try:
@@ -102,8 +102,9 @@ def _end_of(block: bytes, newline: bytes) -> int:
 
 
 def first_lines(path: Path, lines_max: int) -> list[str]:
-    """Return the first lines of a file, or none if it is binary. The last may be cut off, since a JSON document can be one long
-    line.
+    """Return up to `lines_max` lines from the start of a file, or an empty list if it is binary.
+
+    At most 1 MiB is read, so the last line may be cut off.
     """
     with open_binary(path) as file:
         try:

@@ -1,4 +1,4 @@
-"""Evaluates the advice rules for an application's requirements.
+"""Turns an application's requirements into advice on which Loggos services to use, by evaluating the rules in rules.py.
 
 A service is listed only if the application needs something that it provides. A service that is not built yet is never
 recommended; the advice names an alternative instead. A requirement beyond what a service was measured to handle is reported as a
@@ -22,7 +22,10 @@ RULE_KINDS: Final = ("why", "configure", "give up", "limit", "measure")
 
 @dataclass(frozen=True, slots=True)
 class ServiceVerdict:
-    """The advice about one service."""
+    """The advice about one Loggos service: whether to use it, why, its configuration, trade-offs and exceeded limits.
+
+    `measure` lists what the user should benchmark before relying on the advice.
+    """
 
     service: CatalogEntry
     answer: Answer
@@ -34,7 +37,7 @@ class ServiceVerdict:
 
     @property
     def instead(self) -> str:
-        """The alternative to use, or an empty string if this service is recommended."""
+        """The name of another system to use in place of this Loggos service, or an empty string if the service is recommended."""
         if self.answer == "use it":
             return ""
         if self.answer == "use something else" and self.service.beyond:
@@ -44,10 +47,11 @@ class ServiceVerdict:
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """The advice for one application.
+    """The advice on which Loggos services one application should use, and where to place the cluster's voting members.
 
-    `layouts` holds possible voter placements, the recommended one first. It is empty if the application needs no coordination
-    service. `meets` is true if the recommended layout has the requested fault tolerance and availability.
+    `layouts` holds possible placements of those voters across regions, the recommended one first. It is empty if the application
+    needs no coordination service. `meets` is true if the recommended placement has the requested fault tolerance and
+    availability.
     """
 
     needs: Needs
@@ -57,12 +61,12 @@ class Advice:
 
     @property
     def fits(self) -> bool:
-        """Whether the existing services meet every requirement."""
+        """Whether Loggos, as it exists today, meets every requirement of the application."""
         return self.meets and all(verdict.answer == "use it" for verdict in self.verdicts)
 
     @property
     def summary(self) -> str:
-        """The advice in one or two sentences."""
+        """One or two sentences on which of the needed services Loggos provides, and what to use for the others."""
         by_answer = {answer: [verdict for verdict in self.verdicts if verdict.answer == answer] for answer in ANSWERS}
         parts = []
         for answer, verdicts in by_answer.items():
@@ -88,7 +92,10 @@ ANSWERS: Final[dict[Answer, str]] = {
 
 
 def advise(needs: Needs) -> Advice:
-    """Return the advice for these requirements. Raises InputError if they contradict each other."""
+    """Return which Loggos services suit an application's requirements (`needs`), and how to deploy them.
+
+    Raises InputError if the requirements contradict each other.
+    """
     check(needs)
     layouts = voter_layouts.ranked_layouts(needs)
     context = RuleContext(needs, layouts[0])
@@ -101,7 +108,7 @@ def advise(needs: Needs) -> Advice:
 
 
 def evaluate_service(service: CatalogEntry, context: RuleContext) -> ServiceVerdict:
-    """Apply the rules of one service and return its verdict."""
+    """Apply the advice rules for one Loggos service, and return whether to use it, with the reasons and trade-offs."""
     texts: dict[str, list[str]] = {kind: [] for kind in RULE_KINDS}
     for rule in RULES:
         if rule.service == service.name and rule.when(context):

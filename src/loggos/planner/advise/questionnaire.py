@@ -18,7 +18,7 @@ Answers = Mapping[str, str]
 
 
 class Question(NamedTuple):
-    """One question, for the field `key` of `Needs`.
+    """One question that `loggos plan advise` asks the user, to fill the field `key` of the application's requirements.
 
     Without `choices` the answer is a number or free text. `many` allows a comma-separated list. `when` decides from the earlier
     answers whether to ask.
@@ -33,7 +33,7 @@ class Question(NamedTuple):
 
 
 def has_several_regions(answers: Answers) -> bool:
-    """Return whether the answers name more than one region."""
+    """Return whether the user's answers to the questionnaire so far name more than one region."""
     return "," in answers.get("regions", "")
 
 
@@ -72,7 +72,7 @@ COUNTS: Final = ("clients", "zones")
 
 
 def parse_answer(question: Question, answer: str) -> Any:
-    """Convert an answer to the type of its field in `Needs`. Raises InputError if it is invalid."""
+    """Convert the text that the user typed for a question to a number, a list or a string. Raises InputError if it is invalid."""
     text = answer.strip()
     parts = [part.strip() for part in text.split(",") if part.strip()]
     for part in parts if question.many else [text]:
@@ -93,7 +93,10 @@ def parse_answer(question: Question, answer: str) -> Any:
 
 
 def needs_from_answers(answers: Answers) -> Needs:
-    """Build requirements from answers by key, using defaults for missing answers. Raises InputError if they are invalid."""
+    """Build an application's requirements from the user's questionnaire answers, which are keyed by field name.
+
+    Unanswered questions get their defaults. Raises InputError if an answer is invalid.
+    """
     data = {question.key: parse_answer(question, answers.get(question.key, question.default)) for question in QUESTIONS}
     try:
         return check(msgspec.convert(data, Needs), "answers")

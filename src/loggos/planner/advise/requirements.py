@@ -1,4 +1,4 @@
-"""An application's requirements: what it shares, with which consistency, at which rates, and from which regions.
+"""An application's requirements, as input for architecture advice: what state it shares, consistency, rates and regions.
 
 Unknown keys are rejected with their line number. Only `uses` is required; the other fields have defaults that suit a small
 application. This module does not depend on any service.
@@ -36,10 +36,11 @@ Positive = Annotated[float, Meta(gt=0)]
 
 
 class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The requirements of one application.
+    """The requirements of one application, from which the advisor recommends services and a deployment.
 
-    `uses` lists what its processes share. Rates are peak rates, and `latency_ms` is the latency objective for most writes.
-    `rtt_ms` maps "region-region" to a round-trip time. `home` is the region where most writes originate, by default the first.
+    `uses` lists the features that it needs, such as "locks" or "events". Rates are peak rates, and `latency_ms` is the latency
+    objective for most writes. `rtt_ms` maps a pair of regions, such as "dublin-paris", to their round-trip time. `home` is the
+    region where most writes originate, by default the first.
     """
 
     uses: Annotated[list[Use], Meta(min_length=1)]
@@ -75,23 +76,23 @@ class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.writes_per_s * self.item_kb / 1000
 
     def uses_any(self, *uses: Use) -> bool:
-        """Return whether the application has at least one of these uses."""
+        """Return whether the application needs at least one of the given features, such as "locks" or "events"."""
         return any(use in self.uses for use in uses)
 
     def rtt(self, one: str, other: str) -> float:
-        """Return the round-trip time between two regions in ms, or a typical value if none was given."""
+        """Return the round-trip time between two regions in ms, or a typical value if the user gave none."""
         if one == other:
             return self.rtt_ms.get(f"{one}-{one}", ZONE_RTT_MS if self.zones > 1 else ZONE_RTT_MS / 2)
         return self.rtt_ms.get(f"{one}-{other}", self.rtt_ms.get(f"{other}-{one}", WAN_MS[1]))
 
     def assumed_rtt_pairs(self) -> list[tuple[str, str]]:
-        """Return the pairs of regions for which no round-trip time was given."""
+        """Return the pairs of regions for which the user gave no round-trip time, so that a typical one is assumed."""
         pairs = combinations(self.regions, 2)
         return [(a, b) for a, b in pairs if f"{a}-{b}" not in self.rtt_ms and f"{b}-{a}" not in self.rtt_ms]
 
 
 def parse(text: str, where: str = "needs") -> Needs:
-    """Parse requirements from TOML. Raises InputError with the line of the first problem."""
+    """Parse an application's requirements from TOML. Raises InputError with the file name `where` and the first invalid line."""
     try:
         needs = read(text, Needs, where)
     except InputError as error:
@@ -105,14 +106,17 @@ def parse(text: str, where: str = "needs") -> Needs:
 
 
 def check(needs: Needs, where: str = "needs") -> Needs:
-    """Validate requirements that did not come from a file, and return them. Raises InputError for the first problem."""
+    """Validate an application's requirements and return them.
+
+    Raises InputError, prefixed with `where`, if they are inconsistent.
+    """
     for _, problem in find_problems(needs):
         raise InputError(f"{where}: {problem}")
     return needs
 
 
 def find_problems(needs: Needs) -> list[tuple[str, str]]:
-    """Return (key, message) for each inconsistency that the field types and ranges cannot express."""
+    """Return (field name, error message) for each contradiction in the requirements, such as a home region that is not listed."""
     found: list[tuple[str, str]] = []
     if first_duplicate(needs.regions):
         found.append(("regions", f"regions names {first_duplicate(needs.regions)!r} twice: name each once"))

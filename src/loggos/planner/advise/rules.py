@@ -1,8 +1,8 @@
-"""The advice rules as data. Each rule has a service, a condition, and a text that it adds to that service's verdict.
+"""The rules behind `loggos plan advise`. Each adds a sentence to the advice about one service if its condition is true.
 
-A condition sees only the requirements and the best voter layout. A text gives the reason in one sentence, with the deciding
-number. The kinds of rule are "why", "configure", "give up" (a trade-off), "limit" (the requirement exceeds the service) and
-"measure".
+A condition sees only the application's requirements and the best placement of the cluster's voting members. The kinds of rule are
+"why" (a reason to use the service), "configure", "give up" (a trade-off), "limit" (the requirement exceeds the service) and
+"measure" (a benchmark to run).
 
 Sources: Gilbert and Lynch, Brewer's Conjecture (2002), for CAP; Abadi (2012) for PACELC; service_catalog.py for benchmark
 results.
@@ -21,14 +21,14 @@ RuleKind = Literal["why", "configure", "give up", "limit", "measure"]
 
 
 class RuleContext(NamedTuple):
-    """The input of a rule: the requirements and the best voter layout."""
+    """The input of an advice rule: the application's requirements, and the best placement of the cluster's voting members."""
 
     needs: Needs
     best: VoterLayout
 
 
 class AdviceRule(NamedTuple):
-    """A rule that adds `text` to the verdict about `service` if `when` is true."""
+    """A rule that adds the sentence `text(context)` to the advice about a Loggos `service` if `when(context)` is true."""
 
     service: str
     kind: RuleKind
@@ -48,12 +48,12 @@ USES_BY_SERVICE: Final[dict[str, tuple[Use, ...]]] = {
 
 
 def always(_: RuleContext) -> bool:
-    """Return true: the condition of an unconditional rule."""
+    """Return True. This is the condition of the advice rules that apply to every application."""
     return True
 
 
 def constant_text(text: str) -> Callable[[RuleContext], str]:
-    """Return a rule text that does not depend on the context."""
+    """Return a function that ignores its argument and returns `text`, for an advice rule whose sentence never varies."""
     return lambda _: text
 
 
@@ -63,18 +63,18 @@ def several_regions(context: RuleContext) -> bool:
 
 
 def spans_regions(context: RuleContext) -> bool:
-    """Return whether the best layout has voters in more than one region."""
+    """Return whether the recommended deployment has voting members in more than one region."""
     return sum(count > 0 for count in context.best.voters) > 1
 
 
 def describe_remote_writes(context: RuleContext) -> str:
-    """Describe the write latency of clients that are far from the leader."""
+    """Return a sentence of advice on the write latency of clients in regions that are far from the leader."""
     text = f"clients far from the leader add their own round trip: up to {context.best.write_far_ms:.3g} ms per write"
     return f"{text}, compared with {context.best.write_home_ms:.3g} ms from {context.needs.home_region}"
 
 
 def describe_pacelc(context: RuleContext) -> str:
-    """Describe the trade-off between consistency, availability and latency."""
+    """Return a sentence of advice on what consistency costs in availability and latency (the CAP and PACELC theorems)."""
     if context.needs.consistency == "eventual":
         return (
             "in a partition the minority side stops writing although stale reads would be acceptable (CAP: consistency before"
@@ -86,12 +86,12 @@ def describe_pacelc(context: RuleContext) -> str:
 
 
 def tree_gb(context: RuleContext) -> float:
-    """Return the GB of data that the znode tree would hold: all of it, unless streams, files or jobs hold the bulk."""
+    """Return the GB of application data to be stored in znodes: all of it, or 0 if it also uses streams, files or jobs."""
     return 0.0 if context.needs.uses_any("events", "files", "batch") else context.needs.data_gb
 
 
 def misses_latency_objective(context: RuleContext) -> bool:
-    """Return whether a write from the home region exceeds the latency objective."""
+    """Return whether a write from the application's main region would take longer than its latency objective allows."""
     return context.best.write_home_ms + catalog.WRITE_MS > context.needs.latency_ms
 
 

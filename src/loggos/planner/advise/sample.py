@@ -1,4 +1,4 @@
-"""Sample requirements and a sample intent as TOML, used by the documentation and the tour."""
+"""Example TOML inputs for `loggos plan advise` and `loggos plan make`, which `--sample` prints and the guided tour uses."""
 
 from __future__ import annotations
 
@@ -103,5 +103,5 @@ network_mb_per_s = 625
 
 
 def sample_needs() -> Needs:
-    """Return the requirements of the sample application."""
+    """Return the parsed requirements of the example application, a shop that takes orders in three regions."""
     return parse(SAMPLE_NEEDS, "sample needs")

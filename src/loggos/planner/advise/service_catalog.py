@@ -11,7 +11,7 @@ ServiceState = Literal["works today", "a library today", "planned"]
 
 
 class CatalogEntry(NamedTuple):
-    """One service of Loggos.
+    """One service of Loggos as the advisor describes it: its name, what it does, and whether it is built yet.
 
     `instead` names the established system to use if the service is missing or too small. `beyond` names an alternative for
     requirements that no system of this kind meets.

@@ -1,4 +1,4 @@
-"""Ranks the ways to place voters across regions by write latency, availability and fault tolerance.
+"""Ranks the ways to place a cluster's voters (its Paxos members) across regions by latency, availability and fault tolerance.
 
 A write commits when a majority of the voters has it, so it takes one round trip from the leader to the farthest member of the
 nearest majority. A client in another region adds its own round trip to the leader. More voters raise availability but never lower
@@ -20,10 +20,10 @@ SHOWN_MAX: Final = 4
 
 
 class VoterLayout(NamedTuple):
-    """A placement of voters: `voters` holds a count per region, in the order of `Needs.regions`, and `leader` is a region.
+    """A placement of a cluster's voting members: `voters` holds their number in each region, and `leader` is the leader's region.
 
-    The latencies cover network time only. `write_home_ms` applies to clients in the home region, and `write_far_ms` to clients in
-    the farthest region.
+    `write_home_ms` is the network time of a write from the region where most writes originate, and `write_far_ms` from the region
+    that is farthest from the leader. `survives` is the largest tolerated failure: "region", "zone", "node" or "nothing".
     """
 
     voters: tuple[int, ...]
@@ -35,7 +35,7 @@ class VoterLayout(NamedTuple):
 
     @property
     def total(self) -> int:
-        """The number of voters."""
+        """The number of voting members in all regions together."""
         return sum(self.voters)
 
     def describe(self, regions: Sequence[str]) -> str:
@@ -45,10 +45,10 @@ class VoterLayout(NamedTuple):
 
 
 def ranked_layouts(needs: Needs) -> list[VoterLayout]:
-    """Return all layouts of 1, 3, 5 or 7 voters, best first.
+    """Return all ways to place 1, 3, 5 or 7 voting members and their leader in the application's regions, best first.
 
-    Layouts that meet the requirements come first. Ties are broken by write latency from the home region, then by the number of
-    voters, then by write latency from the farthest region.
+    Placements that meet the requirements come first. Ties are broken by the latency of writes from the application's main region,
+    then by the number of voters, then by the latency of writes from the farthest region.
     """
     layouts = []
     availabilities: dict[tuple[int, ...], float] = {}  # regions are alike, so availability depends only on the split
@@ -63,9 +63,9 @@ def ranked_layouts(needs: Needs) -> list[VoterLayout]:
 
 
 def rank_key(needs: Needs, layout: VoterLayout) -> tuple[int, float, int, float, float, tuple[int, ...]]:
-    """Return a sort key, smaller for better layouts.
+    """Return a key that sorts placements of voting members from best to worst for an application's requirements.
 
-    Layouts that miss the requirements rank by how large a failure they survive.
+    Those that meet the requirements come first, and the others follow by how large a failure they survive.
     """
     shortfall = 0
     if not meets_needs(needs, layout):
@@ -78,7 +78,7 @@ LOSS_LEVELS: Final = ("nothing", "node", "zone", "region")
 
 
 def meets_needs(needs: Needs, layout: VoterLayout) -> bool:
-    """Return whether the layout has the requested fault tolerance and availability."""
+    """Return whether a placement of voting members has the fault tolerance and availability that the application requires."""
     survives_failure = LOSS_LEVELS.index(layout.survives) >= LOSS_LEVELS.index(needs.survive)
     return survives_failure and layout.availability >= needs.availability
 
@@ -94,7 +94,10 @@ def voter_splits(total: int, region_count: int) -> Iterator[tuple[int, ...]]:
 
 
 def evaluate_layout(needs: Needs, voters: tuple[int, ...], leader: str, available: float) -> VoterLayout:
-    """Compute the write latencies and fault tolerance of one placement of voters and leader."""
+    """Compute the write latency and fault tolerance of a cluster with `voters` members per region, led from the region `leader`.
+
+    `available` is its availability, which the caller has already computed.
+    """
     quorum_ms = commit_ms(needs, voters, leader)
     far_ms = max(needs.rtt(region, leader) if region != leader else 0.0 for region in needs.regions)
     home_ms = needs.rtt(needs.home_region, leader) if needs.home_region != leader else 0.0
@@ -102,7 +105,10 @@ def evaluate_layout(needs: Needs, voters: tuple[int, ...], leader: str, availabl
 
 
 def commit_ms(needs: Needs, voters: Sequence[int], leader: str) -> float:
-    """Return the round-trip time in ms from the leader to the nearest voters that form a majority with it."""
+    """Return the network time in ms that a leader in the region `leader` needs to get a write acknowledged by a majority.
+
+    `voters` holds the number of voting members in each region.
+    """
     trips: list[float] = []
     for region, count in zip(needs.regions, voters, strict=True):
         others = count - (region == leader)
@@ -117,7 +123,7 @@ def split_over_zones(count: int, zones: int) -> list[int]:
 
 
 def largest_loss_survived(needs: Needs, voters: Sequence[int]) -> str:
-    """Return the largest single failure that leaves a majority: "region", "zone", "node" or "nothing"."""
+    """Return the largest single failure after which a majority of the voters is left: "region", "zone", "node" or "nothing"."""
     total = sum(voters)
     quorum = total // 2 + 1
     if len(needs.regions) > 1 and total - max(voters) >= quorum:
@@ -143,7 +149,10 @@ def majority_availability(needs: Needs, voters: Sequence[int]) -> float:
 
 
 def explain_infeasible(needs: Needs) -> str:
-    """Return why no layout can survive the requested failure, and what would help. The result is empty if no reason is known."""
+    """Return a message on why there are too few regions or zones to keep a majority after the failure that must be survived.
+
+    The result is empty if there are enough of them.
+    """
     if needs.survive == "region" and len(needs.regions) < 3:
         named = " and ".join(needs.regions)
         count = "two regions" if len(needs.regions) == 2 else "one region"
@@ -154,7 +163,7 @@ def explain_infeasible(needs: Needs) -> str:
 
 
 def select_alternatives(needs: Needs, ranked: Sequence[VoterLayout]) -> list[VoterLayout]:
-    """Return the best layout, followed by alternatives that tolerate more failures or have lower latency."""
+    """Pick the voter placements to show to the user: the first of `ranked`, then a few that are faster or more fault-tolerant."""
     if not ranked:
         return []
     by_latency = sorted(ranked, key=latency_key)
@@ -170,5 +179,5 @@ def select_alternatives(needs: Needs, ranked: Sequence[VoterLayout]) -> list[Vot
 
 
 def latency_key(layout: VoterLayout) -> tuple[float, int, float, tuple[int, ...]]:
-    """Return a sort key that orders layouts by write latency from the home region."""
+    """Return a key that sorts voter placements by the latency of writes from the application's main region."""
     return (layout.write_home_ms, layout.total, layout.write_far_ms, tuple(-count for count in layout.voters))

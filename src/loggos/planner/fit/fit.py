@@ -1,8 +1,8 @@
-"""Selects the model with the smallest cross-validation error, and predicts with it.
+"""Fits several curves to measurements of a value against load, selects the best by cross-validation, and predicts with it.
 
-Unordered points are split into folds by load, one load (or a tenth of the loads) per fold. Points in time order use a rolling
-origin: each is predicted from the earlier ones. Predictions beyond twice the largest measured load are rejected unless forced,
-because no measurement supports them.
+Unordered measurements are split into folds by load, one load (or a tenth of the loads) per fold. Measurements in time order are
+each predicted from the earlier ones. Predictions beyond twice the largest measured load are rejected unless forced, because no
+measurement supports them.
 
 Sources: Hastie, Tibshirani, Friedman, The Elements of Statistical Learning (2nd ed.), section 7.10; Hyndman and Athanasopoulos,
 Forecasting: Principles and Practice (3rd ed.), section 5.10.
@@ -48,7 +48,11 @@ class Candidate(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fit:
-    """A fitted model. `words` explains the choice and the valid range, and `candidates` lists all candidates, best first."""
+    """A curve that was fitted to measurements of a value (such as throughput) against load, and that predicts other loads.
+
+    `words` is a text for the user on why this curve was chosen and where it is valid. `candidates` lists all curves that were
+    tried, best first.
+    """
 
     model: CurveModel
     points: Points
@@ -65,7 +69,10 @@ class Fit:
 
     @property
     def valid_range(self) -> tuple[float, float]:
-        """The range of loads that `predict` accepts without `force`."""
+        """The lowest and highest load that `predict` accepts without `force`.
+
+        The range ends at twice the largest measured load, or where the model saturates if that is earlier.
+        """
         end = self.model.saturation_load(self.regression.parameters)
         return (0.0, min(RANGE_FACTOR * float(self.points.load.max()), end))
 
@@ -91,7 +98,7 @@ class Fit:
         return self._estimate_at(load, force, noise=0.0)
 
     def derive(self, function: Callable[[Floats], float]) -> Estimate:
-        """Evaluate a function of the parameter array, with an interval from the delta method."""
+        """Evaluate a function of the fitted parameters, and return its value with a confidence interval from the delta method."""
         value = function(self.regression.parameters)
         half_width = self._t_multiplier() * self._standard_error(lambda parameters: np.array([function(parameters)]))
         return Estimate(value, value - half_width, value + half_width, self.level)
@@ -132,10 +139,11 @@ class Fit:
 
 
 def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: bool = False, level: float = 0.95) -> Fit:
-    """Fit each model, and return the fit with the smallest cross-validation error.
+    """Fit each curve model to the measured `points`, and return the fit with the smallest cross-validation error.
 
-    Set `relative` if errors grow with the value, as they do for response times. Raises InputError if no model fits: there are too
-    few points, the load or the value is constant, or the noise exceeds the signal.
+    Set `relative` to minimise relative errors, which suits response times. `level` is the confidence level of the intervals.
+    Raises InputError if no model fits: there are too few points, the load or the value is constant, or the noise exceeds the
+    signal.
     """
     if not 0 < level < 1:
         raise InputError(f"level is {level:g}: a confidence level must be between 0 and 1")
@@ -174,9 +182,10 @@ def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: 
 
 
 def cross_validation_error(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> float:
-    """Return the root-mean-square cross-validation error, or infinity if a fold cannot be fitted.
+    """Return a curve model's root-mean-square cross-validation error on `points`, or infinity if a fold cannot be fitted.
 
-    `near` holds the parameters fitted to all points. Starting each search there only saves time.
+    With `relative`, errors are fractions of the measured values. `near` optionally gives the parameters that were fitted to all
+    points, as a starting guess that makes the fit of each fold faster.
     """
     squares: list[float] = []
     for train, test in _folds(points, len(model.parameters)):
@@ -216,7 +225,7 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
 
 
 def _with_beta(beta: float) -> CurveModel:
-    """Return the scalability law with a fixed coherency parameter."""
+    """Return a curve model of the universal scalability law in which beta (coherency) is fixed, and the rest is fitted."""
     amdahl = curves.AMDAHL
     return replace(amdahl, name="usl", curve=lambda loads, p: usl.curve(loads, p[0], beta, p[1]))
 
@@ -234,7 +243,7 @@ def _require_signal(model: CurveModel, points: Points, found: regress.Regression
 
 
 def _folds(points: Points, parameter_count: int) -> Iterator[tuple[list[int], list[int]]]:
-    """Yield the training rows and the test rows of each fold."""
+    """Yield the indices of the training points and of the test points for each cross-validation fold."""
     if points.ordered:
         first = max(parameter_count + 1, len(points) // 2)
         origins = sorted({first + (len(points) - first) * fold // PLANNER_FOLDS_MAX for fold in range(PLANNER_FOLDS_MAX)})
@@ -291,7 +300,7 @@ def _explain(
     candidates: tuple[Candidate, ...],
     relative: bool,
 ) -> str:
-    """Explain in a few sentences why this model was chosen and where it is valid."""
+    """Return a text for the user on why the `chosen` curve was preferred to the others, and for which loads it is valid."""
 
     def format_error(error: float) -> str:
         return f"{error:.1%}" if relative else f"{error:.4g}"

@@ -23,7 +23,7 @@ from loggos.planner.types import Floats
 
 @dataclass(frozen=True, slots=True)
 class CurveModel:
-    """A parametric curve of one variable.
+    """A parametric curve that can be fitted to measurements of a value (such as throughput) against load.
 
     `curve(loads, parameters)` evaluates it. `starts(points)` returns starting guesses, and `low` and `high(points)` bound the
     parameters. `saturation_load(parameters)` is the load at which the curve becomes undefined, which is infinite for most models.
@@ -45,7 +45,7 @@ def _usl_starts(points: Points) -> list[Floats]:
 
 
 def _steepest_slope(points: Points) -> float:
-    """Return the steepest slope from the origin to a measured point. It is always positive, so it can be a starting guess."""
+    """Return the highest ratio of measured value to load among the points, and at least 1e-12, as a starting guess for a fit."""
     above = points.load > 0
     return max(float((points.value[above] / points.load[above]).max(initial=0.0)), 1e-12)
 
@@ -97,7 +97,7 @@ POWER: Final = CurveModel(
 
 
 def demand(servers: int = 1) -> CurveModel:
-    """Return a model of utilisation (0 to 1) against throughput: a service demand per request plus a constant background."""
+    """Return a curve model of utilisation (0 to 1) against throughput: a fixed busy time per request, plus a background load."""
     checks.count("servers", servers)
     return CurveModel(
         f"demand on {servers}" if servers > 1 else "demand",
@@ -112,7 +112,10 @@ def demand(servers: int = 1) -> CurveModel:
 
 
 def queue_response(servers: int = 1) -> CurveModel:
-    """Return an M/M/c model of the mean response time in seconds against the arrival rate. The service time is fitted."""
+    """Return a curve model of the mean response time in seconds against the arrival rate, for an M/M/c queue with c = `servers`.
+
+    Its only fitted parameter is the service time.
+    """
     checks.count("servers", servers)
     return CurveModel(
         f"M/M/{servers}",
@@ -127,9 +130,10 @@ def queue_response(servers: int = 1) -> CurveModel:
 
 
 def general_response(servers: int = 1) -> CurveModel:
-    """Return a G/G/c model (Allen-Cunneen) of the mean response time in seconds against the arrival rate.
+    """Return a curve model of the mean response time in seconds against the arrival rate, for a G/G/c queue (Allen-Cunneen).
 
-    Its parameter `variability` is (arrival cv2 + service cv2) / 2, which is 1 for M/M/c.
+    It fits the service time and `variability`: the mean of the squared coefficients of variation of the interarrival and service
+    times, which is 1 for an M/M/c queue.
     """
     checks.count("servers", servers)
     return CurveModel(
@@ -145,7 +149,7 @@ def general_response(servers: int = 1) -> CurveModel:
 
 
 def _response(loads: Floats, service_s: float, servers: int, variability: float) -> Floats:
-    """Return the mean response time at each load, or infinity at and beyond saturation."""
+    """Return a G/G/c queue's mean response time in seconds at each arrival rate in `loads`, or infinity if overloaded."""
     offered = loads * service_s
     blocked = np.ones_like(offered)
     for busy in range(1, servers + 1):  # Erlang's recursion, as in maths/queues.py, for all loads at once
@@ -162,7 +166,7 @@ def _queue_starts(points: Points, servers: int) -> list[Floats]:
 
 
 def _longest_service(points: Points, servers: int) -> float:
-    """Return the upper bound of the service time: any longer one would have saturated at the largest measured load."""
+    """Return the longest service time, in seconds, that would not overload the servers at the highest measured arrival rate."""
     largest = float(points.load.max())
     if largest <= 0:
         raise InputError(f"{points.message_prefix}every load is 0: measure under load, in arrivals per second")

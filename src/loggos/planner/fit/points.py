@@ -17,7 +17,10 @@ from loggos.planner.types import Floats, Series
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Points:
-    """Pairs of load and value. `source` is the file or address to name in messages. Raises InputError for invalid values."""
+    """Measurements to fit a curve to: a load (such as the number of users), and the value (such as throughput) measured at each.
+
+    `source` is the file or address to name in messages. Raises InputError if a number is negative or not finite.
+    """
 
     load: Floats
     value: Floats
@@ -49,22 +52,25 @@ class Points:
 
     @property
     def message_prefix(self) -> str:
-        """The source and a colon, to start an error message with. It is empty if there is no source."""
+        """The points' source (a file or an address) and a colon, to start an error message with, or "" if unknown."""
         return f"{self.source}: " if self.source else ""
 
     def subset(self, rows: Sequence[int] | Floats) -> Points:
-        """Return the points in these rows."""
+        """Return only the measurements whose indices are in `rows`."""
         chosen = np.asarray(rows, dtype=np.intp)
         return Points(self.load[chosen], self.value[chosen], self.load_name, self.value_name, self.ordered, self.source)
 
 
 def points(load: Sequence[float] | Floats, value: Sequence[float] | Floats, value_name: str = "throughput_per_s") -> Points:
-    """Build points from two sequences of numbers, such as the results of a load test."""
+    """Build validated measurements for curve fitting from a sequence of loads and the value that was measured at each."""
     return Points(np.asarray(load, dtype=np.float64), np.asarray(value, dtype=np.float64), value_name=value_name)
 
 
 def points_from_series(load: Series, value: Series) -> Points:
-    """Build ordered points from the times that two series share. Raises InputError if they share none."""
+    """Pair two time series by timestamp into (load, value) measurements for curve fitting.
+
+    Raises InputError if no times match.
+    """
     _, load_rows, value_rows = np.intersect1d(load.times_s, value.times_s, assume_unique=True, return_indices=True)
     source = load.source if load.source == value.source else f"{load.source} and {value.source}"
     if not load_rows.size:
@@ -76,7 +82,10 @@ def points_from_series(load: Series, value: Series) -> Points:
 
 
 def rate(counter: Series) -> Series:
-    """Return a counter's increase per second, at the end of each step. Raises InputError if the counter ever decreases."""
+    """Return a counter's increase per second between consecutive samples, each dated at the later sample.
+
+    Raises InputError if the counter ever decreases.
+    """
     steps = np.diff(counter.values)
     if steps.size == 0:
         raise InputError(f"{counter.source or counter.name}: a rate needs two samples of a counter or more; measure longer")

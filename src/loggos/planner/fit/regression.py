@@ -30,7 +30,10 @@ AT_BOUND: Final = 1e-9  # a parameter within this fraction of its typical size f
 
 
 class Regression(NamedTuple):
-    """Fitted parameters with their covariance. For a relative fit, the residual standard error is a fraction of the value."""
+    """The result of a least-squares fit: the parameters, their covariance and the goodness of fit.
+
+    If relative errors were minimised, the residual standard error is a fraction of the measured value.
+    """
 
     parameters: Floats
     covariance: Floats
@@ -41,10 +44,10 @@ class Regression(NamedTuple):
 
 
 def solve(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> tuple[Floats, Floats]:
-    """Return the best-fitting parameters and the Jacobian at them. There must be at least as many points as parameters.
+    """Fit a curve model to the measured points by least squares, and return its parameters and the Jacobian of the residuals.
 
-    The search starts from each of the model's guesses, or only from `near` if that is given. Raises InputError if no search
-    converges.
+    There must be at least as many points as parameters. `relative` minimises relative errors. The optimiser starts from each of
+    the model's starting guesses, or only from the parameters `near` if they are given. Raises InputError if it never converges.
     """
     weights = residual_scales(points, relative)
     low = np.array(model.low)
@@ -73,7 +76,11 @@ def solve(model: CurveModel, points: Points, relative: bool = False, near: Float
 
 
 def regress(model: CurveModel, points: Points, relative: bool = False) -> Regression:
-    """Fit one model. Raises InputError if there are too few points, or if they do not determine the parameters."""
+    """Fit one curve model to the measured points, and return its parameters with their covariance and R^2.
+
+    `relative` minimises relative errors. Raises InputError if there are too few points, or if they do not determine the
+    parameters.
+    """
     _check_enough_points(model, points)
     weights = residual_scales(points, relative)
     parameters, slopes = solve(model, points, relative)
@@ -90,12 +97,15 @@ def regress(model: CurveModel, points: Points, relative: bool = False) -> Regres
 
 
 def t_multiplier(level: float, degrees_of_freedom: int) -> float:
-    """Return the half-width of a two-sided interval in standard errors, from Student's t distribution."""
+    """Return the critical value of Student's t for a two-sided interval with the confidence `level`."""
     return float(stats.t.ppf((1 + level) / 2, degrees_of_freedom))
 
 
 def jacobian(function: Callable[[Floats], Floats], parameters: Floats, low: Floats, high: Floats, typical: Floats) -> Floats:
-    """Return the Jacobian of `function`, by central differences that stay within the parameter bounds."""
+    """Return the Jacobian of `function` at `parameters`, by central differences that stay within the bounds `low` and `high`.
+
+    `typical` holds each parameter's usual magnitude, which sets the step for a parameter that is near 0.
+    """
     columns = []
     for index, value in enumerate(parameters):
         step = 1e-6 * max(abs(value), 1e-2 * typical[index], 1e-12)
@@ -108,7 +118,7 @@ def jacobian(function: Callable[[Floats], Floats], parameters: Floats, low: Floa
 
 
 def residual_scales(points: Points, relative: bool) -> Floats:
-    """Return the divisor of each residual: the measured value for a relative fit, otherwise 1."""
+    """Return the number to divide each residual by: the measured value if `relative` errors are minimised, and otherwise 1."""
     if not relative:
         return np.ones(len(points))
     if (points.value <= 0).any():
@@ -136,7 +146,10 @@ def _check_enough_points(model: CurveModel, points: Points) -> None:
 
 
 def _gram_inverse(model: CurveModel, points: Points, slopes: Floats) -> Floats:
-    """Return (J'J)^-1, from the singular values of the normalised Jacobian."""
+    """Return (J'J)^-1 for the Jacobian J = `slopes`, which gives the covariance of the fitted parameters.
+
+    Raises InputError if the measured points leave a parameter undetermined.
+    """
     lengths = np.linalg.norm(slopes, axis=0)
     scaled = slopes / np.where(lengths > 0, lengths, 1.0)
     _, values, right = np.linalg.svd(scaled, full_matrices=False)

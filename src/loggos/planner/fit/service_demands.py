@@ -1,8 +1,8 @@
-"""Estimates the service demand of each request class from a station's utilisation and the throughput of each class.
+"""Estimates the busy time that each type of request costs a resource (its service demand), from utilisation and throughputs.
 
-By the utilisation law, U c = background + sum of X_r D_r. Demands and background cannot be negative, so this is a non-negative
-least-squares problem. The result is an input for maths/mva.py. The throughputs of the classes must not be collinear, or their
-demands cannot be separated.
+By the utilisation law, the number of busy servers is a background load plus the sum of throughput times demand over all request
+types. Neither can be negative, so this is a non-negative least-squares problem. The throughputs of the types must not be
+collinear, or their demands cannot be separated. The result is an input for maths/mva.py.
 
 Sources: Lazowska et al., Quantitative System Performance, ch. 12; Lawson and Hanson, Solving Least Squares Problems (1974), ch.
 23.
@@ -29,7 +29,10 @@ CONDITION_MAX: Final = 1e3  # largest condition number of the normalised through
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ServiceDemands:
-    """The service demand in seconds of each request class at one station, and the background load in busy servers."""
+    """The estimated seconds for which each type of request keeps a resource (such as a CPU) busy.
+
+    `background` is the mean number of servers that are busy without any requests.
+    """
 
     demands_s: dict[str, Estimate]
     background: Estimate
@@ -41,9 +44,9 @@ class ServiceDemands:
     throughput_max: dict[str, float]
 
     def predict(self, throughput_per_s: Mapping[str, float], force: bool = False) -> Estimate:
-        """Return a prediction interval for the utilisation at these throughputs. A value above 1 means overload.
+        """Predict the resource's utilisation, with an interval, from the throughput of each request type. Above 1 means overload.
 
-        Raises InputError if a class is missing, or if its throughput exceeds twice the measured maximum and `force` is false.
+        Raises InputError if a type is missing, or if its throughput exceeds twice the measured maximum and `force` is false.
         """
         _check_class_names(list(self.demands_s), list(throughput_per_s))
         for name, rate in throughput_per_s.items():
@@ -71,10 +74,11 @@ class ServiceDemands:
 def fit_demands(
     throughputs_per_s: Mapping[str, Floats], utilisation: Floats, servers: int = 1, level: float = 0.95
 ) -> ServiceDemands:
-    """Estimate the service demand of each class.
+    """Estimate the seconds for which each type of request keeps a resource busy, by regressing utilisation on throughputs.
 
-    `utilisation` (0 to 1, averaged over the servers) and the throughputs must cover the same intervals. Raises InputError if
-    there are too few intervals, the classes are collinear, or the noise exceeds the signal.
+    `utilisation` (0 to 1, averaged over the servers) and the throughputs of each type must cover the same time intervals. `level`
+    is the confidence level. Raises InputError if there are too few intervals, the throughputs are collinear, or the noise exceeds
+    the signal.
     """
     names = list(throughputs_per_s)
     checks.count("servers", servers)
@@ -124,7 +128,10 @@ def _checked_column(name: str, values: Floats, size: int) -> Floats:
 
 
 def _gram_inverse(table: Floats, names: list[str]) -> Floats:
-    """Return (X'X)^-1. Raises InputError that names the classes if they are collinear."""
+    """Return (X'X)^-1 for the regression's design matrix X = `table`.
+
+    Raises InputError that names two collinear columns, if any.
+    """
     lengths = np.linalg.norm(table, axis=0)
     for name, length in zip(names, lengths[1:], strict=True):
         if length == 0:

@@ -1,16 +1,16 @@
-"""Rolling-origin backtesting: each model forecasts parts of the history from the data before them.
+"""Backtests forecasting models: the measured history is cut at several points, and each model predicts what followed each cut.
 
-Up to 8 origins are spread evenly over the second half of the history. Each test window is as long as the horizon, if the history
-allows. Values that were filled in are not scored. There are two scores:
+Up to 8 cuts (forecast origins) are spread evenly over the second half of the history. Each test window is as long as the
+requested forecast, if the history allows. Values that only fill gaps are not scored. There are two scores: MASE is the mean
+absolute error divided by that of the seasonal naive forecast on the training data, and coverage is the fraction of the actual
+values that fell within the model's prediction interval.
 
-- MASE is the mean absolute error divided by that of the seasonal naive forecast on the training data.
-- Coverage is the fraction of the actual values that fell within the model's interval.
+The seasonal naive forecast, which repeats the last day or week, is one of the candidates. The simplest model whose error is
+within two standard errors of the best is chosen, so a trend is used only if the data clearly show one. The standard error counts
+only test windows that do not overlap.
 
-The seasonal naive forecast is one of the candidates. The simplest model whose error is within two standard errors of the best is
-chosen, so a trend is used only if the data clearly show one. The standard error counts only test windows that do not overlap.
-
-As in conformal prediction, a bounded factor is computed that would have given the intervals their nominal coverage. The paths are
-scaled by its square root only, because the backtest forecasts had less data than the final one.
+As in conformal prediction, a bounded factor is computed that would have given the intervals their nominal coverage. The final
+forecast is widened by its square root only, because the backtest forecasts had less data than the final one.
 
 Sources: Hyndman and Koehler (2006), "Another look at measures of forecast accuracy"; Tashman (2000), "Out-of-sample tests of
 forecasting accuracy".
@@ -51,10 +51,11 @@ _TEST_WINDOW_SHARE = 2 / 3  # the longest test window, as a fraction of the rest
 
 
 class Score(NamedTuple):
-    """A model's backtest result.
+    """How well one forecasting model predicted past data, over `origins` test forecasts.
 
-    `mase` is the mean over the origins, and `coverage` belongs to the 80 % and 95 % intervals. `wins` counts the origins at which
-    the model beat the seasonal naive forecast. `spread` is the factor to scale its intervals by.
+    `mase` is the mean absolute scaled error. `coverage` holds the fractions of actual values within the 80 % and 95 % prediction
+    intervals. `wins` counts the tests in which the model beat the seasonal naive forecast. `spread` is the factor by which its
+    intervals should be widened.
     """
 
     model: str
@@ -67,9 +68,10 @@ class Score(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Backtest:
-    """The chosen model, and all scores with the seasonal naive one first.
+    """The result of testing forecasting models on past data: the name of the `chosen` model, and the scores of all.
 
-    `test_steps` is 0 if the history was too short to test.
+    The seasonal naive model's score comes first. `test_steps` is the length of each test forecast in time steps, or 0 if the
+    history was too short to test.
     """
 
     chosen: str
@@ -78,18 +80,18 @@ class Backtest:
     fits: dict[str, ModelFitter] = field(default_factory=dict)
 
     def score(self, model: str) -> Score | None:
-        """Return a model's score, or None if it was not tested."""
+        """Return the backtest result of the forecasting model with this name, or None if it was not tested."""
         return next((score for score in self.scores if score.model == model), None)
 
     def beats_naive(self, model: str) -> bool:
-        """Return whether a model's MASE is below that of the seasonal naive forecast."""
+        """Return whether the named model had a lower backtest error than the seasonal naive forecast (the last cycle again)."""
         ours = self.score(model)
         naive = self.score(NAIVE)
         return ours is not None and naive is not None and ours.mase < naive.mase
 
 
 class _OriginResult(NamedTuple):
-    """The result of one model at one origin."""
+    """The error and the interval coverage of one model in one test forecast of a backtest."""
 
     mase: float
     coverage: tuple[float, ...]
@@ -97,7 +99,11 @@ class _OriginResult(NamedTuple):
 
 
 def rolling_origins(size: int, season: int, steps: int) -> tuple[tuple[int, ...], int]:
-    """Return the forecast origins and the length of the test window. There are no origins if the history is too short."""
+    """Return the indices at which a backtest cuts a history of `size` values, and how many values it predicts after each cut.
+
+    `season` is the seasonal period and `steps` the length of the requested forecast, both in time steps. There are no cuts if the
+    history is too short.
+    """
     cycles = 2 if 2.5 * season <= size <= 4 * season else 3  # seasonal cycles to train on: 2 if the history is short
     first = max(cycles * season, round(_TRAINING_SHARE * size), 8)
     test_length = min(steps, max(1, int((size - first) * _TEST_WINDOW_SHARE)))
@@ -111,7 +117,10 @@ def rolling_origins(size: int, season: int, steps: int) -> tuple[tuple[int, ...]
 def backtest(
     history: History, periods: tuple[int, ...], steps: int, rng: Generator, models: Sequence[tuple[str, ModelFitter]] = MODELS
 ) -> Backtest:
-    """Evaluate every model at every origin, and choose the one to forecast `steps` ahead with."""
+    """Test how well each forecasting model predicts earlier parts of `history`, and choose the one to forecast with.
+
+    `steps` is the length of the requested forecast and `periods` holds the seasonal periods, both in time steps.
+    """
     fits: dict[str, ModelFitter] = {NAIVE: fit_seasonal_naive, **dict(models)}
     origins, test_length = rolling_origins(len(history.values), periods[-1] if periods else 1, steps)
     if not origins:

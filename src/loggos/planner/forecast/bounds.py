@@ -1,4 +1,4 @@
-"""Infers the highest value that a series can take from its unit or its name.
+"""Infers the highest value that a time series can take from its unit or name, such as 100 for a percentage, to cap its forecast.
 
 A bound is assumed only if the history stays within it: the CPU usage of a process can be 400 %, and a ratio can be 3.
 """
@@ -30,9 +30,9 @@ _SATURATED_SHARE = 0.05  # a warning is added if more than this fraction of the 
 
 
 def upper_bound(series: Series, given: float | None, finding_log: FindingLog) -> float:
-    """Return the `given` bound, or else the one that the unit or the name implies, or else infinity.
+    """Return the cap for a series' forecast: `given`, or else what its unit or name implies (100 for %), or infinity.
 
-    Raises InputError if the history exceeds the given bound.
+    Raises InputError if a measured value exceeds `given`.
     """
     highest = float(series.values[np.isfinite(series.values)].max())
     if given is not None:
@@ -65,7 +65,10 @@ def _implied_bound(series: Series) -> float:
 
 
 def warn_if_fraction(series: Series, forecast_peak: float, given: float | None, finding_log: FindingLog) -> None:
-    """Warn if a series that was taken for a percentage may be a fraction of 1, and the capacity to hold exceeds 1."""
+    """Log a warning if a series was assumed from its name to be a percentage, but may be a fraction from 0 to 1.
+
+    That is suspected if the user gave no upper bound (`given`), no measured value exceeds 1, and `forecast_peak` does.
+    """
     is_percent_by_name = given is None and series.unit in ("", "1") and _implied_bound(series) == 100
     if is_percent_by_name and forecast_peak > 1 and np.nanmax(series.values) <= 1:
         what = f"{series.name} never exceeded 1, but its forecast does: its name was taken to mean a percentage"
@@ -75,7 +78,7 @@ def warn_if_fraction(series: Series, forecast_peak: float, given: float | None, 
 
 
 def clip_to_bound(paths: Floats, bound: float, finding_log: FindingLog) -> None:
-    """Cut paths (paths × steps, changed in place) off at the bound, and warn if the load may well reach it."""
+    """Cap the simulated future loads in `paths` at `bound`, in place, and warn if over 5 % of the simulations reach it."""
     if bound == math.inf:
         return
     if float((paths.max(axis=1) >= bound).mean()) > _SATURATED_SHARE:

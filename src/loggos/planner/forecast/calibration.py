@@ -1,4 +1,4 @@
-"""Widens simulated paths by the uncertainty that a model cannot learn from the history.
+"""Widens a forecast's simulated future loads by the uncertainty that a model cannot learn from the measured history.
 
 The models assume that the future has the same distribution as the past. Real loads change their level, and break their record
 peaks more often and by more than resampled noise does. The constants here were tuned on one half of the series in
@@ -30,7 +30,10 @@ _BLOCKS = 40  # blocks that replace days if the history is under 4 days, or its 
 
 
 class MeasuredCoverage(NamedTuple):
-    """Out of `cuts` forecasts of real series, the fraction `held` in which the capacity at `percentile` was enough."""
+    """How reliable the forecast peak proved to be on real data.
+
+    Of `cuts` test forecasts, the actual peak stayed within the `percentile` quantile of the forecast peak in the fraction `held`.
+    """
 
     percentile: float
     held: float
@@ -41,7 +44,11 @@ MEASURED_COVERAGE = MeasuredCoverage(percentile=0.95, held=78 / 88, cuts=88)
 
 
 def add_drift(paths: Floats, median: Floats, history: Floats, season: int, rng: np.random.Generator) -> None:
-    """Move each path (paths × steps, changed in place) by a change of level that grows with the root of the time ahead."""
+    """Add a random drift to each simulated future load (a row of `paths`), in place, to allow for unforeseen changes of level.
+
+    The drift grows with the square root of the time ahead. Its size depends on the `median` forecast, and on the noise in
+    `history` around its seasonal cycle of `season` time steps.
+    """
     around_season = history - np.resize(phase_levels(history, season), len(history))
     scale = _DRIFT_OF_LEVEL * np.abs(median) + _DRIFT_OF_DEVIATION * float(around_season.std())
     scale *= np.sqrt(np.arange(1, len(median) + 1) / len(history))
@@ -52,10 +59,13 @@ def add_drift(paths: Floats, median: Floats, history: Floats, season: int, rng: 
 
 
 def raise_record_peaks(paths: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
-    """Raise the peak of the upper half of the paths (paths × steps, changed in place) to a Pareto tail.
+    """Raise the peaks of the higher half of the simulated future loads (rows of `paths`), in place, to follow a Pareto tail.
 
-    The tail starts at the median peak, and passes the recent record plus a margin at the 95th percentile. `history` has no
-    yearly season, and `yearly_factor` is the highest factor of that season within the paths."""
+    Real loads break their records more often than the models predict. The tail starts at the median simulated peak, and at the
+    95th percentile it exceeds the recent record in `history` by a margin. `day` is the number of time steps per day. `history`
+    has its yearly seasonality removed, so that record is multiplied by `yearly_factor`, the highest yearly factor in the forecast
+    period.
+    """
     count, steps = paths.shape
     rows = np.arange(count)
     positions = paths.argmax(axis=1)
@@ -72,7 +82,10 @@ def raise_record_peaks(paths: Floats, history: Floats, day: int, yearly_factor: 
 
 
 def tail_index(history: Floats, day: int) -> float:
-    """Return Hill's estimator for the highest daily peaks: near 0 if they are alike, large if a few stand out."""
+    """Return Hill's tail index of the daily peaks in `history`: near 0 if the highest are alike, and larger if a few stand out.
+
+    `day` is the number of values per day.
+    """
     width = day if day > 1 and len(history) >= 4 * day else max(1, len(history) // _BLOCKS)
     days = history[len(history) % width :].reshape(-1, width)
     peaks = np.sort(days.max(axis=1))[::-1]

@@ -1,8 +1,8 @@
-"""Extrapolates daily peaks beyond the highest one in the history.
+"""Lets a forecast's simulated daily peaks exceed the highest one that was ever measured.
 
-Resampled paths never exceed the historical maximum, yet the highest of the next 15 days exceeds that of the last 15 half of the
-time. So the largest excesses of a daily peak over its daily mean are redrawn from a generalised Pareto tail. The tail is fitted
-to the highest simulated days, and its scale is randomised according to how few days the history has.
+Simulations that resample past values never exceed the historical maximum, yet the highest of the next 15 days exceeds that of the
+last 15 half of the time. So the largest excesses of a daily peak over its daily mean are redrawn from a generalised Pareto tail.
+The tail is fitted to the highest simulated days, and its scale is randomised according to how few days the history has.
 
 Source: Coles (2001), An Introduction to Statistical Modeling of Extreme Values, §4.
 """
@@ -20,9 +20,10 @@ _STEPS = 12  # steps that replace a day if the step does not divide one
 
 
 def extrapolate_peaks(paths: Floats, size: int, day: int, rng: np.random.Generator) -> None:
-    """Redraw the highest daily peaks of the paths (paths × steps, changed in place).
+    """Redraw the highest daily peaks of the simulated future loads (rows of `paths`) from a generalised Pareto tail, in place.
 
-    `size` is the length of the history in steps. `day` is the number of steps per day, or 1 if the step does not divide a day.
+    This lets them exceed the highest measured value. `size` is the number of measured values. `day` is the number of time steps
+    per day, or 1 if a day is not a whole number of steps.
     """
     count, steps = paths.shape
     day = day if day > 1 else min(_STEPS, steps)

@@ -1,9 +1,9 @@
-"""Forecasts a load over a horizon, with prediction intervals and the peak to provision for. The seed is an argument.
+"""Forecasts a measured load by simulating many possible futures, and derives prediction intervals and the peak to provision for.
 
-The backtest chooses the model. If that model's paths are implausible, the next best model is used and a finding reports it.
-Growth that the history cannot show, such as a launch or a new customer, is added as explicit events. A horizon of more than twice
-the history is rejected unless forced. Capacity that is ordered today arrives after the lead time, so the peak before the lead
-time and the peak after it are reported separately.
+A backtest chooses the model. If that model's simulations do not resemble the history, the next best model is used, with a
+warning. Growth that the history cannot show, such as a launch or a new customer, is added as explicit events. Forecasting further
+than twice the length of the history is rejected unless forced. Hardware that is ordered today arrives after a lead time, so the
+peaks before and after its arrival are reported separately. The random seed is an argument.
 
 Sources: Site Reliability Engineering, ch. 18 (organic and inorganic demand, lead time); Hyndman and Athanasopoulos, Forecasting:
 Principles and Practice, 3rd ed., §5.5 (intervals from simulated paths).
@@ -39,9 +39,9 @@ _HORIZON_FACTOR_MAX = 2.0  # the longest horizon, as a multiple of the history
 
 @dataclass(frozen=True, slots=True)
 class GrowthEvent:
-    """Planned growth: from `at_s` until `until_s`, the load is multiplied by `factor`.
+    """A planned change of load, such as a launch: from the time `at_s` until `until_s`, the forecast is multiplied by `factor`.
 
-    If `factor` is an Estimate, each path draws its own value. The factor is phased in over `ramp_s` seconds.
+    If `factor` has an interval, each simulation draws its own value. The factor is phased in over `ramp_s` seconds.
     """
 
     name: str
@@ -53,10 +53,10 @@ class GrowthEvent:
 
 @dataclass(frozen=True, slots=True)
 class PeakForecast:
-    """The forecast of the highest value in a period.
+    """The forecast of the highest load in a period, derived from many simulated futures.
 
-    `hold` is the capacity that suffices in the fraction `percentile` of the simulated paths; its interval reflects the number of
-    paths. `range` is the median peak with its prediction interval, and `at_s` is the most likely time of the peak.
+    `hold` is the capacity to provision: the `percentile` quantile of the simulated peaks, with an interval for its sampling
+    error. `range` is the median peak with its prediction interval, and `at_s` is the most likely time of the peak.
     """
 
     percentile: float
@@ -67,10 +67,11 @@ class PeakForecast:
 
 @dataclass(frozen=True, slots=True)
 class Forecast:
-    """A forecast: the median, a lower and an upper series per interval level, and the simulated `paths` (paths × steps).
+    """A load forecast: the median over time, a lower and an upper series per confidence level, and the simulations behind them.
 
-    `scores` holds the backtest results for a window of `tested_s` seconds, and `beats_naive` refers to the chosen `model`. `peak`
-    covers the horizon after the lead time. `peak_until_arrival` covers the lead time, and is None without one.
+    `paths` has a row per simulated future and a column per time step. `model` names the chosen model, and `scores` holds each
+    model's backtest result for forecasts of `tested_s` seconds. `peak` is the highest load after the lead time (the delay until
+    ordered hardware arrives). `peak_until_arrival` is the highest load during the lead time, or None without one.
     """
 
     median: Series
@@ -97,23 +98,26 @@ class Forecast:
         return _derived_series(self.median, f"exceeds {capacity:g}", (so_far > capacity).mean(axis=0), "1")
 
     def exhaustion_time_s(self, capacity: float, risk: float = 0.05) -> float | None:
-        """Return when the probability of having exceeded `capacity` first passes `risk`, or None if it never does."""
+        """Return the first time by which the load has exceeded `capacity` with a probability above `risk`.
+
+        The time is in seconds since the epoch. It is None if that does not happen within the forecast.
+        """
         over = np.flatnonzero(self.exceedance_probability(capacity).values > risk)
         return float(self.median.times_s[int(over[0])]) if len(over) else None
 
     @property
     def measured(self) -> MeasuredCoverage | None:
-        """How often a capacity like `peak.hold` sufficed on real series.
+        """How often the capacity that such a forecast recommends was enough, in a benchmark on real time series.
 
-        It is None for kinds of forecast that were not measured: another percentile, a forced horizon, or a history too short to
-        backtest.
+        It is None if that benchmark does not apply: for a percentile other than the 95th, a forecast beyond twice the length of
+        the history, or a history too short to backtest.
         """
         kinds = {finding.kind for finding in self.findings if finding.severity is Severity.SERIOUS}
         is_untested = bool(kinds & {FindingKind.HORIZON, FindingKind.MODEL})
         return MEASURED_COVERAGE if self.peak.percentile == MEASURED_COVERAGE.percentile and not is_untested else None
 
     def summary(self) -> str:
-        """Return one line with the model, its backtest score and the peak."""
+        """Return one line for the user with the chosen model's name, its backtest error, and the forecast peak load."""
         score = next((score for score in self.scores if score.model == self.model), None)
         tested = f"MASE {score.mase:.2f} over {score.origins} origins" if score else "not tested"
         naive = next((score for score in self.scores if score.model == NAIVE), None)
@@ -143,11 +147,14 @@ def forecast(
     force: bool = False,
     maximum: float | None = None,
 ) -> Forecast:
-    """Forecast a series over a lead time and the horizon after it. Raises InputError for an unusable history or argument.
+    """Forecast a time series for `lead_s` seconds (until ordered hardware arrives) and `horizon_s` seconds after that.
 
-    `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. `percentile` selects `hold` among the
-    simulated peaks. Fewer than `paths` paths are simulated if they would not fit in memory. `force` allows a horizon beyond twice
-    the history. `maximum` bounds the series; it defaults to 100 for a percentage and 1 for a ratio.
+    `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. `levels` are those of the prediction
+    intervals. `paths` futures are simulated, or fewer if they would not fit in memory, and the capacity to provision is the
+    `percentile` quantile of their peaks. `force` allows forecasting beyond twice the length of the history. `maximum` caps the
+    forecast; it defaults to 100 for a percentage and 1 for a ratio.
+
+    Raises InputError if the series or an argument is unusable.
     """
     _check_arguments(horizon_s, lead_s, levels, percentile, paths)
     finding_log = FindingLog()
@@ -192,7 +199,11 @@ def forecast(
 
 
 def _raise_record_peaks(futures: Floats, lead: int, history: History, yearly: Floats) -> None:
-    """Calibrate the peak of the lead time and the peak of the horizon separately, because each is reported."""
+    """Raise the highest peaks of the simulated future loads in place, so that they break past records as often as real loads do.
+
+    The first `lead` time steps (until ordered hardware arrives) and the rest are treated separately, because the peak of each is
+    reported.
+    """
     spans = [slice(0, lead), slice(lead, None)] if lead else [slice(None)]
     for span in spans:
         raise_record_peaks(futures[:, span], history.values, history.day, float(yearly[span].max()))
@@ -214,7 +225,10 @@ def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], p
 
 
 def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log: FindingLog, force: bool) -> tuple[int, int]:
-    """Return the number of steps to forecast, and how many of them belong to the lead time."""
+    """Return the number of time steps to forecast, and how many of them cover `lead_s`, the delay until ordered hardware arrives.
+
+    Raises InputError if they are too many, or if they exceed twice the history and `force` is false.
+    """
     lead = math.ceil(lead_s / history.step_s - 1e-9)
     total_s = lead_s + horizon_s
     size = len(history.values)
@@ -261,7 +275,10 @@ def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, f
 
 
 def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Generator) -> Floats:
-    """Return an event's load multipliers: paths × steps, or 1 × steps if its factor has no interval."""
+    """Return the factors by which a planned growth event multiplies the load at each of `times`.
+
+    The array has a row for each of `count` simulations, or a single row if the event's factor is exact.
+    """
     if isinstance(event.factor, Estimate):
         z_score = NormalDist().inv_cdf((1 + min(event.factor.level, 0.999)) / 2)
         log_std = (math.log(event.factor.high) - math.log(event.factor.low)) / (2 * z_score)
@@ -280,7 +297,7 @@ def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Gener
 def _detect_seasons_and_shifts(
     history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog
 ) -> tuple[tuple[int, ...], History]:
-    """Return the seasonal periods, and the history adjusted to its latest level.
+    """Return the load's seasonal periods in time steps, and its history with abrupt, lasting changes of level removed.
 
     No model can predict a level shift, so shifts are removed before the backtest. A shift can hide a season, so the seasons are
     detected again afterwards.
@@ -306,7 +323,11 @@ def _simulate_best_model(
     allow_negative: bool,
     finding_log: FindingLog,
 ) -> tuple[str, Floats, Floats]:
-    """Return the name, median and paths of the best model whose paths are plausible. The block bootstrap is the fallback."""
+    """Simulate `count` future loads with the best backtested model whose simulations resemble the history.
+
+    Returns the model's name, its median forecast and the simulations. If no model qualifies, whole days of the history are
+    resampled.
+    """
     rejected: dict[str, str] = {}
     by_error = [score.model for score in sorted(tested.scores, key=lambda score: score.mase)]
     names = dict.fromkeys((tested.chosen, *by_error))
@@ -335,7 +356,7 @@ def _simulate_best_model(
 
 
 def _spread_factors(score: Score | None) -> tuple[float, ...]:
-    """Return the interval scale factors to try: the one from the backtest, and then 1 if that is narrower."""
+    """Return the factors to try for scaling a model's prediction intervals: its backtest's factor, then 1 if 1 is smaller."""
     if score is None:
         return (1.0,)
     return (score.spread, 1.0) if score.spread > 1 else (score.spread,)
@@ -369,7 +390,10 @@ def _note_training(training: TrainingData, history: History, finding_log: Findin
 
 
 def estimate_peak(paths: Floats, times: Floats, percentile: float, level: float = 0.95) -> PeakForecast:
-    """Estimate the peak of simulated paths. The interval of `capacity` is that of an order statistic, at confidence `level`."""
+    """Return the distribution of the peak load over simulated futures (the rows of `paths`, with a column for each of `times`).
+
+    The result holds the median peak and the `percentile` quantile of the peaks, each with an interval at the confidence `level`.
+    """
     peaks = np.sort(paths.max(axis=1))
     count = len(peaks)
     rank_margin = NormalDist().inv_cdf((1 + level) / 2) * math.sqrt(count * percentile * (1 - percentile))

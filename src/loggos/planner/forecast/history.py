@@ -1,9 +1,9 @@
-"""Prepares a series for forecasting: it must be regular, complete, long enough and not negative.
+"""Prepares a measured time series for forecasting: it must be evenly spaced, complete, long enough and not negative.
 
-Timestamps may jitter by a quarter of a step. A more irregular series is resampled to its typical step, and a series with too many
-points is resampled to a coarser step. Both keep the maximum of each step, because capacity must cover peaks, and both add a
-finding. Up to a fifth of the steps may be missing; they are filled from the same time of neighbouring days or weeks, and the
-backtest ignores them. A constant series is rejected, because it shows nothing about future variation.
+Timestamps may jitter by a quarter of the sampling interval (a step). A more irregular series is resampled to its typical step,
+and a series with too many points to a coarser step. Both keep the maximum of each step, because capacity must cover peaks, and
+both are reported to the user. Up to a fifth of the steps may be missing; they are filled from the same time of neighbouring days
+or weeks, and the backtest ignores them. A constant series is rejected, because it shows nothing about future variation.
 """
 
 from __future__ import annotations
@@ -32,8 +32,10 @@ _BRIDGED_STEPS = 2.5  # in an irregular series, gaps up to this many steps are i
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """A complete, regular series. `measured` is false for filled-in values. `highest` is true if each value is its step's
-    maximum.
+    """The past load to forecast from, with one value every `step_s` seconds and no gaps.
+
+    `measured` is false for each value that only fills a gap. `holds_maxima` is true if the series was resampled by taking the
+    maximum of each time step.
     """
 
     name: str
@@ -46,17 +48,17 @@ class History:
 
     @property
     def day(self) -> int:
-        """The number of steps per day, or 1 if the step does not divide a day."""
+        """The number of samples per day, or 1 if a day is not a whole number of sampling intervals or has too many of them."""
         steps = DAY_S / self.step_s
         return round(steps) if 1 <= steps <= FORECAST_PERIOD_MAX and abs(steps - round(steps)) < 0.01 else 1
 
     def time_s(self, index: float) -> float:
-        """Return the time of a step, which may be in the future."""
+        """Return the time in seconds since the epoch of the sample with this index, which may be in the future."""
         return self.start_s + index * self.step_s
 
 
 def prepare_history(series: Series, finding_log: FindingLog, allow_negative: bool = False) -> History:
-    """Turn a series into a history to forecast from.
+    """Resample a measured time series to even intervals and fill its gaps, so that it can be forecast.
 
     Raises InputError if it is too short, too long, unsorted, negative or constant, or has too many gaps.
     """
@@ -101,7 +103,7 @@ class _Grid(NamedTuple):
 
 
 def _to_grid(name: str, times: Floats, values: Floats, finding_log: FindingLog) -> _Grid:
-    """Put the values on a regular grid, resampling them if they are irregular or too many."""
+    """Return the values at evenly spaced times, with NaN for gaps. They are resampled if they are irregular or too many."""
     step_s = float(np.median(np.diff(times)))
     span_s = float(times[-1] - times[0])
     if step_s >= _MONTH_S_MIN:  # calendar months differ in length, so the median step does not divide the span
@@ -123,7 +125,7 @@ def _points_max(step_s: float) -> int:
 
 
 def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding_log: FindingLog) -> _Grid:
-    """Keep the maximum per minute, 5 minutes, hour or day, using the finest step that fits the limit on points."""
+    """Shrink a series with too many points to its maximum per minute, 5 minutes, hour or day, using the finest that fits."""
     span_s = float(times[-1] - times[0])
     wide_s = next((wide_s for wide_s in COARSER_S if wide_s > step_s and span_s / wide_s < _points_max(wide_s) - 1), None)
     if wide_s is None:
@@ -143,7 +145,10 @@ def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding
 
 
 def _regularise(name: str, times: Floats, values: Floats, usual_s: float, finding_log: FindingLog) -> _Grid:
-    """Resample an irregular series to its typical step, or to a similar one that divides a day. Short gaps are interpolated."""
+    """Resample an unevenly spaced series to its typical interval `usual_s`, or to a similar one that divides a day.
+
+    Each interval keeps its highest value, and short gaps are interpolated.
+    """
     steps_per_day = round(DAY_S / usual_s)
     nearly_divides_day = steps_per_day and abs(DAY_S / steps_per_day - usual_s) <= 0.1 * usual_s
     step_s = DAY_S / steps_per_day if nearly_divides_day else usual_s
@@ -160,7 +165,10 @@ def _regularise(name: str, times: Floats, values: Floats, usual_s: float, findin
 
 
 def _max_per_step(times: Floats, values: Floats, step_s: float) -> _Grid:
-    """Return the maximum of each step, or NaN for an empty step. Steps start at multiples of their length."""
+    """Return the maximum value in each interval of `step_s` seconds, or NaN for an empty one.
+
+    Intervals are aligned to the epoch.
+    """
     positions = np.floor(times / step_s).astype(np.int64)
     first = int(positions[0])
     positions -= first
@@ -185,7 +193,7 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
 
 
 def _fill_gaps(grid: Floats, step_s: float) -> Floats:
-    """Fill missing steps from the same time one week or one day before and after, or else by linear interpolation."""
+    """Replace each NaN in an evenly spaced series by the values one week or one day before and after, or else interpolate it."""
     filled = grid.copy()
     for span_s in (WEEK_S, DAY_S):
         period = round(span_s / step_s)

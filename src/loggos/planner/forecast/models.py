@@ -1,4 +1,4 @@
-"""The forecasting models. Each is fitted to a training window and simulates sample paths with the given random generator.
+"""The models for forecasting load. Each is fitted to past values, and simulates many possible futures (paths) at random.
 
 - `SeasonalNaive` repeats the last season. Its errors are resampled differences between seasons. Changes of level accumulate from
   season to season, and changes of shape do not.
@@ -44,21 +44,22 @@ _FLOOR = 1e-9  # lower bound before taking logarithms, relative to the median
 
 
 class FittedModel(Protocol):
-    """A model that has been fitted to a training window."""
+    """A forecasting model that has been fitted to past load, and can predict and simulate the future."""
 
     def median(self, steps: int) -> Floats:
-        """Return the median forecast for the next `steps` steps."""
+        """Return the median forecast of the load for the next `steps` time steps."""
 
     def paths(self, steps: int, count: int, rng: Generator, spread: float = 1.0) -> Floats:
-        """Simulate `count` paths, as an array of count × steps. `spread` scales their deviations from the median, except
-        outliers.
+        """Simulate `count` possible future loads of `steps` time steps each, one per row of the result.
+
+        `spread` multiplies their deviations from the median forecast, except for outliers.
         """
 
 
 class TrainingData(NamedTuple):
-    """A training window: `raw` is the sum of `clean` and the outliers in `spikes`.
+    """The past load to fit a forecasting model to: the values `raw` are the sum of `clean` and the outliers in `spikes`.
 
-    `day` is the number of steps per day, or 1 if the step does not divide a day.
+    `periods` holds the seasonal periods in time steps. `day` is the number of steps per day, or 1 if that is not a whole number.
     """
 
     raw: Floats
@@ -69,7 +70,7 @@ class TrainingData(NamedTuple):
 
     @property
     def season(self) -> int:
-        """The longest seasonal period in steps, or 1 if there is none."""
+        """The length of the longest seasonal cycle (such as a week) in time steps, or 1 if the load has no seasonality."""
         return self.periods[-1] if self.periods else 1
 
 
@@ -77,9 +78,10 @@ ModelFitter = Callable[[TrainingData], FittedModel | None]
 
 
 def prepare_training(values: Floats, periods: tuple[int, ...], day: int = 1) -> TrainingData:
-    """Separate a window into clean values and outliers.
+    """Split past load values into outliers and the remaining clean values, to which a forecasting model is fitted.
 
-    An outlier is far from the moving average plus the season or, without a season, far from the median of its neighbours.
+    An outlier is far from the moving average plus the seasonal pattern or, without seasonality, far from the median of its
+    neighbours. `periods` holds the seasonal periods and `day` the length of a day, both in time steps.
     """
     season = periods[-1] if periods else 1
     trend = moving_average(values, season) if season > 1 else median_filter(values, _NEIGHBOURS, mode="nearest")
@@ -93,22 +95,23 @@ def prepare_training(values: Floats, periods: tuple[int, ...], day: int = 1) -> 
 
 
 class BootstrapBlocks(NamedTuple):
-    """The start positions of the blocks that make up each path of a block bootstrap."""
+    """The random draws of a block bootstrap: for each simulation, the start indices of its blocks of `width` past values."""
 
     starts: Indices
     width: int
     steps: int
 
     def take(self, values: Floats) -> Floats:
-        """Return the values of these blocks, as paths × steps."""
+        """Concatenate the drawn blocks of `values`, and return an array with a row per simulation and a column per time step."""
         drawn_blocks = np.lib.stride_tricks.sliding_window_view(values, self.width)[self.starts]
         return drawn_blocks.reshape(len(drawn_blocks), -1)[:, : self.steps]
 
 
 def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, day: int = 1) -> BootstrapBlocks:
-    """Draw blocks of about `width` steps from a window of `size` steps. Blocks preserve autocorrelation.
+    """Draw a block bootstrap: blocks of about `width` out of `size` past values, for `count` simulations of `steps` values.
 
-    If the window holds at least two days, blocks are whole days and every step keeps its time of day.
+    Blocks preserve autocorrelation. If there are at least two days of `day` values each, blocks are whole days and every value
+    keeps its time of day.
     """
     day = day if size >= 2 * day else 1
     days_per_block = min(math.ceil(width / day), size // day)
@@ -124,7 +127,10 @@ def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, d
 
 @dataclass(frozen=True, slots=True)
 class SeasonalNaive:
-    """The seasonal naive model, which is the baseline for all others."""
+    """The seasonal naive forecast, which repeats the last cycle (such as a day or a week).
+
+    It is the baseline for other models.
+    """
 
     last: Floats
     last_clean: Floats  # the last season without outliers
@@ -150,7 +156,7 @@ class SeasonalNaive:
 
 
 def fit_seasonal_naive(training: TrainingData) -> FittedModel:
-    """Fit the seasonal naive model, which is possible for every window."""
+    """Fit the seasonal naive forecast, which repeats the last cycle of the training data. Unlike other models, it never fails."""
     season = training.season
     clean = training.clean
     differences = clean[season:] - clean[:-season]
@@ -167,7 +173,7 @@ def fit_seasonal_naive(training: TrainingData) -> FittedModel:
 
 @dataclass(frozen=True, slots=True)
 class WholeDays:
-    """A block bootstrap of the history."""
+    """A forecasting model that simulates the future by drawing whole past days or weeks at random (a block bootstrap)."""
 
     usual: Floats  # the median profile, starting at the phase of the first forecast step
     raw: Floats
@@ -181,7 +187,10 @@ class WholeDays:
 
 
 def fit_whole_days(training: TrainingData) -> FittedModel:
-    """Fit the block bootstrap, which is possible for every window."""
+    """Fit the fallback model, which draws whole days or weeks from the training data at random.
+
+    Unlike other models, it never fails.
+    """
     raw = training.raw
     period = max(training.season, training.day)
     period = period if len(raw) >= 2 * period else 1
@@ -194,10 +203,10 @@ def fit_whole_days(training: TrainingData) -> FittedModel:
 
 @dataclass(frozen=True, slots=True)
 class TheilSen:
-    """A linear trend with a seasonal profile and an AR(1) level.
+    """A forecasting model: a robust (Theil-Sen) linear trend, plus a seasonal pattern, plus AR(1) deviations from the trend.
 
-    If `logarithmic` is set, everything but `spikes` is in logarithms. The trend is fitted to the medians of blocks of `block`
-    steps, usually days.
+    The trend is fitted to the medians of groups of `block` time steps, usually days. If `logarithmic` is set, all fields but the
+    outliers in `spikes` describe the logarithm of the load.
     """
 
     logarithmic: bool
@@ -247,14 +256,14 @@ class TheilSen:
 
 
 def fit_theil_sen(training: TrainingData) -> FittedModel | None:
-    """Fit a linear trend with seasons. Returns None if the window is too short."""
+    """Fit a robust (Theil-Sen) linear trend plus a seasonal pattern. Returns None if there is too little training data."""
     return _theil_sen(training, training.clean, logarithmic=False)
 
 
 def fit_level_and_season(training: TrainingData) -> FittedModel | None:
-    """Fit seasons around an exponentially smoothed level, without a trend. Returns None if the window is too short.
+    """Fit a seasonal pattern around an exponentially smoothed level, without a trend. Returns None if there is too little data.
 
-    The smoothing factor is the one that best predicts each next block.
+    The smoothing factor is the one with the smallest error in predicting one period (usually a day) ahead.
     """
     values = training.clean
     season = training.season
@@ -292,7 +301,10 @@ def fit_level_and_season(training: TrainingData) -> FittedModel | None:
 
 
 def fit_theil_sen_log(training: TrainingData) -> FittedModel | None:
-    """Fit a trend with seasons to logarithms. Returns None if the window is too short, or the load is ever 0 or often idle."""
+    """Fit a linear trend plus a seasonal pattern to the logarithm of the load, which models exponential growth.
+
+    Returns None if there is too little training data, or if the load is ever 0 or often near 0.
+    """
     if not _allows_log_model(training):
         return None
     floor = _FLOOR * float(np.median(training.raw))
@@ -300,7 +312,10 @@ def fit_theil_sen_log(training: TrainingData) -> FittedModel | None:
 
 
 def _allows_log_model(training: TrainingData) -> bool:
-    """Return whether the load is positive and rarely idle. In logarithms, a rise from idle would look like enormous growth."""
+    """Return whether the past load is positive and rarely near 0, so that a trend can be fitted to its logarithm.
+
+    In logarithms, a rise from near 0 would look like enormous growth.
+    """
     idle_below = _IDLE_OF_MEAN * float(training.raw.mean())
     return bool(training.raw.min() > 0 and np.quantile(training.raw, _IDLE_SHARE) > idle_below)
 
@@ -348,7 +363,11 @@ def _theil_sen(training: TrainingData, values: Floats, logarithmic: bool) -> Fit
 
 
 def _out_of_sample_noise(noise: Floats, size: int, season: int) -> Floats:
-    """Centre the residuals and widen them to out-of-sample size. A profile fitted to few seasons understates the noise."""
+    """Centre a model's residuals on 0, and scale them up to the size of the errors to expect on future data.
+
+    A seasonal pattern that was fitted to few cycles (`size` / `season`) absorbs some of the noise, so the residuals understate
+    it.
+    """
     cycles = max(size / season, 2.0)
     wider = math.sqrt((cycles + 1) / (cycles - 1)) if season > 1 else 1.0
     return wider * (noise - float(np.median(noise)))
@@ -361,13 +380,17 @@ def _block_medians(deseasonalised: Floats, block: int) -> Floats:
 
 
 def _block_steps(periods: tuple[int, ...], size: int) -> int:
-    """Return the block length: the shortest season if the window holds 12, else 1 step. It grows to respect `_BLOCKS_MAX`."""
+    """Return how many of the `size` past values to combine into each median before a trend is fitted to those medians.
+
+    That is the shortest seasonal period if the data span 12 of them, and otherwise 1, multiplied as needed to limit the number of
+    medians.
+    """
     unit = periods[0] if periods and size >= 12 * periods[0] else 1
     return unit * max(1, math.ceil(size / (unit * _BLOCKS_MAX)))
 
 
 def _theil_sen_slope(deseasonalised: Floats, block: int) -> tuple[float, Floats]:
-    """Return the Theil-Sen slope per step, and the block medians with that slope removed."""
+    """Return the Theil-Sen slope per time step through the medians of every `block` values, and those medians detrended."""
     medians = _block_medians(deseasonalised, block)
     count = len(medians)
     i, j = np.triu_indices(count, 1)
@@ -382,7 +405,11 @@ def _lag_one_autocorrelation(values: Floats) -> float:
 
 
 def _slope_error(blocks: Floats, block: int) -> float:
-    """Return the slope's standard error per step, assuming independent blocks and 95 % of the efficiency of least squares."""
+    """Return the standard error, per time step, of a Theil-Sen slope that was fitted to the medians of every `block` values.
+
+    `blocks` holds those medians without the trend. They are assumed to be independent, and the estimator to have 95 % of the
+    efficiency of least squares.
+    """
     count = len(blocks)
     spread = robust_std(blocks) or float(blocks.std())
     return spread * math.sqrt(12.0 / count**3) / math.sqrt(0.95) / block

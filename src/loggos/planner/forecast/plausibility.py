@@ -1,8 +1,9 @@
-"""Checks whether simulated paths resemble the history in their peaks, their mean and their idle time.
+"""Checks whether a model's simulated future loads resemble the measured history in their peaks, their mean and their idle time.
 
-The paths are compared with every window of the history that is as long as they are, up to half the history. They may exceed past
-values by 50 %, on top of the historical growth extended to the horizon. A model that goes further is rejected however well it did
-in the backtest. A peak that occurred in every window must recur, and the fraction of idle time must stay similar.
+The simulations are compared with every stretch of the history that is as long as they are, up to half the history. They may
+exceed past values by 50 %, on top of the historical growth extended to the end of the forecast. A model that goes further is
+rejected however well it did in the backtest. A peak that occurred in every stretch must recur, and the fraction of idle time must
+stay similar.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ _GROWTH_MAX = 10.0
 
 
 def find_implausibility(paths: Floats, history: Floats) -> str | None:
-    """Describe how the paths (paths × steps) differ implausibly from the history, or return None if they do not."""
+    """Return a message if the simulated future loads (rows of `paths`) differ from `history` in peaks, mean or idle time.
+
+    Returns None if they resemble it.
+    """
     steps = paths.shape[1]
     size = len(history)
     width = min(steps, size // 2)
@@ -51,7 +55,7 @@ def find_implausibility(paths: Floats, history: Floats) -> str | None:
 
 
 def _projected_growth(history: Floats, steps: int) -> float:
-    """Return the growth factor at the horizon, extrapolated from the first and the last third of the history."""
+    """Return the factor by which the load will grow in `steps` time steps, judged by the first and last third of `history`."""
     third = len(history) // 3
     first = float(history[:third].mean())
     last = float(history[-third:].mean())
@@ -61,6 +65,6 @@ def _projected_growth(history: Floats, steps: int) -> float:
 
 
 def _peak_range(history: Floats, width: int) -> tuple[float, float]:
-    """Return the highest value, and the lowest peak of any window of this width."""
+    """Return the highest value in `history`, and the lowest maximum of any `width` consecutive values."""
     stretches = np.lib.stride_tricks.sliding_window_view(history, width)[:: max(1, width // 24)]
     return float(history.max()), float(stretches.max(axis=1).min())

@@ -1,8 +1,8 @@
-"""Detects seasonality and level shifts in a load.
+"""Detects seasonality (hourly, daily and weekly cycles) and level shifts (abrupt, lasting changes) in a measured load.
 
-An hourly, daily or weekly season is accepted if it passes three tests. Its phase means must explain enough of the detrended
-variance, adjusted for their number. They must explain clearly more than control periods of unnatural length do. And the changes
-between its parts must depend on the phase, which they do not in a random walk.
+A cycle is accepted if it passes three tests. The mean at each position in the cycle, such as each hour of the day, must explain
+enough of the detrended variance. Those means must explain clearly more than they do for slightly longer or shorter control
+periods. And the changes of the load must depend on the position in the cycle, which they do not in a random walk.
 
 A level shift is a step that improves a quadratic fit of the deseasonalised load very significantly, and that also shows in the
 values just before and after it.
@@ -40,9 +40,9 @@ _SHIFTS_MAX = 3
 
 
 class LevelShift(NamedTuple):
-    """A change of level at step `at`, by the amount `size` or the factor `ratio`.
+    """An abrupt, lasting change of a load at the sample index `at`, by the amount `size` or the factor `ratio`.
 
-    `is_multiplicative` is true if the variation around the level changed by the same factor.
+    `is_multiplicative` is true if the load's fluctuations changed by the same factor.
     """
 
     at: int
@@ -52,7 +52,7 @@ class LevelShift(NamedTuple):
 
 
 def find_seasons(history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog) -> tuple[int, ...]:
-    """Return the seasonal periods in steps, in ascending order.
+    """Return the lengths of the load's seasonal cycles (such as a day and a week) in time steps, in ascending order.
 
     `wanted` lists names ("hour", "day", "week") or periods in seconds; None detects them. Raises InputError if a requested period
     is not a whole number of steps, or is too long for the history.
@@ -93,7 +93,10 @@ def _control_strength(detrended: Floats, period: int) -> float:
 
 
 def _is_obvious_season(values: Floats, period: int, parts: int) -> bool:
-    """Return whether a season is strong and significant enough to be accepted after only two cycles."""
+    """Return whether a cycle of `period` values is so strong and significant that two repetitions are enough evidence for it.
+
+    The significance test divides the cycle into `parts` segments.
+    """
     detrended = _clipped(values - moving_average(values, period))
     strength = _strength(detrended, period)
     return (
@@ -158,7 +161,7 @@ def _phase_means(values: Floats, period: int) -> Floats:
 
 
 def phase_medians(values: Floats, period: int) -> Floats:
-    """Return the median of each phase of a season, centred on 0."""
+    """Return a seasonal pattern: the median of `values` at each position in a cycle of `period` values, centred on 0."""
     cycles = math.ceil(len(values) / period)
     padded = np.concatenate((values, np.full(cycles * period - len(values), np.nan))).reshape(cycles, period)
     medians: Floats = np.nanmedian(padded, axis=0)
@@ -166,9 +169,10 @@ def phase_medians(values: Floats, period: int) -> Floats:
 
 
 def phase_levels(values: Floats, period: int) -> Floats:
-    """Return the trimmed mean of each phase of a season, centred on 0.
+    """Return a seasonal pattern: the trimmed mean of `values` at each position in a cycle of `period` values, centred on 0.
 
-    From five cycles on, the highest and the lowest tenth (at least one value each) are dropped, so that a holiday has no effect.
+    With five cycles or more, the highest and the lowest tenth (at least one value each) are dropped, so that a holiday has no
+    effect.
     """
     cycles = len(values) // period
     trim = max(1, cycles // 10) if cycles >= 5 else 0
@@ -179,7 +183,7 @@ def phase_levels(values: Floats, period: int) -> Floats:
 
 
 def _strength(values: Floats, period: int) -> float:
-    """Return the fraction of the variance that the phase means explain, adjusted for their number."""
+    """Return the strength of a cycle of `period` values: the adjusted R^2 of predicting values by the mean at their position."""
     size = len(values)
     total = float(values.var())
     if total == 0 or size <= 2 * period:
@@ -189,9 +193,10 @@ def _strength(values: Floats, period: int) -> float:
 
 
 def _p_value(values: Floats, period: int, parts: int) -> float:
-    """Return the p-value of an F test of whether the changes between parts of a season depend on the phase.
+    """Return the p-value of an F test for a seasonal cycle of `period` values. A small one means that the cycle is real.
 
-    The test uses changes because a random walk has independent changes, but not independent values.
+    Each cycle is divided into `parts` segments, and the test asks whether the change from one segment to the next depends on the
+    position in the cycle. It uses changes because a random walk has independent changes, but not independent values.
     """
     from scipy.special import fdtrc
 
@@ -210,7 +215,10 @@ def _p_value(values: Floats, period: int, parts: int) -> float:
 
 
 def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShift, ...]:
-    """Return up to three level shifts, the clearest first. The result is empty if there are none or the history is too short."""
+    """Return up to three abrupt, lasting changes of level in a load with these seasonal `periods`, the clearest first.
+
+    The result is empty if there are none, or if there are too few values to tell.
+    """
     deseasonalised = values
     detrended = values - moving_average(values, periods[-1] if periods else 3)
     if periods:
@@ -238,7 +246,10 @@ def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShif
 
 
 def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
-    """Return (block, size, previous level) of the step that most improves a quadratic fit, or None if it is not significant."""
+    """Find the abrupt jump in the values `level` that most improves a quadratic fit of them.
+
+    Returns its index, its size and the level before it, or None if no jump is significant.
+    """
     count = len(level)
     t = np.linspace(-1.0, 1.0, count)
     basis, _ = np.linalg.qr(np.column_stack((np.ones(count), t, t * t)))
@@ -269,7 +280,7 @@ def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
 
 
 def _is_multiplicative(detrended: Floats, at: int, ratio: float) -> bool:
-    """Return whether the variation after a shift is closer to `ratio` times the earlier variation than to the same amount."""
+    """Return whether a load's fluctuations also changed by about the factor `ratio` when its level jumped at the index `at`."""
     before = robust_std(detrended[:at])
     after = robust_std(detrended[at:])
     if before <= 0 or after <= 0 or not 0.1 <= ratio <= 10:
@@ -279,7 +290,10 @@ def _is_multiplicative(detrended: Floats, at: int, ratio: float) -> bool:
 
 
 def remove_shifts(values: Floats, shifts: Sequence[LevelShift]) -> Floats:
-    """Adjust the values before each shift to the latest level: multiply them for a multiplicative shift, otherwise add."""
+    """Return a copy of `values` without the abrupt changes of level in `shifts`: earlier values are moved to the latest level.
+
+    They are multiplied if the change was multiplicative, and otherwise a constant is added.
+    """
     result = values.copy()
     for shift in shifts:
         if shift.is_multiplicative:
@@ -290,7 +304,7 @@ def remove_shifts(values: Floats, shifts: Sequence[LevelShift]) -> Floats:
 
 
 def note_shifts(history: History, shifts: Sequence[LevelShift], finding_log: FindingLog) -> None:
-    """Add a finding for each level shift."""
+    """Log a warning for the user about each abrupt change of level that was found in the load's history."""
     for shift in shifts:
         at = format_time(history.time_s(shift.at))
         share = "" if shift.ratio == 1 else f" ({shift.ratio - 1:+.0%})"  # a shift from or to 0 has no ratio

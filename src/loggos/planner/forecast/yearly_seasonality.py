@@ -37,16 +37,17 @@ _PEAK_WINDOW_S = 4 * WEEK_S  # the highest value of each such window is repeated
 
 
 class YearlyFactors(NamedTuple):
-    """The yearly seasonal factor at each step of the history and of the forecast."""
+    """The ratio of the load to its trend that is due to the time of year, at each past and each forecast time step."""
 
     past: Floats
     future: Floats
 
 
 def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_required: bool = False) -> YearlyFactors | None:
-    """Return the yearly factors, or None if the history shows no yearly season. A finding reports the result.
+    """Estimate the factor by which the time of year scales the load, for its history and for `steps` future time steps.
 
-    Raises InputError if `is_required` is set and the season cannot be estimated.
+    Returns None if the history shows no yearly cycle, and explains the outcome in `finding_log`. Raises InputError if
+    `is_required` is set and the cycle cannot be estimated.
     """
     span_s = len(history.values) * history.step_s
     if span_s < _YEARS_MIN * YEAR_S:
@@ -80,7 +81,10 @@ def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_req
 
 
 def _decompose(history: History, steps: int) -> tuple[YearlyFactors | None, float]:
-    """Return the factors, and the share of each year's variance around the trend that the other years predict."""
+    """Return the load's yearly seasonal factors, and the share of each year's detrended variance that the other years predict.
+
+    The factors are None if the load is negative, or 0 for a whole year.
+    """
     size = len(history.values)
     period = YEAR_S / history.step_s
     trend = _trend(history.values, round(period))
@@ -98,7 +102,10 @@ def _decompose(history: History, steps: int) -> tuple[YearlyFactors | None, floa
 
 
 def _trend(values: Floats, period: int) -> Floats | None:
-    """Return the centred one-year mean. In the first and last half year it continues the growth of the half year next to it."""
+    """Return the centred moving average over one year (`period` values), or None if the load is negative or 0 for a whole year.
+
+    In the first and the last half year, where the window is incomplete, the growth of the adjacent half year is extrapolated.
+    """
     means = moving_average(values, period)
     if values.min() < 0 or means.min() <= 0:
         return None
@@ -112,7 +119,10 @@ def _trend(values: Floats, period: int) -> Floats | None:
 
 
 def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float) -> Floats:
-    """Return for each place the median of `ratios` on the same date in the nearest other years."""
+    """Return, for each index in `positions`, the median of `ratios` on the same date in up to five other years.
+
+    `period` is the number of values per year.
+    """
     years_spanned = math.ceil((int(positions[-1]) + 1) / period)
     offsets = sorted((years for years in range(-years_spanned, years_spanned + 1) if years), key=abs)
     found = np.full((_YEARS_MAX, len(positions)), np.nan)
@@ -127,8 +137,10 @@ def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float)
 
 
 def repeat_yearly_peaks(paths: Floats, median: Floats, history: History, rng: np.random.Generator) -> None:
-    """Raise paths (paths × steps, changed in place) to the peaks of the same dates in an earlier year, scaled to the forecast
-    level. Each path draws one of those years, or none."""
+    """Copy the peaks from the same dates of an earlier year into the simulated future loads (rows of `paths`), in place.
+
+    Each simulation draws one earlier year, or none. The peaks are scaled by the growth from that year to the `median` forecast.
+    """
     size = len(history.values)
     steps = len(median)
     period = YEAR_S / history.step_s
@@ -151,7 +163,7 @@ def repeat_yearly_peaks(paths: Floats, median: Floats, history: History, rng: np
 
 
 def _half_year_level(values: Floats, step_s: float) -> Floats:
-    """Return the running median of weekly means over half a year, which a peak of some weeks does not move."""
+    """Return the load's typical level at each time: a running half-year median of weekly means, which ignores shorter peaks."""
     week = max(1, round(WEEK_S / step_s))
     weekly = values[: len(values) // week * week].reshape(-1, week).mean(axis=1)
     width = round(YEAR_S / 2 / (week * step_s)) | 1

@@ -38,7 +38,10 @@ class FailureDomain:
 
 
 def up_distribution(members: Sequence[FailureDomain | float]) -> Floats:
-    """Return the probability that exactly 0, 1, ... n of the nodes in these independent domains are up."""
+    """Return the probabilities that exactly 0, 1, ... n nodes are up.
+
+    Each member is a node's availability or a failure domain.
+    """
     probabilities = _up_distribution(tuple(members))
     assert abs(float(probabilities.sum()) - 1) < 1e-9, probabilities
     return probabilities
@@ -64,7 +67,7 @@ def majority(members: Sequence[FailureDomain | float]) -> float:
 
 
 def zones(nodes_per_zone: Sequence[int], node_availability: float, zone_availability: float = 1.0) -> tuple[FailureDomain, ...]:
-    """Return a failure domain per zone of identical nodes. For five voters in three zones, pass (2, 2, 1)."""
+    """Return one failure domain for each availability zone, with `nodes_per_zone` identical nodes, such as (2, 2, 1) for five."""
     checks.probability("node_availability", node_availability)
     sizes = [checks.count("nodes_per_zone", size) for size in nodes_per_zone]
     return tuple(FailureDomain(zone_availability, (node_availability,) * size) for size in sizes)

@@ -12,35 +12,38 @@ from loggos.planner.types import Floats
 
 
 def positive(name: str, value: float) -> float:
-    """Require a finite number above 0."""
+    """Return `value` if it is a finite number above 0. Otherwise raise InputError about the argument `name`."""
     if not (math.isfinite(value) and value > 0):
         raise InputError(f"{name} is {value:g}: give a finite number above 0")
     return float(value)
 
 
 def not_negative(name: str, value: float) -> float:
-    """Require a finite number of at least 0."""
+    """Return `value` if it is a finite number of at least 0. Otherwise raise InputError about the argument `name`."""
     if not (math.isfinite(value) and value >= 0):
         raise InputError(f"{name} is {value:g}: give a finite number, 0 or above")
     return float(value)
 
 
 def probability(name: str, value: float) -> float:
-    """Require a number from 0 to 1."""
+    """Return `value` if it is from 0 to 1. Otherwise raise InputError about the argument `name`."""
     if not 0 <= value <= 1:
         raise InputError(f"{name} is {value:g}: a probability must be between 0 and 1")
     return float(value)
 
 
 def quantile(name: str, value: float) -> float:
-    """Require a number strictly between 0 and 1."""
+    """Return `value` if it is strictly between 0 and 1. Otherwise raise InputError about the argument `name`."""
     if not 0 < value < 1:
         raise InputError(f"{name} is {value:g}: a quantile must be strictly between 0 and 1, such as 0.99")
     return float(value)
 
 
 def count(name: str, value: float, at_least: int = 1, at_most: int | None = None) -> int:
-    """Require a whole number within the given bounds."""
+    """Return `value` as an int if it is a whole number within the bounds.
+
+    Otherwise raise InputError about the argument `name`.
+    """
     if value != int(value) or value < at_least:
         raise InputError(f"{name} is {value:g}: give a whole number, at least {at_least}")
     if at_most is not None and value > at_most:
@@ -49,7 +52,10 @@ def count(name: str, value: float, at_least: int = 1, at_most: int | None = None
 
 
 def vector(name: str, values: Sequence[float] | Floats, above_zero: bool = False) -> Floats:
-    """Require a non-empty array of finite, non-negative numbers. With `above_zero`, they must be positive."""
+    """Return `values` as an array.
+
+    Raises InputError if it is empty, or a number is negative or not finite, or 0 with `above_zero`.
+    """
     array = np.asarray(values, dtype=np.float64)
     if array.ndim != 1 or array.size == 0:
         raise InputError(f"{name}: give a non-empty list of numbers")
@@ -60,7 +66,7 @@ def vector(name: str, values: Sequence[float] | Floats, above_zero: bool = False
 
 
 def matrix(name: str, values: Sequence[Sequence[float]] | Floats) -> Floats:
-    """Require a non-empty matrix of finite, non-negative numbers, with a row per class and a column per station."""
+    """Return `values` as a matrix. Raises InputError if it is empty or ragged, or a number is negative or not finite."""
     rows = [vector(f"{name}, row {index + 1}", row) for index, row in enumerate(values)]
     if not rows or any(row.size != rows[0].size for row in rows):
         raise InputError(f"{name}: give at least one row, and all rows of one length")

@@ -1,9 +1,10 @@
-"""Solves closed queueing networks with multi-server stations exactly, by Buzen's convolution algorithm in logarithms.
+"""Solves closed queueing networks (a fixed number of users) with multi-server queues exactly, by Buzen's convolution algorithm.
 
-The weight of a population vector n at a station with m servers is F(n) = |n|! prod(D_r^n_r / n_r!) / prod_{j<=|n|} min(j, m). The
-network's normalisation constants are the convolution of the stations' weights. All terms are positive, which avoids the
-cancellation that mean value analysis suffers near saturation. Logarithms prevent overflow. The cost is quadratic in the number of
-population vectors.
+A station is one queue with its servers. Let n hold the number of customers of each class r at a station with m servers, and D_r
+the service time that class r needs there. The unnormalised probability (weight) of n is F(n) = |n|! prod(D_r^n_r / n_r!) /
+prod_{j<=|n|} min(j, m). The network's normalisation constants are the convolution of the stations' weights. All terms are
+positive, which avoids the cancellation that mean value analysis suffers near saturation. Logarithms prevent overflow. The cost is
+quadratic in the number of possible n.
 
 Sources: Buzen (1973); Bolch, Greiner, de Meer, Trivedi, Queueing Networks and Markov Chains (2nd ed.), section 8.1.
 """
@@ -21,7 +22,11 @@ from loggos.planner.types import Floats
 
 
 def solve(demands: Floats, customers: Floats, think_times: Floats, counts: Floats) -> NetworkSolution:
-    """Solve a network with several classes. The caller, `mva.closed_classes`, validates the arguments."""
+    """Return the throughputs, response times and queue lengths of a closed queueing network with several classes of customers.
+
+    `demands` holds the service time in seconds for each class and queue, and `counts` the number of servers of each queue. The
+    caller validates the arguments.
+    """
     weights = _log_weights(demands, customers, think_times, counts)
     constants = _convolve_all(weights)
     population = tuple(int(number) for number in customers)
@@ -41,7 +46,11 @@ def solve(demands: Floats, customers: Floats, think_times: Floats, counts: Float
 
 
 def solve_single(demands: Floats, users: int, think_s: float, counts: Floats) -> list[NetworkSolution]:
-    """Solve a single-class network for every population from 1 to `users`. The caller validates the arguments."""
+    """Return the steady state of a closed queueing network with one class of customers, for 1, 2, ... `users` customers.
+
+    `demands` holds the service time in seconds at each queue, and `counts` its number of servers. The caller validates the
+    arguments.
+    """
     weights = _log_weights(demands[None, :], np.array([users]), np.array([think_s]), counts)
     constants = _convolve_all(weights)
     throughputs = np.exp(constants[:-1] - constants[1:])
@@ -58,7 +67,10 @@ def solve_single(demands: Floats, users: int, think_s: float, counts: Floats) ->
 
 
 def _log_weights(demands: Floats, customers: Floats, think_times: Floats, counts: Floats) -> list[Floats]:
-    """Return log F of each station for all population vectors. The last entry treats think time as a delay station."""
+    """Return, for each queue of a closed network, the unnormalised log probability of each possible mix of customers in it.
+
+    Each array has one axis per customer class. A last array does the same for the customers that are thinking between requests.
+    """
     shape = tuple(int(number) + 1 for number in customers)
     states = math.prod(shape)
     if states > PLANNER_CONVOLUTION_STATES_MAX:
@@ -91,7 +103,7 @@ def _convolve_all(weights: list[Floats]) -> Floats:
 
 
 def _convolve(left: Floats, right: Floats) -> Floats:
-    """Return the logarithm of the sum over n of exp(left[n] + right[N - n]), for every N."""
+    """Convolve two arrays of logarithms: entry N of the result is log(sum over n of exp(left[n] + right[N - n]))."""
     answer = np.empty_like(left)
     for population in np.ndindex(left.shape):
         up_to_population = tuple(slice(0, number + 1) for number in population)

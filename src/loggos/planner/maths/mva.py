@@ -1,11 +1,13 @@
-"""Mean value analysis of closed, open and mixed queueing networks with several request classes.
+"""Mean value analysis (MVA): computes the throughputs, response times and queue lengths of networks of queues.
 
-A demand is the total service time in seconds that one request of a class needs at a station. A station is either a delay station
-or a queue. A queue is first come first served with equal exponential service times, or processor sharing with any distribution.
+A closed network has a fixed number of users, who think between requests. An open one has external arrivals, and a mixed one has
+both. A station is a resource that requests visit: either a queue, or a pure delay without waiting. A queue is first come first
+served with equal exponential service times, or processor sharing with any distribution. A demand is the total service time in
+seconds that one request of a class needs at a station.
 
 Closed networks with multi-server stations are solved exactly in convolution.py. The approximate analysis uses Seidmann's method
-instead: it splits a station of m servers into a queue with demand D/m and a delay of D (m-1)/m. That is exact at zero load and at
-saturation.
+instead: it splits a station of m servers and demand D into a queue with demand D/m and a delay of D (m-1)/m. That is exact at
+zero load and at saturation.
 
 Sources: Reiser and Lavenberg (1980); Lazowska et al., Quantitative System Performance, ch. 6 to 8; Bard (1979) and Schweitzer
 (1979); Seidmann, Schweitzer, Shalev-Oren (1987).
@@ -33,14 +35,21 @@ TOLERANCE: Final = 1e-10  # the approximate analysis stops when queue lengths ch
 def closed(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
 ) -> NetworkSolution:
-    """Solve a closed single-class network exactly. `servers` holds a count per station, or `DELAY` for a delay station."""
+    """Return the exact throughput, response time and queue lengths of a queueing network with `population` identical users.
+
+    `demands_s` holds the service time that a request needs at each resource, and `think_s` is a user's pause between requests.
+    `servers` holds each resource's number of servers, or `DELAY` if requests never wait there.
+    """
     return deque(_solve_each_population(demands_s, population, think_s, servers), maxlen=1)[0]
 
 
 def curve(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
 ) -> list[NetworkSolution]:
-    """Solve a closed single-class network exactly for every population from 1 to `population`."""
+    """Return the exact steady state of a queueing network for each number of identical users from 1 to `population`.
+
+    `demands_s` holds the service time that a request needs at each queue, and `think_s` is a user's pause between requests.
+    """
     return list(_solve_each_population(demands_s, population, think_s, servers))
 
 
@@ -50,9 +59,10 @@ def closed_classes(
     think_s: Sequence[float] | None = None,
     servers: Sequence[int] | None = None,
 ) -> NetworkSolution:
-    """Solve a closed multi-class network exactly.
+    """Return the exact steady state of a queueing network with a fixed number of users in each of several classes.
 
-    The cost grows with the product of the populations; use `schweitzer` for large ones. Source: Lazowska, section 7.4.2.
+    `demands_s` holds the service time for each class (row) at each queue (column). The cost grows with the product of the
+    populations; use `schweitzer` for large ones. Source: Lazowska, section 7.4.2.
     """
     demands, customers, think_times, counts = network.closed_arguments(demands_s, populations, think_s, servers)
     if (counts > 1).any():
@@ -73,7 +83,7 @@ def schweitzer(
     think_s: Sequence[float] | None = None,
     servers: Sequence[int] | None = None,
 ) -> NetworkSolution:
-    """Solve a closed multi-class network approximately, at a cost that does not depend on the populations.
+    """Approximate the steady state of a queueing network with a fixed number of users per class, quickly for any such number.
 
     Throughputs are within 8 % of the exact ones, and half of them within 2 %, for one class or for at least 8 customers per
     class. With a few customers in several classes the error can reach 25 %, but then `closed_classes` is cheap.
@@ -106,10 +116,10 @@ def schweitzer(
 def open_classes(
     demands_s: Sequence[Sequence[float]] | Floats, arrivals_per_s: Sequence[float], servers: Sequence[int] | None = None
 ) -> NetworkSolution:
-    """Solve an open multi-class product-form network, one station at a time.
+    """Return the steady state of an open queueing network, in which each class of requests arrives at its own Poisson rate.
 
-    The result is exact for single-server and delay stations. For multi-server stations it is exact only if all classes have the
-    same service time there (M/M/c). Source: Lazowska, section 7.4.1.
+    `demands_s` holds the service time for each class (row) at each queue (column). For a queue with several servers, the result
+    is exact only if all classes have the same service time there (M/M/c). Source: Lazowska, section 7.4.1.
     """
     demands = checks.matrix("demands_s", demands_s)
     arrivals = checks.vector("arrivals_per_s", arrivals_per_s)
@@ -126,10 +136,10 @@ def mixed(
     think_s: Sequence[float] | None = None,
     delays: Sequence[bool] | None = None,
 ) -> NetworkSolution:
-    """Solve a network with open and closed classes exactly. The first rows of `demands_s` belong to the open classes.
+    """Return the exact steady state of a queueing network with open classes (arrival rates) and closed ones (fixed user counts).
 
-    Stations have one server, or are delay stations if marked in `delays`. The open load slows the stations for the closed
-    classes, and the open classes queue behind the closed ones. Source: Lazowska, section 7.4.3.
+    `demands_s` holds the service time for each class (row) at each resource (column), with the open classes first. A resource has
+    one server, or is a pure delay without waiting if it is marked in `delays`. Source: Lazowska, section 7.4.3.
     """
     demands = checks.matrix("demands_s", demands_s)
     arrivals = checks.vector("arrivals_per_s", arrivals_per_s)
@@ -150,7 +160,10 @@ def mixed(
 def _solve_each_population(
     demands_s: Sequence[float] | Floats, population: int, think_s: float, servers: Sequence[int] | None
 ) -> Iterator[NetworkSolution]:
-    """Yield the single-class solution for each population from 1 upwards. Source: Lazowska, section 6.4.2."""
+    """Yield the steady state of a closed queueing network for 1, 2, ...
+
+    `population` identical users. Source: Lazowska, section 6.4.2.
+    """
     demands = checks.vector("demands_s", demands_s)
     counts = network.server_counts(demands.size, servers)
     users = checks.count("population", population)
@@ -172,7 +185,11 @@ def _solve_each_population(
 def _apply_arrival_theorem(
     demands: Floats, think_times: Floats, vector: tuple[int, ...], queue_lengths: Floats, queues: Floats
 ) -> tuple[Floats, Floats]:
-    """Return the residence times and throughputs for one population vector. An arrival sees the network without itself."""
+    """Compute one step of mean value analysis, for the number of users per class in `vector`.
+
+    Returns each class's time at each queue, and each class's throughput. By the arrival theorem, an arriving request finds the
+    queue lengths of the same network with one user fewer, which `queue_lengths` already holds.
+    """
     residence = np.zeros_like(demands)
     throughput = np.zeros(len(vector))
     for index, number in enumerate(vector):
@@ -185,7 +202,7 @@ def _apply_arrival_theorem(
 
 
 def _open_stretch(demands: Floats, arrivals: Floats, counts: Floats) -> Floats:
-    """Return each station's residence time divided by its demand, which is 1 / (1 - U) for a single server."""
+    """Return the factor by which waiting lengthens a request's time at each queue: 1 / (1 - utilisation) for a single server."""
     stretch = np.ones(demands.shape[1])
     offered = arrivals @ demands
     for station, count in enumerate(counts):
@@ -198,7 +215,7 @@ def _open_stretch(demands: Floats, arrivals: Floats, counts: Floats) -> Floats:
 
 
 def _seidmann(demands: Floats, counts: Floats) -> tuple[Floats, Floats]:
-    """Split each demand into a single-server queueing part and a pure delay."""
+    """Approximate each queue of `counts` servers by one faster server plus a pure delay, and return the service times of both."""
     queueing = np.where(counts == DELAY, 0.0, demands / np.maximum(counts, 1))
     return queueing, demands - queueing
 

@@ -21,10 +21,11 @@ DELAY: Final = 0  # the server count that marks a delay station, which has no qu
 
 @dataclass(frozen=True, slots=True)
 class NetworkSolution:
-    """The steady state of a network. Rows are classes, columns are stations, and times are seconds per request over all visits.
+    """The steady state of a queueing network. Rows are request classes, and columns are stations (the queues or delays).
 
-    `response_s` excludes think time. `utilisation` is the fraction of time that each server spends on the class; for a delay
-    station it is the mean number of requests there.
+    `residence_s` is the total time that a request spends at each station, and `response_s` is its sum, without think time.
+    `in_station` is the mean number of requests at each station. `utilisation` is the fraction of time that each server spends on
+    the class; for a pure delay it is the mean number of requests there.
     """
 
     throughput_per_s: Floats
@@ -35,7 +36,7 @@ class NetworkSolution:
 
 
 def build_solution(throughput: Floats, residence: Floats, demands: Floats, counts: Floats) -> NetworkSolution:
-    """Build a solution from throughputs and residence times, by Little's law and the utilisation law."""
+    """Derive a queueing network's response times, queue lengths and utilisations from throughputs and the time at each queue."""
     rates = throughput[:, None]
     busy = rates * demands / np.maximum(counts, 1)
     return NetworkSolution(throughput, residence.sum(axis=1), residence, rates * residence, busy)
@@ -48,7 +49,10 @@ def closed_arguments(
     servers: Sequence[int] | None,
     whole: bool = True,
 ) -> tuple[Floats, Floats, Floats, Floats]:
-    """Validate the arguments of a closed network, and return demands, populations, think times and server counts as arrays."""
+    """Validate a closed queueing network's service times, user counts, think times and server counts, and return them.
+
+    All four are arrays. With `whole`, the user counts must be integers.
+    """
     demands = checks.matrix("demands_s", demands_s)
     classes = demands.shape[0]
     think_times = checks.vector("think_s", think_s) if think_s is not None else np.zeros(classes)
@@ -65,7 +69,7 @@ def closed_arguments(
 
 
 def server_counts(stations: int, servers: Sequence[int] | None) -> Floats:
-    """Return the validated number of servers per station, which is 1 by default."""
+    """Return the validated number of servers for each of a queueing network's `stations` queues, which is 1 by default."""
     if servers is None:
         return np.ones(stations)
     if len(servers) != stations:
@@ -74,7 +78,7 @@ def server_counts(stations: int, servers: Sequence[int] | None) -> Floats:
 
 
 def check_nonzero_demand(demands: Floats, think_times: Floats) -> None:
-    """Raise InputError if a class has neither demand nor think time, because its throughput would be unbounded."""
+    """Raise InputError if a class of requests has neither service time nor think time, as its throughput would be infinite."""
     for row, idle in enumerate(demands.sum(axis=1) + think_times <= 0):
         if idle:
             raise InputError(f"class {row + 1} has no demand and no think time, so nothing bounds its throughput: measure it")

@@ -1,4 +1,4 @@
-"""The operational laws, which hold for any measured system, and bounds on throughput and response time.
+"""The operational laws of queueing theory (such as Little's law), and bounds on throughput and response time.
 
 The laws and the asymptotic bounds assume no distribution. The balanced-job bounds assume a product-form network of single
 servers. A service demand is the total service time in seconds that one request needs at a station, over all its visits.
@@ -19,28 +19,31 @@ from loggos.planner.types import Floats
 
 
 def utilisation(throughput_per_s: float, service_s: float, servers: int = 1) -> float:
-    """Return the fraction of time that each server is busy, by the utilisation law U = X S / c."""
+    """Return the fraction of time that each server is busy: throughput × service time / servers (the utilisation law)."""
     checks.count("servers", servers)
     return checks.not_negative("throughput_per_s", throughput_per_s) * checks.not_negative("service_s", service_s) / servers
 
 
 def in_system(throughput_per_s: float, response_s: float) -> float:
-    """Return the mean number of requests in the system, by Little's law N = X R."""
+    """Return the mean number of requests in the system: throughput × response time (Little's law)."""
     return checks.not_negative("throughput_per_s", throughput_per_s) * checks.not_negative("response_s", response_s)
 
 
 def response(in_system: float, throughput_per_s: float) -> float:
-    """Return the mean response time in seconds, by Little's law R = N / X."""
+    """Return the mean response time in seconds: the mean number of requests in the system / throughput (Little's law)."""
     return checks.not_negative("in_system", in_system) / checks.positive("throughput_per_s", throughput_per_s)
 
 
 def station_throughput(throughput_per_s: float, visits: float) -> float:
-    """Return a station's completions per second, by the forced flow law X_k = X V_k."""
+    """Return the operations per second at one resource that each request visits `visits` times (the forced flow law)."""
     return checks.not_negative("throughput_per_s", throughput_per_s) * checks.not_negative("visits", visits)
 
 
 def interactive_response(users: float, throughput_per_s: float, think_s: float) -> float:
-    """Return the response time in seconds, by the law R = N / X - Z. Raises InputError if N < X Z, which is impossible."""
+    """Return the mean response time in seconds of a system whose users pause `think_s` between requests.
+
+    It is users / throughput - think_s. Raises InputError if that is negative, because such measurements are impossible.
+    """
     answer = checks.not_negative("users", users) / checks.positive("throughput_per_s", throughput_per_s)
     answer -= checks.not_negative("think_s", think_s)
     if answer < 0:
@@ -52,7 +55,10 @@ def interactive_response(users: float, throughput_per_s: float, think_s: float) 
 
 
 def service_demand(utilisation: float, throughput_per_s: float, servers: int = 1) -> float:
-    """Return the service demand in seconds, D = U c / X. `utilisation` is from 0 to 1, averaged over the servers."""
+    """Return the seconds for which one request keeps a resource busy: utilisation × servers / throughput.
+
+    `utilisation` is from 0 to 1, averaged over the servers.
+    """
     checks.count("servers", servers)
     return checks.probability("utilisation", utilisation) * servers / checks.positive("throughput_per_s", throughput_per_s)
 
@@ -60,7 +66,7 @@ def service_demand(utilisation: float, throughput_per_s: float, servers: int = 1
 def headroom(nodes: int, lost: int, utilisation_max: float) -> float:
     """Return the highest utilisation at which the remaining nodes stay within `utilisation_max` after `lost` nodes fail.
 
-    The load of the failed nodes spreads evenly, so U n / (n - f) <= U_max.
+    The load of the failed nodes is assumed to spread evenly over the others.
     """
     checks.count("nodes", nodes)
     checks.count("lost", lost, at_least=0)
@@ -71,7 +77,10 @@ def headroom(nodes: int, lost: int, utilisation_max: float) -> float:
 
 
 class Bottleneck(NamedTuple):
-    """The station that saturates first, with its maximum throughput. `population` is the saturation point N*."""
+    """The resource of a queueing network that saturates first: its index `station`, and the highest throughput that it allows.
+
+    `population` is the number of users above which requests must queue there.
+    """
 
     station: int
     demand_s: float
@@ -80,9 +89,10 @@ class Bottleneck(NamedTuple):
 
 
 def bottleneck(demands_s: Sequence[float] | Floats, think_s: float = 0.0, servers: Sequence[int] | None = None) -> Bottleneck:
-    """Find the station with the largest demand per server, D_max.
+    """Find the resource that limits a system's throughput: the one with the longest service time per request and server.
 
-    The two asymptotic bounds meet at the population N* = (D + Z) / D_max. With more users, some must queue.
+    `demands_s` holds the service time that a request needs at each resource, and `think_s` is a user's pause between requests.
+    The result also gives the number of users above which some must queue.
     """
     demands, per_server = _demands(demands_s, servers)
     station = int(per_server.argmax())
@@ -94,7 +104,7 @@ def bottleneck(demands_s: Sequence[float] | Floats, think_s: float = 0.0, server
 
 
 class Bounds(NamedTuple):
-    """Bounds on the throughput per second and the response time in seconds. Infinity means unbounded."""
+    """Lower and upper bounds on a system's throughput per second and its response time in seconds. Infinity means unbounded."""
 
     throughput_low: float
     throughput_high: float
@@ -105,10 +115,10 @@ class Bounds(NamedTuple):
 def asymptotic_closed(
     demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0, servers: Sequence[int] | None = None
 ) -> Bounds:
-    """Return the asymptotic bounds for `population` users with a think time of `think_s`.
+    """Return lower and upper bounds on throughput and response time for `population` users who pause `think_s` between requests.
 
-    In the worst case every request queues behind all others at every station. Several servers at a station only divide its
-    contribution to D_max. Source: Lazowska, section 5.2.
+    `demands_s` holds the service time that a request needs at each resource. In the best case no request waits until the busiest
+    resource saturates, and in the worst each queues behind all others everywhere. Source: Lazowska, section 5.2.
     """
     demands, per_server = _demands(demands_s, servers)
     users = checks.count("population", population)
@@ -119,10 +129,10 @@ def asymptotic_closed(
 
 
 def balanced_closed(demands_s: Sequence[float] | Floats, population: int, think_s: float = 0.0) -> Bounds:
-    """Return the balanced-job bounds of a closed product-form network of single servers, which are tighter than asymptotic ones.
+    """Return tighter bounds on throughput and response time than `asymptotic_closed`, for a queueing network of single servers.
 
-    A balanced system is the best case, and one in which every station has the demand D_max is the worst. Source: Lazowska,
-    section 5.4 (Zahorjan et al. 1982).
+    These are the balanced-job bounds. In the best case every resource has the mean of the service times `demands_s`, and in the
+    worst case the largest. Source: Lazowska, section 5.4 (Zahorjan et al. 1982).
     """
     demands, _ = _demands(demands_s, None)
     users = checks.count("population", population)
@@ -138,16 +148,20 @@ def balanced_closed(demands_s: Sequence[float] | Floats, population: int, think_
 
 
 def asymptotic_open(demands_s: Sequence[float] | Floats, arrival_per_s: float, servers: Sequence[int] | None = None) -> Bounds:
-    """Return the asymptotic bounds of an open system: R >= D, with no upper bound. Raises InputError if it is saturated."""
+    """Return bounds for a queueing network with a fixed arrival rate: the response time is at least the sum of the service times.
+
+    There is no upper bound. Raises InputError if the arrivals overload a resource.
+    """
     demands, per_server = _demands(demands_s, servers)
     _check_stable(per_server, arrival_per_s)
     return Bounds(arrival_per_s, arrival_per_s, float(demands.sum()), math.inf)
 
 
 def balanced_open(demands_s: Sequence[float] | Floats, arrival_per_s: float) -> Bounds:
-    """Return the balanced-job bounds of an open network of single servers: D / (1 - X D_avg) <= R <= D / (1 - X D_max).
+    """Return bounds on the response time of a queueing network of single servers with a fixed arrival rate (balanced-job bounds).
 
-    Raises InputError if the network is saturated. Source: Lazowska, section 5.4.
+    In the best case every resource has the mean of the service times `demands_s`, and in the worst case the largest. Raises
+    InputError if the arrivals overload a resource. Source: Lazowska, section 5.4.
     """
     demands, _ = _demands(demands_s, None)
     _check_stable(demands, arrival_per_s)
@@ -158,7 +172,10 @@ def balanced_open(demands_s: Sequence[float] | Floats, arrival_per_s: float) -> 
 
 
 def _closed_bounds(users: int, think_s: float, low: float, high: float, largest: float) -> Bounds:
-    """Derive throughput bounds from response time bounds, by the response time law."""
+    """Add throughput bounds to the response time bounds `low` and `high`, by throughput = users / (response time + think time).
+
+    `largest` is the busiest resource's service time per server, whose inverse also limits the throughput.
+    """
     assert 0 <= low <= high * (1 + 1e-12), (low, high)
     fastest = users / (low + think_s) if low + think_s > 0 else math.inf
     slowest = users / (high + think_s) if high + think_s > 0 else math.inf
@@ -178,7 +195,7 @@ def _check_stable(per_server: Floats, arrival_per_s: float) -> None:
 
 
 def _demands(demands_s: Sequence[float] | Floats, servers: Sequence[int] | None) -> tuple[Floats, Floats]:
-    """Return the validated demands, and the demands per server."""
+    """Validate the service time that a request needs at each resource, and return it in total and per server."""
     demands = checks.vector("demands_s", demands_s)
     if servers is None:
         return demands, demands

@@ -1,8 +1,8 @@
-"""Formulas for a single queueing station: waiting times, queue lengths and the number of servers needed.
+"""Formulas for a single queue with c servers: waiting times, queue lengths and the number of servers needed.
 
-Arrivals are Poisson unless stated otherwise. Rates are per second and times are in seconds. cv2 is the squared coefficient of
-variation: 0 for a constant, 1 for an exponential distribution. Every result satisfies Little's law. A queue without a steady
-state raises InputError.
+Queues are named in Kendall's notation: M/M/c has Poisson arrivals and exponential service times, and G means any distribution.
+Rates are per second and times are in seconds. cv2 is the squared coefficient of variation: 0 for a constant, 1 for an exponential
+distribution. Every result satisfies Little's law. An overloaded queue raises InputError.
 
 Sources: Gross, Shortle, Thompson, Harris, Fundamentals of Queueing Theory (4th ed.), ch. 2; Allen, Probability, Statistics and
 Queueing Theory (2nd ed.), ch. 5 (Allen-Cunneen); Halfin and Whitt (1981) for square-root staffing.
@@ -26,7 +26,7 @@ _NORMAL = NormalDist()
 
 @dataclass(frozen=True, slots=True)
 class QueueMetrics:
-    """The steady state of a station.
+    """The long-run averages of one queue and its servers: utilisation, waiting and response times, and queue lengths.
 
     `throughput_per_s`, `wait_s`, `response_s` and `wait_probability` refer to admitted requests. `in_queue` and `in_system` are
     time averages. `loss_probability` is the fraction of arrivals that is rejected. `empty_probability` is None if it is unknown.
@@ -47,9 +47,10 @@ class QueueMetrics:
 
 
 def erlang_b(offered_load: float, servers: int) -> float:
-    """Return the blocking probability of M/G/c/c. `offered_load` is in erlangs (arrival rate times service time), of any size.
+    """Return the probability that a request is rejected because all `servers` are busy, if it cannot wait (Erlang's B formula).
 
-    The recursion B(k) = a B(k-1) / (k + a B(k-1)) is numerically stable, because all its terms are positive.
+    `offered_load` is the arrival rate times the mean service time, and may be of any size. The recursion is numerically stable,
+    because all its terms are positive.
     """
     load = checks.not_negative("offered_load", offered_load)
     blocked = 1.0
@@ -59,19 +60,22 @@ def erlang_b(offered_load: float, servers: int) -> float:
 
 
 def erlang_c(offered_load: float, servers: int) -> float:
-    """Return the probability of waiting in M/M/c. Raises InputError unless `offered_load` (erlangs) is below `servers`."""
+    """Return the probability that a request must wait in an M/M/c queue with c = `servers` (Erlang's C formula).
+
+    `offered_load` is the arrival rate times the mean service time. Raises InputError unless it is below `servers`.
+    """
     checks.not_negative("offered_load", offered_load)
     _check_stable(offered_load, checks.count("servers", servers, 1, PLANNER_SERVERS_MAX))
     return _erlang_c(erlang_b(offered_load, servers), offered_load / servers)
 
 
 def mm1(arrival_per_s: float, service_s: float) -> QueueMetrics:
-    """Solve the M/M/1 queue, for which R = S / (1 - rho)."""
+    """Return the long-run averages of an M/M/1 queue: Poisson arrivals, exponential service times and one server."""
     return mmc(arrival_per_s, service_s, 1)
 
 
 def mmc(arrival_per_s: float, service_s: float, servers: int) -> QueueMetrics:
-    """Solve the M/M/c queue, for which W = C(c, a) S / (c - a)."""
+    """Return the long-run averages of an M/M/c queue: Poisson arrivals, exponential service times and c = `servers` servers."""
     load = _offered_load(arrival_per_s, service_s)
     waits = erlang_c(load, servers)
     wait_s = waits * service_s / (servers - load)
@@ -79,7 +83,7 @@ def mmc(arrival_per_s: float, service_s: float, servers: int) -> QueueMetrics:
 
 
 def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) -> QueueMetrics:
-    """Solve the M/M/c/K queue, which is stable at any load.
+    """Return the long-run averages of an M/M/c/K queue: Poisson arrivals, exponential service times and a limited queue length.
 
     `capacity` counts both waiting requests and those in service; further arrivals are rejected.
     """
@@ -117,12 +121,14 @@ def mmck(arrival_per_s: float, service_s: float, servers: int, capacity: int) ->
 
 
 def ggc(arrival_per_s: float, service_s: float, servers: int, arrival_cv2: float = 1.0, service_cv2: float = 1.0) -> QueueMetrics:
-    """Approximate the G/G/c queue by Allen-Cunneen: the M/M/c waiting time multiplied by (arrival_cv2 + service_cv2) / 2.
+    """Approximate a queue with any distribution of arrivals and service times (G/G/c), by the Allen-Cunneen formula.
+
+    The waiting time of an M/M/c queue is multiplied by the mean of `arrival_cv2` and `service_cv2`, the squared coefficients of
+    variation of the interarrival and service times. `wait_probability` is that of M/M/c.
 
     This is exact for M/M/c and M/G/1. Compared with simulation, the waiting time is off by a few per cent for up to 3 servers at
     a utilisation of 0.8 to 0.9. The error grows with more servers and less load, where waits are short compared with the service
     time. With 10 servers, a service_cv2 of 4 gives +14 % at 0.8 and +38 % at 0.6, and an arrival_cv2 of 4 gives -26 % at 0.8.
-    `wait_probability` is that of M/M/c.
     """
     variability = (checks.not_negative("arrival_cv2", arrival_cv2) + checks.not_negative("service_cv2", service_cv2)) / 2
     plain = mmc(arrival_per_s, service_s, servers)
@@ -130,26 +136,23 @@ def ggc(arrival_per_s: float, service_s: float, servers: int, arrival_cv2: float
 
 
 def mg1_ps(arrival_per_s: float, service_s: float) -> QueueMetrics:
-    """Solve the M/G/1 processor-sharing queue, for which R = S / (1 - rho) with any service time distribution.
+    """Return the long-run averages of one server that all current requests share equally (M/G/1 processor sharing).
 
-    No request queues; `wait_s` is the time lost to sharing. Source: Kleinrock, Queueing Systems vol. II, ch. 4.
+    They do not depend on the distribution of service times. No request queues; `wait_s` in the result is the time lost to
+    sharing. Source: Kleinrock, Queueing Systems vol. II, ch. 4.
     """
     plain = mmc(arrival_per_s, service_s, 1)
     return _lossless(arrival_per_s, service_s, 1, plain.utilisation, plain.wait_s, plain.empty_probability)
 
 
 def wait_tail(arrival_per_s: float, service_s: float, servers: int, wait_s: float) -> float:
-    """Return the fraction of requests in M/M/c that wait longer than `wait_s`: C exp(-(c mu - lambda) t)."""
+    """Return the fraction of requests that wait longer than `wait_s` in an M/M/c queue with c = `servers`."""
     load = _offered_load(arrival_per_s, service_s)
     return erlang_c(load, servers) * math.exp(-(servers - load) / service_s * checks.not_negative("wait_s", wait_s))
 
 
 def response_tail(arrival_per_s: float, service_s: float, servers: int, response_s: float) -> float:
-    """Return the fraction of requests in M/M/c whose response time exceeds `response_s`.
-
-    The fraction C that waits takes the sum of two exponential times, with rates mu and c mu - lambda. The rest take one with rate
-    mu.
-    """
+    """Return the fraction of requests whose response time (waiting plus service) exceeds `response_s` in an M/M/c queue."""
     load = _offered_load(arrival_per_s, service_s)
     return _response_tail(erlang_c(load, servers), load, servers, checks.not_negative("response_s", response_s) / service_s)
 
@@ -188,7 +191,7 @@ def servers_for(
     quantile: float | None = None,
     utilisation_max: float = 1.0,
 ) -> int:
-    """Return the fewest M/M/c servers that meet an objective for `wait_s` or `response_s`, within `utilisation_max`.
+    """Return the fewest servers with which an M/M/c queue meets a target for `wait_s` or `response_s`, within `utilisation_max`.
 
     The objective applies to the mean, or to `quantile` if that is given. Raises InputError if no number of servers meets it.
     """
@@ -210,20 +213,27 @@ def servers_for(
 
 
 def sqrt_staffing(offered_load: float, quality: float) -> int:
-    """Return ceil(a + Q sqrt(a)) servers for `offered_load` a in erlangs, and at least enough for a stable queue."""
+    """Return the number of servers by the square-root staffing rule: offered_load + quality × sqrt(offered_load), rounded up.
+
+    `offered_load` is the arrival rate times the mean service time, and a higher `quality` makes fewer requests wait. The result
+    always exceeds `offered_load`.
+    """
     load = checks.not_negative("offered_load", offered_load)
     checks.not_negative("quality", quality)
     return max(math.floor(load) + 1, math.ceil(load + quality * math.sqrt(load)))
 
 
 def halfin_whitt(quality: float) -> float:
-    """Return the probability of waiting under square-root staffing in the limit of high load: 1 / (1 + Q Phi(Q) / phi(Q))."""
+    """Return the probability that a request waits in a large queue with `quality` × sqrt(load) spare servers (Halfin-Whitt)."""
     checks.positive("quality", quality)
     return 1 / (1 + quality * _NORMAL.cdf(quality) / _NORMAL.pdf(quality)) if quality < 30 else 0.0
 
 
 def quality_for(wait_probability: float) -> float:
-    """Return the square-root staffing parameter Q for this probability of waiting. This inverts `halfin_whitt`."""
+    """Return the factor Q such that a large queue with Q × sqrt(load) spare servers has this probability of waiting.
+
+    This inverts `halfin_whitt`.
+    """
     checks.quantile("wait_probability", wait_probability)
     low = 0.0
     high = 30.0
@@ -239,7 +249,10 @@ def quality_for(wait_probability: float) -> float:
 def _objective_test(
     load: float, service_s: float, wait_s: float | None, response_s: float | None, quantile: float | None
 ) -> Callable[[float, int], bool]:
-    """Return a test of the objective, given a waiting probability and a server count. Raises InputError if it is unreachable."""
+    """Return a function (probability of waiting, servers) -> whether an M/M/c queue meets the target `wait_s` or `response_s`.
+
+    The target applies to `quantile`, or to the mean if that is None. Raises InputError if no number of servers could meet it.
+    """
     if quantile is not None:
         checks.quantile("quantile", quantile)
     if wait_s is not None:
@@ -281,21 +294,28 @@ def _erlang_c(blocked: float, utilisation: float) -> float:
 
 
 def _empty_probability(waits: float, load: float, servers: int) -> float:
-    """Return the probability of an empty system, C (1 - rho) c! / a^c, or that of M/M/∞ if C is too small to use."""
+    """Return the probability that an M/M/c queue holds no request, given the probability `waits` that a request must wait.
+
+    `load` is the mean number of busy servers. If `waits` is too small to compute with, the servers count as unlimited.
+    """
     if waits < 1e-290:
         return math.exp(-load)
     return math.exp(math.log(waits) + math.log1p(-load / servers) + math.lgamma(servers + 1) - servers * math.log(load))
 
 
 def _wait_quantile(waits: float, load: float, servers: int, quantile: float) -> float:
-    """Return a quantile of the waiting time, in units of the service time."""
+    """Return a quantile of an M/M/c queue's waiting time, as a multiple of the mean service time.
+
+    `waits` is the probability that a request must wait, and `load` is the mean number of busy servers.
+    """
     return max(0.0, _log(waits) - math.log1p(-quantile)) / (servers - load)
 
 
 def _response_tail(waits: float, load: float, servers: int, response: float) -> float:
-    """Return P(response time > `response`), with times in units of the service time.
+    """Return the probability that a response in an M/M/c queue takes longer than `response` mean service times.
 
-    A waiting request takes the sum of exponential times with rates 1 and c - a. This form keeps its precision when the rates are
+    `waits` is the probability that a request must wait, and `load` is the mean number of busy servers. A request that waits takes
+    the sum of two exponential times, with the rates 1 and servers - load. The formula keeps its precision when those rates are
     close or the time is long.
     """
     slow, fast = sorted((1.0, servers - load))
@@ -308,7 +328,10 @@ def _response_tail(waits: float, load: float, servers: int, response: float) -> 
 def _lossless(
     arrival_per_s: float, service_s: float, servers: int, waits: float, wait_s: float, empty: float | None
 ) -> QueueMetrics:
-    """Build the result for a queue that rejects nothing, using Little's law for the queue lengths."""
+    """Build the metrics of a queue that rejects no request, deriving its lengths from the mean wait by Little's law.
+
+    `waits` is the probability that a request must wait, and `empty` the probability that no request is present, if known.
+    """
     response_s = wait_s + service_s
     return QueueMetrics(
         arrival_per_s=arrival_per_s,

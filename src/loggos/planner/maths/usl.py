@@ -19,27 +19,37 @@ from loggos.planner.types import Floats
 
 
 class OperatingPoint(NamedTuple):
-    """A load and the throughput at that load."""
+    """A point on a scalability curve: a load (the number of users, threads or nodes), and the throughput at that load."""
 
     load: float
     throughput_per_s: float
 
 
 def usl(load: float, alpha: float, beta: float, gamma: float) -> float:
-    """Return the throughput per second at one load. Raises InputError if an argument is negative."""
+    """Return the throughput per second that the universal scalability law predicts for `load` users, threads or nodes.
+
+    `alpha` is the contention, `beta` the coherency cost, and `gamma` the throughput at a load of 1. Raises InputError if an
+    argument is negative.
+    """
     for name, value in (("load", load), ("alpha", alpha), ("beta", beta), ("gamma", gamma)):
         checks.not_negative(name, value)
     return gamma * load / (1 + alpha * (load - 1) + beta * load * (load - 1))
 
 
 def curve(loads: Floats, alpha: float, beta: float, gamma: float) -> Floats:
-    """Return the throughput at each load, without validation, for use in fitting."""
+    """Evaluate the universal scalability law's throughput for an array of loads.
+
+    It skips validation, for use in curve fitting.
+    """
     answer: Floats = gamma * loads / (1 + alpha * (loads - 1) + beta * loads * (loads - 1))
     return answer
 
 
 def peak(alpha: float, beta: float, gamma: float) -> OperatingPoint:
-    """Return the point of highest throughput, at N = sqrt((1 - alpha) / beta). The load is infinite if beta is 0."""
+    """Return the load at which the universal scalability law peaks, and the throughput there.
+
+    The load is infinite if beta is 0.
+    """
     limited = limit(alpha, gamma)
     if beta == 0:
         return OperatingPoint(math.inf, limited)
@@ -48,14 +58,14 @@ def peak(alpha: float, beta: float, gamma: float) -> OperatingPoint:
 
 
 def limit(alpha: float, gamma: float) -> float:
-    """Return Amdahl's asymptote gamma / alpha in requests per second, or infinity if there is no contention."""
+    """Return the throughput per second that Amdahl's law approaches: gamma (at a load of 1) / alpha (contention), or infinity."""
     checks.not_negative("alpha", alpha)
     checks.not_negative("gamma", gamma)
     return gamma / alpha if alpha > 0 else math.inf
 
 
 def optimal(alpha: float, beta: float, gamma: float) -> OperatingPoint:
-    """Return the point N = 1 / alpha, where linear scaling meets Amdahl's asymptote. More load adds little throughput."""
+    """Return the load 1 / alpha and its throughput: the knee of the universal scalability law, where scaling levels off."""
     checks.not_negative("alpha", alpha)
     if alpha == 0:
         return peak(alpha, beta, gamma)

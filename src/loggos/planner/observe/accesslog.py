@@ -39,7 +39,10 @@ def is_access_log(first_lines: list[str]) -> bool:
 
 
 def read_access_log(path: Path) -> Observation:
-    """Read an access log into series with one point per minute. Raises InputError if most lines are not log entries."""
+    """Read an HTTP access log into time series of request rate, failures and latency, with one point per minute.
+
+    Raises InputError if most lines are not log entries.
+    """
     finding_log = FindingLog()
     source = str(path)
     lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
@@ -81,7 +84,7 @@ def read_access_log(path: Path) -> Observation:
 
 
 def _parse_line(line: str) -> tuple[str, int, float] | None:
-    """Return a line's timestamp text, status and duration in seconds (NaN if absent), or None if it is not a log entry."""
+    """Return an access log line's timestamp text, HTTP status and duration in seconds (NaN if absent), or None if invalid."""
     when = _TIME.search(line)
     if when is None:
         return None

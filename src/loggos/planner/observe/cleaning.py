@@ -1,4 +1,4 @@
-"""Cleans series: converts counters to rates, resamples to a regular grid and fills gaps. Every repair adds a finding.
+"""Cleans time series: converts counters to rates, resamples and fills gaps. Every repair is reported to the user as a `Finding`.
 
 A counter that decreases is assumed to have restarted at 0, so its increase is the new value. What it counted between the last
 sample and the reset is lost. A rate is dated at the end of its interval. By default there is no rate across a gap, because the
@@ -41,7 +41,7 @@ _RULES = ("mean", "max", "min", "sum", "last", "first", "count")
 
 
 class Cleaned(NamedTuple):
-    """A cleaned series, with the findings from cleaning it."""
+    """A time series after a conversion or repair, with the data quality notes and warnings (`findings`) that this produced."""
 
     series: Series
     findings: tuple[Finding, ...]
@@ -67,7 +67,7 @@ def series_from_points(
 
 
 def increases(series: Series) -> Cleaned:
-    """Return a counter's increase over each step, dated at the step's end. Resets are handled as in Prometheus.
+    """Return a counter's increase between consecutive samples, dated at the later one. A decrease counts as a restart from 0.
 
     Raises InputError if there are fewer than two points, or a value is negative.
     """
@@ -101,9 +101,9 @@ def increases(series: Series) -> Cleaned:
 
 
 def counter_resets(found: Observation) -> tuple[Finding, ...]:
-    """Return findings for the resets of all counters in an observation.
+    """Return a data quality note for each time that a counter among the series in `found` restarted from 0.
 
-    A negative value is a finding too, instead of an error.
+    A counter with a negative value gives a warning instead of raising an error.
     """
     finding_log = FindingLog()
     for series in found.series:
@@ -116,9 +116,10 @@ def counter_resets(found: Observation) -> tuple[Finding, ...]:
 
 
 def counter_rate(series: Series, *, across_gaps: bool = False) -> Cleaned:
-    """Return a counter's rate per second over each step, without extrapolation. Raises InputError like `increases`.
+    """Return a counter's increase per second between consecutive samples. Unlike PromQL's rate(), it does not extrapolate.
 
-    Steps longer than 1.5 times the median step are reported, and dropped unless `across_gaps` is set.
+    Intervals longer than 1.5 times the median one are reported as gaps, and dropped unless `across_gaps` is set. Raises
+    InputError if there are fewer than two samples, or one is negative.
     """
     grown, findings = increases(series)
     finding_log = FindingLog()
@@ -173,10 +174,10 @@ def prometheus_increase(series: Series, window_s: float, at_s: float) -> float |
 
 
 def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Cleaned:
-    """Resample a series to multiples of `step_s`, aggregating the points of the step that starts at each.
+    """Resample a time series to one value per `step_s` seconds, combining the points of each interval by `rule`, such as "max".
 
-    Empty steps become NaN and are counted in a finding; `fill_gaps` can fill them. Raises InputError for an invalid step or rule,
-    an empty series, or a grid above the size limit.
+    Each value is dated at the start of its interval. Empty intervals become NaN, with a warning; `fill_gaps` can fill them.
+    Raises InputError for an invalid step or rule, an empty series, or too many intervals.
     """
     name = series_label(series.name, series.labels)
     if not (math.isfinite(step_s) and step_s > 0):

@@ -46,7 +46,7 @@ def split_unit(column: str) -> tuple[str, str]:
 
 
 class RequestedColumns(NamedTuple):
-    """The columns that the caller has named explicitly."""
+    """The names of the time, value and label columns of a CSV file, as far as the user gave them. The rest are detected."""
 
     time: str | None
     values: Sequence[str] | None
@@ -69,7 +69,7 @@ class ColumnLayout(NamedTuple):
 
 
 class ColumnDetector:
-    """Detects the role of each column from a sheet's first rows."""
+    """Detects from a table's first rows which columns hold times, measured values and series labels."""
 
     def __init__(self, sheet: Sheet) -> None:
         self._sheet = sheet
@@ -77,7 +77,10 @@ class ColumnDetector:
         self._rows = [[cell.strip() for cell in row] for row in sheet.first.rows[:_SAMPLE_ROWS]]
 
     def layout(self, named: RequestedColumns) -> ColumnLayout:
-        """Return the role of each column. Raises InputError if a named column is missing, or there are no times or no numbers."""
+        """Return which columns hold times, values and labels, detecting those that the user has not `named`.
+
+        Raises InputError if a named column is missing, or if there are no times or no numbers.
+        """
         where = f"{self._sheet.source}:{self._sheet.line}"
         time, clock = self._split_date_and_clock(self._find_time_column(named, where), where)
         time_columns = (time,) if clock is None else (time, clock)
@@ -159,9 +162,9 @@ class ColumnDetector:
         return detect_epoch_unit(known) is not None or (are_serial_dates(known) and len(set(known)) > 1)
 
     def _detect_labels(self, time_columns: tuple[int, ...], numeric: list[int], values: Iterable[int]) -> list[int]:
-        """Return the fewest columns that distinguish rows with the same time.
+        """Return the indices of the columns that tell apart rows with the same timestamp (such as "host"), as series labels.
 
-        The result is empty if none are needed or none do.
+        As few as possible are chosen. The result is empty if no timestamp repeats, or if no columns tell the rows apart.
         """
         rows = [row for row in self._rows if len(row) == len(self._names)]
         rows_per_time = Counter(tuple(row[index] for index in time_columns) for row in rows)

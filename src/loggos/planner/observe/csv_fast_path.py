@@ -17,7 +17,10 @@ from loggos.planner.types import Floats
 def parse_plain_columns(
     text: str, delimiter: str, text_columns: Sequence[int], numeric_columns: Sequence[int]
 ) -> tuple[dict[int, list[str]], dict[int, Floats]] | None:
-    """Return the text columns and the numeric columns by index, or None if a numeric cell is invalid. Empty cells become NaN."""
+    """Parse unquoted CSV text with pandas, and return two dicts by column index: the text columns and the numeric columns.
+
+    Empty numeric cells become NaN. Returns None if a numeric cell is invalid.
+    """
     import pandas  # slow to import
 
     indices = sorted({*text_columns, *numeric_columns})

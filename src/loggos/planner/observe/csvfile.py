@@ -1,8 +1,8 @@
-"""Reads a table of measurements into series.
+"""Reads a CSV file of measurements into time series.
 
-The position and dialect of the table are detected unless `CsvFormat` specifies them, and findings report what was assumed. Each
-numeric column yields one series per combination of label values. An unreadable cell is skipped and reported with its line; if
-most cells are unreadable, InputError is raised. Rows are processed in blocks, and each value takes 8 bytes of memory.
+The header row and the CSV dialect are detected unless `CsvFormat` specifies them, and each assumption is reported to the user.
+Each numeric column yields one series per combination of label values. An unreadable cell is skipped and reported with its line;
+if most cells are unreadable, InputError is raised. Rows are processed in batches, and each value takes 8 bytes of memory.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _Number = TypeVar("_Number", bound=np.generic)
 
 @dataclass(frozen=True, slots=True)
 class CsvFormat:
-    """Explicit settings for reading a table. Whatever is not set is detected.
+    """The user's settings for reading a CSV file of measurements. Whatever is not set is detected.
 
     `units` maps column names to units. `zone` applies to times without a zone. `time_unit` is "s", "ms", "us" or "ns", for epoch
     times. `decimal` is "," for numbers such as 1,5. `dates` is "day" or "month", whichever comes first in 03/04/2026.
@@ -67,7 +67,7 @@ class CsvFormat:
 
 
 def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
-    """Read a table, which may be gzipped.
+    """Read a CSV file of measurements, which may be gzipped, into time series. `wanted` overrides the detected format.
 
     Raises InputError if the file is missing or binary, or has no readable times or values.
     """
@@ -84,12 +84,12 @@ def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
 def parse_csv(
     lines: Iterable[str], source: str = "input", wanted: CsvFormat | None = None, finding_log: FindingLog | None = None
 ) -> Observation:
-    """Parse a table from lines of text. `source` names the input in messages."""
+    """Parse lines of CSV into time series. `source` names the input in messages, and `wanted` overrides the detected format."""
     return _CsvReader(source, wanted or CsvFormat(), FindingLog() if finding_log is None else finding_log).read(lines)
 
 
 class ParsedRows(NamedTuple):
-    """A block of parsed rows: time and label cells in `texts`, and values in `numbers`, both by column index."""
+    """A batch of parsed CSV rows, by column index: the time and label columns in `texts`, and the values in `numbers`."""
 
     lines: Sequence[int]
     texts: dict[int, list[str]]
@@ -97,7 +97,7 @@ class ParsedRows(NamedTuple):
 
 
 class _CsvReader:
-    """Reads one table, keeping arrays with one entry per row."""
+    """Reads one CSV file of measurements into time series, collecting each row's time, labels and values in arrays."""
 
     def __init__(self, source: str, wanted: CsvFormat, finding_log: FindingLog) -> None:
         self.source = source
@@ -113,6 +113,7 @@ class _CsvReader:
         self.rows = self.bad_rows = self.cells = self.bad_cells = 0
 
     def read(self, lines: Iterable[str]) -> Observation:
+        """Parse all lines of the CSV file, and return its time series with the data quality messages about them."""
         wanted = self.wanted
         sheet = Sheet(iter(lines), self.source, CsvHints(wanted.delimiter, wanted.header, wanted.decimal))
         if not sheet.first.rows:
@@ -140,7 +141,7 @@ class _CsvReader:
         return Observation(series, self.finding_log.findings())
 
     def _check_estimated_size(self, size_bytes: int, sheet: Sheet, layout: ColumnLayout) -> None:
-        """Reject a file early if its size, extrapolated from its first rows, is far above the limit on values."""
+        """Raise InputError before a file is read if its size and its first rows show that it holds far too many values."""
         points = len(sheet.first.rows) * size_bytes / max(sheet.sampled_bytes, 1) * len(layout.values)
         if points > 1.5 * OBSERVE_POINTS_MAX:
             raise self._too_large_error(f"about {points:,.0f}")
@@ -150,7 +151,7 @@ class _CsvReader:
         return InputError(f"{self.source} holds {count} values, and {most}; use a coarser step, less time, or fewer columns")
 
     def _note_detected_format(self, sheet: Sheet, layout: ColumnLayout) -> None:
-        """Add a finding for each detected setting that could have been different."""
+        """Log a note for the user about each guess on the file's format, such as its decimal mark or its label columns."""
         where = f"{self.source}:{sheet.line}"
         add = self.finding_log.add
         for what in sheet.assumptions:
@@ -205,7 +206,7 @@ class _CsvReader:
             raise self._too_large_error("more")
 
     def _label_groups(self, label_cells: Sequence[tuple[str, ...]], names: Sequence[str]) -> NDArray[np.int32]:
-        """Return the index of each row's label combination."""
+        """Return, for each row, a number that identifies its combination of label values, and so its time series."""
         for cells in dict.fromkeys(label_cells):
             if cells not in self.group_by_cells:
                 labels = tuple((name, number_formats.normalize(cell).strip()) for name, cell in zip(names, cells, strict=True))
@@ -233,7 +234,10 @@ class _CsvReader:
         )
 
     def _pad_rows(self, block: RowBlock, width: int, time: int) -> RowBlock:
-        """Pad or truncate rows that have the wrong number of cells, and report them."""
+        """Pad or truncate rows that do not have `width` cells, with a warning.
+
+        Rows too short to have the `time` column are dropped.
+        """
         if all(len(row) == width for row in block.rows):
             return block
         lines = []
@@ -299,7 +303,7 @@ class _CsvReader:
         return tuple(done)
 
     def _note_case_variants(self) -> None:
-        """Warn about label values that differ only in case."""
+        """Log a warning about label values that differ only in case, such as "Web" and "web", which become separate series."""
         folded: dict[str, str] = {}
         for value in {value: None for labels in self.group_by_labels for _, value in labels}:
             other = folded.setdefault(value.casefold(), value)

@@ -40,7 +40,10 @@ _CENTURY_FROM: Final = 70  # two-digit years from 70 to 99 are in the 1900s, as 
 
 
 def parse_timestamp(text: str, order: DateOrder | None) -> Timestamp | None:
-    """Parse a date with an optional time of day. Returns None if it is invalid, or is ambiguous and `order` is None."""
+    """Parse a date with an optional time of day. `order` says whether the "day" or the "month" comes first in 03/04/2026.
+
+    Returns None if the text is invalid, or if it needs `order` and that is None.
+    """
     text = number_formats.normalize(text)
     found = parse_iso8601(text)
     if found is not None or len(text) > _TEXT_MAX:
@@ -73,7 +76,7 @@ def _month(name: str) -> int:
 
 
 def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
-    """Return whether the day or the month comes first in a column's dates, or None if they have another format.
+    """Return "day" or "month", whichever comes first in a column of dates such as 03/04/2026, or None for another date format.
 
     Raises InputError if the order is ambiguous or inconsistent.
     """
@@ -101,7 +104,10 @@ def detect_date_order(cells: Sequence[str], where: str) -> DateOrder | None:
 
 
 def _unevenness(cells: Sequence[str], order: DateOrder) -> float:
-    """Return the longest step divided by the median step, or infinity if the times do not increase."""
+    """Parse dates with the day or the month first (`order`), and return their longest interval divided by the median one.
+
+    The result is infinite if the dates do not increase. The order with the lower result is probably the right one.
+    """
     found = [moment.seconds for cell in dict.fromkeys(cells) if (moment := parse_timestamp(cell, order))]
     steps = np.diff(np.asarray(found))
     if not len(steps):

@@ -25,7 +25,10 @@ _Z = 1.959964  # the standard normal quantile for a 95 % interval
 
 
 class Quantiles(NamedTuple):
-    """A quantile over time: the interpolated `value`, and its bucket's edges. `high` is infinite above the last bound."""
+    """A histogram's quantile as time series: the interpolated `value`, and the edges `low` and `high` of its bucket.
+
+    `high` is infinite where the quantile is in the +Inf bucket.
+    """
 
     value: Series
     low: Series
@@ -34,15 +37,15 @@ class Quantiles(NamedTuple):
 
 
 def arrival_rate(requests: Series) -> Cleaned:
-    """Return the requests per second over each step, from a request counter."""
+    """Return the requests per second between consecutive samples of a request counter."""
     rate, findings = counter_rate(requests)
     return Cleaned(Series("arrival rate", "1/s", rate.times_s, rate.values, rate.labels, rate.source), findings)
 
 
 def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
-    """Return the utilisation U = B / T per server (core or worker), from a counter of busy seconds.
+    """Return the fraction of time that each of `servers` cores or workers was busy, from a counter of their total busy seconds.
 
-    A utilisation above 1 adds a finding. Raises InputError if `servers` is not positive.
+    A utilisation above 1 is reported as a data quality problem. Raises InputError if `servers` is not positive.
     """
     if not (math.isfinite(servers) and servers > 0):
         raise InputError(f"{servers} servers; utilisation needs more than 0: count cores or workers")
@@ -60,18 +63,18 @@ def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
 
 
 def in_flight(latency_sum: Series) -> Cleaned:
-    """Return the mean number of requests in the system by Little's law, from a counter of total latency in seconds.
+    """Return the mean number of concurrent requests over time, by Little's law, from a counter of total latency in seconds.
 
-    Requests are counted when they end, so the steps should be much longer than the latency.
+    Requests are counted when they end, so the scrape interval should be much longer than the latency.
     """
     rate, findings = counter_rate(latency_sum)
     return Cleaned(Series("in flight", "1", rate.times_s, rate.values, rate.labels, rate.source), findings)
 
 
 def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
-    """Return the mean latency over each step, from a histogram's _sum and _count counters.
+    """Return the mean latency in each scrape interval, from a Prometheus histogram's _sum and _count counters.
 
-    Steps without requests are dropped. Raises InputError if the counters have no step in common.
+    Intervals without requests are dropped. Raises InputError if the counters have no interval in common.
     """
     total, found_total = increases(latency_sum)
     count, found_count = increases(requests)
@@ -92,7 +95,7 @@ def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
 
 
 def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[float]) -> Estimate | None:
-    """Interpolate a quantile from cumulative histogram buckets. The interval is the enclosing bucket, with level 1.
+    """Interpolate the quantile `q` from cumulative histogram buckets. The result's `low` and `high` are the edges of its bucket.
 
     Above the last finite bound, the value is that bound and `high` is infinite. Returns None if there are no observations or only
     the +Inf bucket. Raises InputError if `q` is outside 0 to 1, the +Inf bucket is missing, or the bounds or counts are out of
@@ -126,7 +129,7 @@ def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[floa
 
 
 def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
-    """Return a quantile for each scrape interval, from a histogram's bucket counters (the series with the label `le`).
+    """Return the quantile `q` for each scrape interval, from a Prometheus histogram's bucket counters (labelled `le`).
 
     Series with the same bound, such as those of several instances, are summed. Only times that all buckets share are used. Raises
     InputError if a series has no `le`, the buckets share no times, or the +Inf bucket is missing.
@@ -168,7 +171,10 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
 
 
 def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tuple[list[float], Floats, Floats]:
-    """Return the sorted bounds, the shared times, and each bucket's increase at each time (bounds × times)."""
+    """Return a histogram's sorted bucket bounds, the scrape times that all buckets share, and the counters' increases.
+
+    The increases have a row per bound and a column per time.
+    """
     if not buckets:
         raise InputError("no buckets; select the series of a histogram that end in _bucket")
     grown: dict[float, list[Series]] = {}
@@ -196,7 +202,7 @@ def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tup
 
 
 def squared_variation(count: float, total: float, total_of_squares: float) -> float:
-    """Return the squared coefficient of variation, variance / mean², from a count and two sums.
+    """Return the squared coefficient of variation (variance / mean²) from the count, sum and sum of squares of some values.
 
     Raises InputError for fewer than two values, a mean that is not positive, or inconsistent sums.
     """
@@ -234,11 +240,11 @@ def sample_squared_variation(samples: Floats) -> Estimate:
 
 
 def bucket_squared_variation(bounds: Sequence[float], cumulative: Sequence[float], total: float) -> Estimate:
-    """Estimate the squared coefficient of variation from a histogram and its sum.
+    """Estimate the squared coefficient of variation (variance / mean²) from cumulative histogram buckets and the sum `total`.
 
-    The value assumes a uniform distribution within each bucket. The interval (level 1) puts all values at their lower or at their
-    upper bounds, so `high` is infinite if any are above the last bound. Raises InputError like `bucket_quantile`, and also for
-    fewer than two observations or values that are not positive.
+    The estimate assumes a uniform distribution within each bucket. Its `low` and `high` put all values at the lower or the upper
+    edge of their bucket, so `high` is infinite if any are in the +Inf bucket. Raises InputError for invalid buckets, fewer than
+    two observations, or values that are not positive.
     """
     bucket_quantile(0.5, bounds, cumulative)
     counts = np.diff(np.concatenate(([0.0], np.asarray(cumulative, dtype=np.float64))))

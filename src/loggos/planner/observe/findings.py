@@ -1,4 +1,4 @@
-"""Data quality findings, and the observation that carries them together with the series.
+"""Defines `Finding`, a data quality message for the user, and `Observation`, the time series and findings read from one source.
 
 A finding states a problem, its place (a file and line, or a time) and what to do about it. Whatever is dropped, merged, moved or
 filled leaves a finding. Input that is unusable raises InputError instead.
@@ -18,7 +18,7 @@ from loggos.planner.types import Series
 
 
 class Severity(StrEnum):
-    """The severity of a finding: a NOTE is informational, a WARNING may mislead, and SERIOUS means lost or wrong data."""
+    """How bad a data quality problem is: a NOTE is informational, a WARNING may mislead, and SERIOUS means lost or wrong data."""
 
     NOTE = "note"
     WARNING = "warning"
@@ -26,7 +26,7 @@ class Severity(StrEnum):
 
 
 class FindingKind(StrEnum):
-    """The category of a finding."""
+    """The category of a data quality problem in measurements, such as a gap, a duplicate time or a counter reset."""
 
     FORMAT = "format"  # how a file was interpreted
     TIME_ZONE = "time zone"
@@ -61,7 +61,7 @@ class FindingKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One data quality problem.
+    """A message for the user about one data quality problem in measurements, or one assumption that was made in reading them.
 
     `where` is file:line or a time, and `advice` suggests a fix. If `more` is not 0, this finding summarises that many others of
     its kind.
@@ -81,7 +81,10 @@ class Finding:
 
 
 class FindingLog:
-    """Collects findings. Only the first few of each kind and severity are kept and the rest are counted, which bounds memory."""
+    """Collects data quality messages.
+
+    To bound memory, it keeps only the first few of each kind and severity, and counts the rest.
+    """
 
     def __init__(self, kept_max: int = FINDINGS_PER_KIND_MAX) -> None:
         self._kept_max = kept_max
@@ -89,7 +92,7 @@ class FindingLog:
         self._more: dict[tuple[FindingKind, Severity], int] = {}
 
     def add(self, kind: FindingKind, severity: Severity, what: str, where: str = "", advice: str = "") -> None:
-        """Record a finding, or only count it if enough of its kind and severity are kept."""
+        """Record a data quality message, or only count it if the limit for its kind and severity has been reached."""
         kept = self._kept.setdefault((kind, severity), [])
         if len(kept) < self._kept_max:
             kept.append(Finding(kind, severity, what, where, advice))
@@ -97,7 +100,7 @@ class FindingLog:
             self._more[kind, severity] = self._more.get((kind, severity), 0) + 1
 
     def extend(self, findings: Iterable[Finding]) -> None:
-        """Record findings from another log, including the counts of those that it dropped."""
+        """Record the data quality messages from another log, including the counts of those that it dropped at its limit."""
         for finding in findings:
             if finding.more:
                 key = finding.kind, finding.severity
@@ -107,12 +110,12 @@ class FindingLog:
                 self.add(finding.kind, finding.severity, finding.what, finding.where, finding.advice)
 
     def count(self, kind: FindingKind) -> int:
-        """Return the number of findings of one kind, including those that were only counted."""
+        """Return how many data quality messages of one kind were added, including those that were dropped at the limit."""
         kept = sum(len(found) for (which, _), found in self._kept.items() if which is kind)
         return kept + sum(more for (which, _), more in self._more.items() if which is kind)
 
     def findings(self) -> tuple[Finding, ...]:
-        """Return the findings grouped by kind and severity. A group with dropped findings ends with one that counts them."""
+        """Return the data quality messages, grouped by kind and severity. A group that hit the limit ends with "and N more"."""
         found: list[Finding] = []
         for (kind, severity), kept in self._kept.items():
             found += kept
@@ -123,7 +126,7 @@ class FindingLog:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """The series and findings from one source.
+    """The time series that were read from one file or server, with the data quality messages (`findings`) about them.
 
     `metric_types` maps a metric name to "counter", "gauge", "histogram", "summary" or "unknown", if the source declares it.
     """

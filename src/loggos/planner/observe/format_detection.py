@@ -1,6 +1,7 @@
 """Detects the format of a measurement file from its content, and reads it with the matching reader.
 
-A file that matches none of `FORMATS` is read as a table. `parse_csv_options` turns `--csv` arguments into a `CsvFormat`.
+A file that matches none of the special formats in `FORMATS` is read as CSV. `parse_csv_options` parses the `--csv` options that
+override what is detected.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ FORMAT_KEYS: Final = (*_TEXTS, *_LISTS, "header", "unit")
 
 
 def read_file(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
-    """Read a file in any supported format. Raises InputError if `wanted` is given and the file is not a table."""
+    """Read a file of measurements into time series, detecting its format: CSV, an access log, Prometheus data and others.
+
+    `wanted` holds the user's CSV settings. Raises InputError if it is given and the file is not CSV.
+    """
     path = Path(path)
     begin = first_lines(path, _SNIFF_LINES)
     for kind, matches, read in FORMATS:
@@ -73,7 +77,10 @@ FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path], Ob
 
 
 def parse_csv_options(arguments: Sequence[str]) -> CsvFormat | None:
-    """Parse KEY=VALUE arguments into a `CsvFormat`, or return None if there are none. Raises InputError for an invalid one."""
+    """Parse the KEY=VALUE arguments of `--csv` options, or return None if there are none.
+
+    Raises InputError for an invalid one.
+    """
     if not arguments:
         return None
     options: dict[str, Any] = {}

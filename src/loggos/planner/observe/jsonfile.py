@@ -21,13 +21,16 @@ _IGNORED_PREFIXES: Final = ("```", "#", "//")  # lines that start with these are
 
 
 def is_json(begin: Sequence[str]) -> bool:
-    """Return whether a file with these first lines holds JSON. Prometheus text can also start with a brace."""
+    """Return whether a file with these first lines holds JSON, and not Prometheus text, which can also start with a brace."""
     first = next((line.strip() for line in begin if line.strip() and not line.startswith(_IGNORED_PREFIXES)), "")
     return _JSON_START.match(first) is not None and parse_sample(first) is None
 
 
 def read_json_document(path: Path) -> bytes:
-    """Return a file's text from the first to the last bracket, in UTF-8. Raises InputError if the file is missing or binary."""
+    """Return the JSON document in a file as UTF-8, without comments or code fences around it.
+
+    Raises InputError if the file is missing or binary.
+    """
     text = decode_text(read_bytes(path, OBSERVE_DOCUMENT_BYTES_MAX), str(path))
     begin = _BEGIN.search(text)
     end = max(text.rfind("}"), text.rfind("]"))
@@ -35,7 +38,10 @@ def read_json_document(path: Path) -> bytes:
 
 
 def decode_json(raw: bytes, shape: type[T], source: str, what: str) -> T:
-    """Decode JSON into `shape`, accepting quoted numbers. Raises InputError that describes the expected content as `what`."""
+    """Decode JSON into the type `shape`, accepting quoted numbers.
+
+    If that fails, raises InputError "`source` is not a `what`".
+    """
     try:
         return msgspec.json.decode(raw, type=shape, strict=False)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:

@@ -38,7 +38,7 @@ _SECONDS: Final = {"us": 1e-6, "ms": 1e-3, "s": 1.0}
 
 
 def reader_for_header(names: Sequence[str]) -> Callable[[Path], Observation] | None:
-    """Return the reader for a load generator's table with these column names, or None if they match none."""
+    """Return the function that reads k6, hey or JMeter CSV output with these column names, or None if they match none of them."""
     keys = [_column_key(name) for name in names]
     for wanted, read in ((K6, read_k6_table), (HEY, read_hey), (JMETER, read_jmeter)):
         if all(key in keys for key in wanted):
@@ -52,7 +52,7 @@ def _column_key(name: str) -> str:
 
 
 def read_jmeter(path: Path) -> Observation:
-    """Read a JMeter CSV log, which has each sample's start time, duration in ms and success flag."""
+    """Read JMeter's CSV log, which has a row per request, into time series of request rate, failures and latency."""
     requests = RequestAggregator(str(path), STEP_S)
     finding_log = FindingLog()
     for times_s, table in _read_blocks(path, JMETER, finding_log):
@@ -72,7 +72,10 @@ def read_k6_table(path: Path) -> Observation:
 
 
 def _add_k6(requests: RequestAggregator, names: Any, times_s: Floats, values: Floats) -> None:
-    """Add k6 measurements. Each request has one http_req_duration in ms, and http_req_failed is 1 if it failed."""
+    """Add the requests in a batch of metric samples from the k6 load generator to the aggregator `requests`.
+
+    Each request has one sample named http_req_duration, in ms, and one named http_req_failed, which is 1 if it failed.
+    """
     timed = names == "http_req_duration"
     failed = (names == "http_req_failed") & (values > 0)
     requests.add(times_s[timed], None, values[timed] / 1_000)
@@ -80,7 +83,10 @@ def _add_k6(requests: RequestAggregator, names: Any, times_s: Floats, values: Fl
 
 
 def read_hey(path: Path) -> Observation:
-    """Read hey's CSV output, whose times are seconds since the start of the run."""
+    """Read the CSV output of the load generator `hey` into time series of request rate, failures and latency.
+
+    Their times are seconds since the start of the run.
+    """
     requests = RequestAggregator(str(path), STEP_S)
     finding_log = FindingLog()
     for times_s, table in _read_blocks(path, HEY, finding_log, unit="s"):
@@ -90,7 +96,7 @@ def read_hey(path: Path) -> Observation:
 
 
 class _Table(NamedTuple):
-    """A block of rows, stored as columns by normalised name."""
+    """A batch of rows from a load generator's CSV file, stored as columns by their lower-case names without punctuation."""
 
     columns: dict[str, tuple[str, ...]]
     marks: number_formats.NumberFormat
@@ -100,15 +106,17 @@ class _Table(NamedTuple):
         return self.columns.get(key, ())
 
     def numbers(self, key: str) -> Floats:
+        """Parse the cells of the column named `key` as numbers, with NaN for an invalid cell."""
         return np.frombuffer(number_formats.parse_column(self.cells(key), self.marks).values)
 
 
 def _read_blocks(
     path: Path, needed: Sequence[str], finding_log: FindingLog, unit: str | None = None
 ) -> Iterator[tuple[Floats, _Table]]:
-    """Yield the times and columns of each block of a table. Rows that lack a `needed` column are dropped.
+    """Read a load generator's CSV file in batches of rows, and yield the times in seconds and the columns of each batch.
 
-    `unit` is the unit of the times, if it is known.
+    `needed` names the required columns, the time column first; rows that lack one are dropped. `unit` is the unit of the times,
+    if it is known.
     """
     sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
     keys = [_column_key(name) for name in sheet.names]
@@ -186,12 +194,12 @@ def _seconds(text: str) -> float:
 
 
 def is_summary(first_lines: Sequence[str]) -> bool:
-    """Return whether a file with these first lines is a summary from hey or wrk."""
+    """Return whether a file with these first lines is the summary that the load generators hey and wrk print."""
     return _RATE.search("".join(first_lines)) is not None
 
 
 def read_summary(text: str, source: str) -> Observation:
-    """Parse a hey or wrk summary into one point for the request rate and one for the mean latency.
+    """Parse the summary of the load generator hey or wrk into one point for the request rate and one for the mean latency.
 
     Raises InputError if the text has no request rate.
     """

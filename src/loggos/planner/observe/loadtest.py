@@ -14,7 +14,7 @@ from loggos.planner.fit.points import Points
 
 
 def read_points(path: Path) -> Points:
-    """Read a table with two numbers in each row. Raises InputError with the line of the first invalid row."""
+    """Read load test results from a CSV file with a load and its throughput in each row. Raises InputError for an invalid row."""
     sheet = Sheet(iter(TextLines(path, OBSERVE_LINE_BYTES_MAX)), str(path))
     pairs: list[tuple[float, float]] = []
     for lines, rows in sheet.blocks():

@@ -52,7 +52,7 @@ _ADVICE = {
 
 @dataclass(frozen=True, slots=True)
 class PrometheusClient:
-    """A client for the server at `address`, which has the form http(s)://host[:port][/prefix].
+    """A client for the Prometheus server at `address`, which has the form http(s)://host[:port][/prefix].
 
     `token`, or `user` and `password`, are sent with every query. `timeout_s` limits each read, and also the whole response if
     `clock` (monotonic, in seconds) is given. `tls` defaults to the system's certificate checks. Raises ConfigError for invalid
@@ -86,10 +86,10 @@ class PrometheusClient:
             raise ConfigError(f"one query takes 2 to {PROMETHEUS_POINTS_MAX:,} steps, not {self.points_max}")
 
     def query_range(self, expression: str, start_s: float, end_s: float, step_s: float) -> Observation:
-        """Evaluate an expression every `step_s` from `start_s` to `end_s` (seconds since the epoch).
+        """Evaluate a PromQL expression every `step_s` seconds from `start_s` to `end_s` (seconds since the epoch).
 
-        Series without a metric name are named after the expression, and missing steps add a finding. Raises InputError if the
-        range is invalid, or the server is unreachable, rejects the query or has no data.
+        Series without a metric name are named after the expression, and missing points give a warning in the result. Raises
+        InputError if the range is invalid, or the server is unreachable, rejects the query or has no data.
         """
         finding_log = self._new_finding_log()
         builder = SeriesBuilder(self.address, finding_log)
@@ -154,8 +154,9 @@ class PrometheusClient:
         )
 
     def _exchange(self, method: str, endpoint: str, form: str) -> tuple[int, str, bytes]:
-        """Return the status, the reason (or the redirect target) and the body. Requests are few, so each opens its own
-        connection.
+        """Send one HTTP request to Prometheus, and return the status, the reason phrase (or the redirect target) and the body.
+
+        Requests are few, so each opens its own connection.
         """
         parts = _split(self.address)
         path = f"{parts.path.rstrip('/')}/api/v1/{endpoint}"
@@ -197,7 +198,7 @@ class PrometheusClient:
         return {}
 
     def _read_body(self, response: http.client.HTTPResponse, started_s: float) -> bytes:
-        """Read the whole body, enforcing the limits on size and time."""
+        """Read an HTTP response's whole body. Raises InputError if it is too large, and TimeoutError if it takes too long."""
         chunks = []
         size = 0
         while chunk := response.read1(_READ_BYTES):
@@ -217,7 +218,7 @@ class PrometheusClient:
 def split_range(
     start_s: float, end_s: float, step_s: float, points_max: int = PROMETHEUS_POINTS_MAX
 ) -> Iterator[tuple[float, float]]:
-    """Yield the first and last time of consecutive queries that cover every step exactly once, to the millisecond.
+    """Split a Prometheus range query into consecutive ones of at most `points_max` points, and yield the start and end of each.
 
     Raises InputError if the range is invalid or needs more than 1,000 queries.
     """
@@ -235,7 +236,10 @@ def split_range(
 
 
 def _count_steps(start_s: float, end_s: float, step_s: float) -> int:
-    """Return the number of steps in a range, including both ends. It counts in milliseconds, as the server does."""
+    """Return how many points a Prometheus range query yields, including both ends.
+
+    Like the server, this rounds to milliseconds.
+    """
     if not all(math.isfinite(value) for value in (start_s, end_s, step_s)) or step_s < 0.001 or end_s < start_s:
         raise InputError(
             f"a range from {start_s:g} to {end_s:g} in steps of {step_s:g} s; it needs start <= end and a step above 0"
@@ -254,7 +258,7 @@ def _note_absent(name: str, labels: dict[str, str], points: int, steps: int, ste
 
 
 def _split(address: str) -> SplitResult:
-    """Split an address into its parts. Raises ConfigError if it is malformed."""
+    """Split a URL into scheme, host, port and path. Raises ConfigError if it is malformed."""
     try:
         parts = urlsplit(address)
         _ = parts.port
@@ -272,5 +276,5 @@ def _redact(address: str) -> str:
 
 
 def _format_seconds(value: float) -> str:
-    """Format seconds with the server's millisecond precision, without trailing zeros."""
+    """Format seconds for a Prometheus query, with millisecond precision and without trailing zeros."""
     return f"{value:.3f}".rstrip("0").rstrip(".")

@@ -33,7 +33,7 @@ _PLAIN_POINT = re.compile(r"(\S+) @\[([0-9.]+)\]\s*$", re.ASCII)
 
 
 class _ResultSeries(msgspec.Struct):
-    """One series of a result: a matrix fills `values`, and a vector fills `value`."""
+    """One series in the JSON result of a Prometheus query. A range query fills `values`, and an instant query fills `value`."""
 
     metric: dict[str, str] = {}
     values: list[Point] = []
@@ -82,14 +82,17 @@ def parse_response(raw: bytes, source: str = "answer", expression: str = "") -> 
 
 
 def build_observation(builder: SeriesBuilder, finding_log: FindingLog) -> Observation:
-    """Return the collected series. The API sends no metric types, so counters are recognised by their names."""
+    """Return the time series that `builder` has collected from Prometheus responses, with the data quality messages about them.
+
+    The API sends no metric types, so counters are recognised by their names.
+    """
     series = builder.series()
     types = {one.name: "counter" for one in series if one.name.endswith(("_total", "_count", "_sum", "_bucket"))}
     return Observation(series, finding_log.findings(), types)
 
 
 def add_response(raw: bytes, source: str, expression: str, builder: SeriesBuilder, finding_log: FindingLog) -> None:
-    """Add the points of one response to a builder, so that the responses for a long range can be joined.
+    """Add the points of one Prometheus JSON response to `builder`, which joins the responses for a long time range into series.
 
     Raises InputError if the response reports an error or is malformed.
     """

@@ -43,7 +43,7 @@ Sample = tuple[str, Labels, float, float | None]
 
 
 def read_exposition(path: Path | str, *, start_s: float | None = None, interval_s: float | None = None) -> Observation:
-    """Read a file of scrapes. `start_s` and `interval_s` date the scrapes if the file has no times.
+    """Read a file of one or more scrapes in the Prometheus text format. Without timestamps, `start_s` and `interval_s` date them.
 
     Raises InputError if the file is missing or unreadable, or the times cannot be determined.
     """
@@ -59,7 +59,10 @@ def parse_exposition(
     interval_s: float | None = None,
     finding_log: FindingLog | None = None,
 ) -> Observation:
-    """Parse scrapes from lines of text, like `read_exposition`."""
+    """Parse lines in the Prometheus text format into time series.
+
+    Without timestamps, `start_s` and `interval_s` date the scrapes.
+    """
     if interval_s is not None and not (math.isfinite(interval_s) and interval_s > 0):
         raise InputError(f"the interval between scrapes is {interval_s} s; it must be more than 0")
     scrapes = _ScrapeParser(source, FindingLog() if finding_log is None else finding_log, start_s, interval_s)
@@ -69,7 +72,7 @@ def parse_exposition(
 
 
 def parse_sample(text: str) -> Sample | None:
-    """Parse a line into name, labels, value and optional timestamp in seconds, ignoring exemplars.
+    """Parse one line of the Prometheus text format into name, labels, value and optional timestamp in seconds.
 
     Returns None if it is invalid.
     """
@@ -122,7 +125,7 @@ def _unescape(text: str) -> str:
 
 
 class _ScrapeParser:
-    """A line-by-line parser that tracks which scrape each sample belongs to."""
+    """Parses concatenated Prometheus scrapes line by line, and tracks which scrape, and so which time, each sample belongs to."""
 
     def __init__(self, source: str, finding_log: FindingLog, start_s: float | None, interval_s: float | None) -> None:
         self.source = source
@@ -137,6 +140,7 @@ class _ScrapeParser:
         self.samples = self.bad = self.timeless = 0
 
     def line(self, line: int, text: str) -> None:
+        """Parse one line of the Prometheus text format. `line` is its number, for the warning if it is invalid."""
         if text.startswith("#"):
             self._comment(text)
         elif text:
@@ -169,7 +173,10 @@ class _ScrapeParser:
                 self.scrape_time_s = moment.seconds
 
     def _next_scrape(self) -> None:
-        """End the current scrape. An empty scrape, such as between `# EOF` and a time comment, is not counted."""
+        """Mark the end of the current Prometheus scrape, so that later samples get the next time.
+
+        It does nothing if the scrape is empty.
+        """
         if self.seen:
             self.scrape += 1
             self.seen.clear()
@@ -190,7 +197,7 @@ class _ScrapeParser:
         self.builder.add(SeriesKey(name, split_unit(name)[1], labels), time_s, value, line)
 
     def _is_creation_time(self, family: str) -> bool:
-        """Return whether `family`_created is the creation time of a metric, rather than a metric with its own type."""
+        """Return whether the sample `<family>_created` is OpenMetrics' creation time of `family`, and not a metric itself."""
         return family in self.types or f"{family}_total" in self.types or f"{family}_created" not in self.types
 
     def _scrape_time(self) -> float | None:
@@ -201,6 +208,7 @@ class _ScrapeParser:
         return self.start_s if self.scrape == 0 else None
 
     def observation(self) -> Observation:
+        """Return the parsed time series. Raises InputError if most lines were invalid, or if several scrapes have no times."""
         total = self.samples + self.bad
         if not self.samples or self.bad > _BAD_SHARE_MAX * total:
             first = next((str(f) for f in self.finding_log.findings() if f.kind is FindingKind.BAD_LINE), "it holds no samples")

@@ -16,7 +16,10 @@ _SECONDS: Final = {"ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0,
 
 
 def check_window_coverage(query: str, step_s: float) -> tuple[Finding, ...]:
-    """Return a finding if the query's longest window is shorter than the step, because bursts between windows are missed."""
+    """Return a warning if the longest range selector in a PromQL query, such as [5m], is shorter than the query's step.
+
+    Such a query misses the bursts between its windows. The result is a tuple, which is empty if there is no problem.
+    """
     windows = [sum(int(count) * _SECONDS[unit] for count, unit in _PART.findall(found[1])) for found in _WINDOW.finditer(query)]
     if not windows or max(windows) >= 0.99 * step_s:
         return ()

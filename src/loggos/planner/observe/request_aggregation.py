@@ -1,7 +1,8 @@
-"""Aggregates single requests from logs and load generators into series of rate, failures, latency and concurrency.
+"""Aggregates single requests from logs and load generators into time series of rate, failures, latency and concurrency.
 
-A step without requests has a rate of 0; it is not a gap. If there are enough steps, the first and the last are dropped, because
-they are usually incomplete. Memory grows with the number of steps, not of requests. Concurrency follows from Little's law.
+Requests are counted in time buckets. A bucket without requests has a rate of 0; it is not a gap. If there are enough buckets, the
+first and the last are dropped, because they are usually incomplete. Memory grows with the number of buckets, not of requests.
+Concurrency follows from Little's law.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ REQUESTS: Final = "requests"
 
 
 class RequestAggregator:
-    """Aggregates the requests of one source in steps of `step_s` seconds."""
+    """Counts the requests of one log file, with their failures and durations, in time buckets of `step_s` seconds."""
 
     def __init__(self, source: str, step_s: float) -> None:
         self.source = source
@@ -30,7 +31,10 @@ class RequestAggregator:
         self._is_timed = False
 
     def add(self, times_s: Floats, failed: NDArray[np.bool_] | None = None, durations_s: Floats | None = None) -> None:
-        """Add requests by their arrival times. Requests whose time is NaN are dropped."""
+        """Count a batch of requests, given their arrival times and optionally their failure flags and durations in seconds.
+
+        Requests whose time is NaN are dropped.
+        """
         known = np.isfinite(times_s)
         if not known.any():
             return
@@ -49,7 +53,7 @@ class RequestAggregator:
             raise self._too_long_error(len(self._steps))
 
     def add_failures(self, times_s: Floats) -> None:
-        """Count failures at these times, for requests that are added separately."""
+        """Count a failure at each of these times without counting a request, for logs that record the two separately."""
         for step in np.floor(times_s[np.isfinite(times_s)] / self._step_s).astype(np.int64).tolist():
             self._steps.setdefault(step, [0, 0, 0.0])[1] += 1
 
@@ -57,7 +61,10 @@ class RequestAggregator:
         return InputError(f"{self.source} spans {steps:,} steps of {format_duration(self._step_s)}: use a shorter part of it")
 
     def observation(self, finding_log: FindingLog) -> Observation:
-        """Return the aggregated series. Raises InputError if there are no requests or too many steps."""
+        """Return time series of the request rate and, if known, of failures, latency and concurrency.
+
+        Raises InputError if there are no requests, or if they span too many time buckets.
+        """
         if not self._steps:
             raise InputError(f"{self.source} holds no request with a time")
         first = min(self._steps)

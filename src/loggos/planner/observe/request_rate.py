@@ -1,4 +1,4 @@
-"""Extracts one series of requests per second from an observation. Each conversion adds a finding.
+"""Derives one time series of requests per second from the series in a file or query result, and reports each conversion.
 
 A counter is converted to its rate, and a rate per minute, hour or day to a rate per second. A series in any other unit, such as
 CPU usage, is rejected. Series that differ only in their labels are summed.
@@ -39,9 +39,9 @@ _NON_RATE_NAMES: Final = re.compile(
 
 
 def select_series(observation: Observation, name: str | None) -> tuple[Series, ...]:
-    """Return the series called `name`, one per combination of labels.
+    """Return the time series with the metric name `name`, one per combination of labels.
 
-    Without a name, the observation must have only one metric or only one request rate. Raises InputError otherwise.
+    If `name` is None, the data must have only one metric, or only one that is a request rate. Raises InputError otherwise.
     """
     if name is not None:
         wanted = tuple(one for one in observation.series if name in (one.name, series_label(one.name, one.labels)))
@@ -78,10 +78,10 @@ def _is_requests(name: str, unit: str) -> bool:
 
 
 def request_rate(observation: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
-    """Return the requests per second, with findings about the conversions.
+    """Return the metric `name` as one time series of requests per second, and messages for the user about the conversions.
 
-    Raises InputError if the series measures something else. If `others` is set, a single such series is returned unchanged
-    instead.
+    Counters become rates, and series with different labels are summed. Raises InputError if the metric measures something else,
+    such as CPU usage. If `others` is set, a single such series is returned unchanged instead.
     """
     finding_log = FindingLog()
     rates = []
@@ -116,7 +116,10 @@ def request_rate(observation: Observation, name: str | None, others: bool = Fals
 
 
 def _total_or_all(candidates: tuple[Series, ...]) -> tuple[Series, ...]:
-    """Return only the series that is labelled as the total if there is exactly one, and otherwise all."""
+    """Return only the series with a label value such as "total" or "all" if there is exactly one, and otherwise all `candidates`.
+
+    Adding a total to its own parts would count every request twice.
+    """
     totals = [one for one in candidates if any(value.lower() in _TOTALS for value in one.labels.values())]
     return tuple(totals) if len(totals) == 1 else candidates
 
@@ -148,7 +151,7 @@ def _to_per_second(series: Series, finding_log: FindingLog) -> Series:
 
 
 def _explain_non_rate(series: Series) -> str:
-    """Return the start of a message about why a series is not a request rate, or an empty string if it may be one."""
+    """Return the start of an error message if a series' unit or name shows that it is not a request rate, and otherwise ""."""
     name = series_label(series.name, series.labels)
     if series.unit.lower() not in _COUNTS:
         return "" if rate_period_s(series.unit) is not None else f"{name} is in {series.unit}, which"

@@ -48,7 +48,7 @@ def is_sar(first_lines: Sequence[str]) -> bool:
 
 
 def read_sar(path: Path) -> Observation:
-    """Read one series per column, labelled by processor, disk or other device.
+    """Read the output of `sar` into one time series per column, labelled by processor, disk or other device.
 
     Raises InputError if there are no rows or no date.
     """
@@ -111,7 +111,7 @@ class _CloudWatchResult(msgspec.Struct):
 
 
 class _CloudWatchResponse(msgspec.Struct):
-    """A response to get-metric-data or get-metric-statistics."""
+    """The JSON response of AWS CloudWatch to get-metric-data or get-metric-statistics."""
 
     MetricDataResults: list[_CloudWatchResult] | None = None
     Label: str | None = None
@@ -125,7 +125,10 @@ def is_cloudwatch(first_lines: Sequence[str]) -> bool:
 
 
 def read_cloudwatch(path: Path) -> Observation:
-    """Read one series per metric and statistic. A Sum stays a count per period; it is not converted to a rate."""
+    """Read a saved CloudWatch response into one time series per metric and statistic.
+
+    The statistic Sum stays a count per period; it is not converted to a rate.
+    """
     finding_log = FindingLog()
     source = str(path)
     builder = SeriesBuilder(source, finding_log)
@@ -156,7 +159,10 @@ def _add_points(
     source: str,
     finding_log: FindingLog,
 ) -> None:
-    """Add points in time order. CloudWatch returns them newest first or unordered."""
+    """Sort CloudWatch's (timestamp, value) pairs by time, and add them to the series `key` in `builder`.
+
+    CloudWatch returns them newest first or unordered.
+    """
     found = []
     for when, value in points:
         moment = parse_timestamp(str(when), None)

@@ -1,8 +1,8 @@
-"""Collects points in any order into series with strictly increasing times.
+"""Collects (time, value) points in any order into time series with strictly increasing times.
 
 Missing (NaN) and infinite values are dropped, points are sorted, and by default the last of several values at one time wins. Each
-of these repairs adds a finding with its line. The numbers of points and series are checked against their limits before anything
-is stored.
+of these repairs is reported to the user with its line number. The numbers of points and series are checked against their limits
+before anything is stored.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ TIME_MAX_S = 1e12  # 30,000 years
 
 
 class SeriesKey(NamedTuple):
-    """The identity of a series within one source."""
+    """The metric name, unit and labels that identify a time series within one file or query result."""
 
     name: str
     unit: str
@@ -44,7 +44,7 @@ class _Points(NamedTuple):
 
 
 class SeriesBuilder:
-    """Builds series from points. Raises InputError if the number of points or series exceeds its limit."""
+    """Collects single points into sorted time series. Raises InputError if there are too many points or series."""
 
     def __init__(
         self, source: str, finding_log: FindingLog, points_max: int = OBSERVE_POINTS_MAX, series_max: int = OBSERVE_SERIES_MAX
@@ -57,7 +57,10 @@ class SeriesBuilder:
         self._points = 0
 
     def add(self, key: SeriesKey, time_s: float, value: float, line: int) -> None:
-        """Add a point from this line (0 if the source has no lines). A value that is not finite is dropped and reported."""
+        """Add a point to the series `key`. A value that is not finite is dropped and reported.
+
+        `line` is the point's line number in the input file, for messages, or 0 if the input has no lines.
+        """
         points = self._series.get(key)
         if points is None:
             if len(self._series) >= self._series_max:
@@ -121,7 +124,10 @@ def sort_and_deduplicate(
     where: Callable[[int], str] = lambda line: "",
     duplicates: Duplicates = "last",
 ) -> tuple[Floats, Floats]:
-    """Sort points by time and merge those with equal times. `where` formats an entry of `line_numbers` for findings."""
+    """Return the times and values sorted by time, with the values at equal times merged by the rule `duplicates`, such as "last".
+
+    Both repairs are reported in `finding_log`, at the position that `where` formats from an entry of `line_numbers`.
+    """
     assert len(times_s) == len(values), "as many times as values"
     line_numbers = np.arange(len(times_s)) if line_numbers is None else line_numbers
     back = np.flatnonzero(times_s < np.maximum.accumulate(times_s)) if len(times_s) else np.empty(0, dtype=np.int64)
@@ -169,7 +175,7 @@ def _merge(values: Floats, starts: LineNumbers, duplicates: Duplicates) -> Float
 
 
 def note_gaps(series: Series, finding_log: FindingLog) -> None:
-    """Add a finding if a series has gaps, with their number, the longest one and the missing fraction of the time span."""
+    """Log a warning if a time series has gaps, with their number, the longest one and the missing fraction of the time span."""
     if len(series.times_s) < 3:
         return
     steps = np.diff(series.times_s)

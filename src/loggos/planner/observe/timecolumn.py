@@ -1,8 +1,8 @@
-"""Converts a table's time column to seconds since the epoch, block by block.
+"""Converts the time column of a CSV file to seconds since the epoch, one batch of rows at a time.
 
-The format is detected once, from the first cells. Times without a zone are in the configured zone, or else UTC. An ambiguous
-local hour is resolved by the order of the lines, separately for each series. An invalid cell becomes NaN and adds a finding with
-its line.
+The format is detected once, from the first cells. Times without a zone are in the configured zone, or else UTC. A local hour that
+occurs twice is resolved by the order of the lines, separately for each series. An invalid cell becomes NaN, and is reported with
+its line number.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _SAMPLE_CELLS = 1_000  # cells read to decide whether the times are numbers
 
 
 class TimeColumnParser:
-    """Parses a time column whose format is detected from `cells`.
+    """Converts the time column of a CSV file to seconds since the epoch, detecting its format from the first cells.
 
     `unit` is the unit of numeric times, if it is known. The attribute `naive` counts the times that had no zone.
     """
@@ -70,7 +70,10 @@ class TimeColumnParser:
         return 1.0, 0.0
 
     def read(self, cells: Sequence[str], lines: Sequence[int], labels: Sequence[Labels] | None = None) -> Floats:
-        """Parse a block of cells. Invalid cells become NaN. If a zone is configured, `labels` identifies each row's series."""
+        """Convert a batch of time cells to seconds since the epoch, with NaN for an invalid one. `lines` are their line numbers.
+
+        `labels` identifies each row's series, so that a local hour that occurs twice can be resolved per series.
+        """
         if self._scale is not None:
             scale, origin_s = self._scale
             numbers = np.frombuffer(number_formats.parse_column(cells, self._number_format).values)
@@ -88,7 +91,10 @@ class TimeColumnParser:
         return np.array([self._parse_checked(cell, line, key) for cell, line, key in zip(cells, lines, keys, strict=True)])
 
     def _parse_iso_block(self, cells: Sequence[str]) -> Floats | None:
-        """Parse all cells at once if they are ISO 8601 and either all UTC or all without a zone. Otherwise return None."""
+        """Convert a batch of ISO 8601 timestamps to epoch seconds in one numpy call, as a fast path.
+
+        Returns None unless all are valid, and either all end in "Z" or none has a time zone.
+        """
         text = "\n".join(cells)
         zoned = text.count("Z")
         if zoned not in (0, len(cells)) or text.count("-") != 2 * len(cells) or cells[0][4:5] != "-":
@@ -106,13 +112,16 @@ class TimeColumnParser:
         return found.astype(np.int64) / 1e6
 
     def _has_other_units(self, numbers: Floats) -> bool:
-        """Return whether any number is so large that it must be in a smaller unit than the others."""
+        """Return whether an epoch time is so large that it must be in a finer unit than its column, such as ms among seconds."""
         assert self._scale is not None
         scale, origin_s = self._scale
         return not origin_s and bool((np.abs(numbers) * scale >= 1e11).any())
 
     def _memoise_all(self, cells: Sequence[str], memo: dict[str, float]) -> bool:
-        """Parse every cell into `memo`. Returns False if a cell is invalid."""
+        """Parse each timestamp text that is not yet in the cache `memo`, and store its epoch seconds.
+
+        Returns False if one is invalid.
+        """
         if len(memo) > _MEMO_MAX:
             memo.clear()
         for cell in cells:

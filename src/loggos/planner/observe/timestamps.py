@@ -42,7 +42,10 @@ UNIT_SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
 
 
 class Timestamp(NamedTuple):
-    """A parsed time. If `offset_s` is None, the text had no zone and `seconds` is wall-clock time."""
+    """A parsed time: `seconds` since the epoch, and the UTC offset that the text gave.
+
+    If `offset_s` is None, the text had no time zone, and `seconds` is the local time read as if it were UTC.
+    """
 
     seconds: float
     offset_s: float | None
@@ -65,9 +68,9 @@ def parse_iso8601(text: str) -> Timestamp | None:
 
 
 def parse_time_of_day(day_s: float, text: str) -> Timestamp | None:
-    """Add a time of day in a non-ISO format to the day that starts at `day_s`.
+    """Parse a time of day such as " 3:05 PM", and return that time on the day that starts at `day_s` (seconds since the epoch).
 
-    Empty text means midnight, and None means invalid.
+    Empty text means midnight. Returns None if the text is invalid.
     """
     match = _OTHER_CLOCK.fullmatch(text)
     if match is None:
@@ -116,7 +119,7 @@ def _offset_s(zone: str) -> float | None:
 
 
 def detect_epoch_unit(numbers: list[float]) -> str | None:
-    """Detect the unit of epoch times from their median. Returns None if it is outside the plausible range of every unit."""
+    """Return the unit of Unix timestamps ("s", "ms", "us" or "ns") by the magnitude of their median, or None if none fits."""
     finite = sorted(abs(value) for value in numbers if math.isfinite(value))
     middle = finite[len(finite) // 2] if finite else 0.0
     return next((unit for unit, low, high, _ in EPOCH_UNITS if low <= middle < high), None)
@@ -142,7 +145,10 @@ class LocalClock:
                 ) from error
 
     def utc(self, local_s: float) -> tuple[float, str]:
-        """Return seconds since the epoch, and "twice" for an ambiguous local time, "never" for a skipped one, or else ""."""
+        """Convert a local time to seconds since the epoch, and return them with a flag for daylight saving changes.
+
+        The flag is "twice" if the local time occurs twice, "never" if the clocks skip it, and otherwise "".
+        """
         if self._fixed_s is not None:
             return local_s - self._fixed_s, ""
         first, second = self._offsets(local_s)
@@ -158,7 +164,10 @@ class LocalClock:
         return time_s, anomaly
 
     def _offsets(self, local_s: float) -> tuple[float, float]:
-        """Return the UTC offsets in seconds before and after a transition at this local time. They are equal if there is none."""
+        """Return the zone's UTC offsets in seconds before and after a daylight saving change that affects this local time.
+
+        They are equal if no change affects it.
+        """
         assert self._named is not None
         if not -6e10 < local_s < 2.5e11:  # outside the years 1 to 9999
             return 0.0, 0.0

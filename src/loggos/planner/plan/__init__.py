@@ -1,4 +1,4 @@
-"""Turns an intent into a capacity plan: the number and type of nodes, voters, partitions and replicas, and their cost.
+"""Turns the user's objectives and load (the intent) into a capacity plan: machines, quorums, partitions, replicas and cost.
 
     intent.py            the input: objectives, tolerated failures, measurements and node types
     quick_intent.py      an intent from only a node's throughput and price

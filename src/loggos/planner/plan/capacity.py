@@ -1,4 +1,4 @@
-"""Capacity models: the load that nodes of one type can serve within the objective, and the latency at a given load.
+"""Models how much load nodes of one machine type can serve within a latency objective, and their latency at a given load.
 
 The model depends on what was measured:
 
@@ -47,15 +47,15 @@ class UnreachableLatencyError(InputError):
 
 
 class CapacityModel(ABC):
-    """A model of nodes of one type. Loads are requests per second across all nodes, and latencies are in ms."""
+    """Predicts the capacity and latency of a cluster of identical nodes. Loads are requests per second across all nodes."""
 
     @abstractmethod
     def zero_load_ms(self) -> float:
-        """Return the latency on an idle node, as the mean or the quantile that the objective uses."""
+        """Return the latency in ms on an idle node, as the statistic (such as the mean or p99) that the objective limits."""
 
     @abstractmethod
     def max_load(self, nodes: int) -> float:
-        """Return the highest load that this many nodes can serve within the objective and the utilisation limit."""
+        """Return the most requests per second that this many nodes can serve within the latency and utilisation limits."""
 
     @abstractmethod
     def nodes_needed(self, load_per_s: float) -> int | None:
@@ -63,7 +63,10 @@ class CapacityModel(ABC):
 
     @abstractmethod
     def latency_ms(self, load_per_s: float, nodes: int) -> float:
-        """Return the objective's mean or quantile of the latency. It is infinite at saturation, and NaN if it is not modelled."""
+        """Return the latency in ms at this load, as the statistic (such as the mean or p99) that the objective limits.
+
+        It is infinite if the nodes are overloaded, and NaN if the model predicts only throughput.
+        """
 
     @abstractmethod
     def utilisation(self, load_per_s: float, nodes: int) -> float:
@@ -72,7 +75,7 @@ class CapacityModel(ABC):
 
 @dataclass(frozen=True, slots=True)
 class QueueModel(CapacityModel):
-    """Models each node as a G/G/c queue with `servers` cores and an equal share of the load."""
+    """Models each node as a queue (G/G/c) that gets an equal share of the load, and serves it with `servers` cores."""
 
     service_ms: float
     cv2: float
@@ -109,9 +112,10 @@ class QueueModel(CapacityModel):
 def build_queue_model(
     service: ServiceTime, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
 ) -> QueueModel:
-    """Build the queue model of a node type, with the service time at the end `level` of its interval.
+    """Build a queueing model of the machine type `kind` from a measured service time, including the capacity of one node.
 
-    Raises UnreachableLatencyError if even an idle node misses the objective.
+    `level` selects the "low" end, the "value" or the "high" end of the service time's interval. Raises UnreachableLatencyError if
+    even an idle node misses the latency objective.
     """
     mean = getattr(estimate(service.mean_ms), level) / kind.speed
     queue = QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
@@ -131,7 +135,10 @@ def build_queue_model(
 
 
 def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
-    """Return a quantile of the gamma distribution with this mean and cv2, or the mean if `quantile` is None."""
+    """Return a quantile of a gamma-distributed service time with this mean and squared coefficient of variation `cv2`.
+
+    If `quantile` is None, the result is the mean.
+    """
     if quantile is None or cv2 < CONSTANT_CV2:
         return mean
     from scipy.special import gammaincinv
@@ -140,9 +147,10 @@ def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
 
 
 def response_quantile(mean: float, cv2: float, waits: float, wait: float, quantile: float) -> float:
-    """Return a response time quantile, by bisection.
+    """Return a quantile of the response time, which is a gamma-distributed service time plus any time in the queue.
 
-    The fraction `waits` of requests has an exponential wait with mean `wait`.
+    The service time has this `mean` and the squared coefficient of variation `cv2`. The fraction `waits` of requests also waits
+    for an exponential time with the mean `wait`. All times are in the same unit.
     """
     low = service_quantile(mean, cv2, quantile)
     if waits <= 0 or wait <= 0:
@@ -161,10 +169,11 @@ def response_quantile(mean: float, cv2: float, waits: float, wait: float, quanti
 
 
 def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float) -> float:
-    """Return P(response > at) = (1 - C) P(S > t) + C P(S + W > t), for a gamma S and an exponential W with mean `wait`.
+    """Return the probability that a response, which is a gamma-distributed service time plus any wait, takes longer than `at`.
 
-    P(S + W > t) is P(S > t) plus the integral of f_S(s) exp(-(t - s) / w) over s < t. The integral is an incomplete gamma
-    function if the wait has the longer tail, and Kummer's function otherwise.
+    The service time has this `mean` and the squared coefficient of variation `cv2`. The fraction `waits` of requests also waits
+    for an exponential time with the mean `wait`. The convolution of the two is an incomplete gamma function if the wait has the
+    longer tail, and Kummer's function otherwise.
     """
     if cv2 < CONSTANT_CV2:
         return 1.0 if at < mean else waits * exp(-(at - mean) / wait)
@@ -183,13 +192,13 @@ def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float)
 
 
 def peak_load(alpha: float, beta: float) -> float:
-    """Return the N at which the scalability law peaks, sqrt((1 - alpha) / beta), or infinity if beta is negligible."""
+    """Return the concurrency or node count at which the universal scalability law peaks, or infinity if beta is negligible."""
     return inf if beta < BETA_MIN else sqrt(max(0.0, 1 - alpha) / beta)
 
 
 @dataclass(frozen=True, slots=True)
 class ConcurrencyUslModel(CapacityModel):
-    """Models each node by the universal scalability law over its concurrent requests."""
+    """Models each node's throughput and latency by the universal scalability law, as a function of its concurrent requests."""
 
     alpha: float
     beta: float
@@ -201,21 +210,21 @@ class ConcurrencyUslModel(CapacityModel):
 
     @property
     def peak_concurrency(self) -> float:
-        """The concurrency with the highest throughput, within the range that the measurements support."""
+        """The number of concurrent requests at which a node's throughput peaks, at most twice the largest measured number."""
         return min(self.valid_up_to, peak_load(self.alpha, self.beta))
 
     @property
     def quantile_factor(self) -> float:
-        """The ratio of the objective's quantile to the mean, assuming exponential response times.
+        """The ratio of the latency quantile in the objective (such as p99) to the mean, assuming exponential response times.
 
-        It is 1 for a mean objective.
+        It is 1 if the objective limits the mean.
         """
         quantile = self.objective.quantile
         return 1.0 if quantile is None else -log(1 - quantile)
 
     @property
     def peak_throughput(self) -> float:
-        """The highest throughput of one node."""
+        """The most requests per second that one node can serve, whatever the latency."""
         if self.peak_concurrency == inf:
             return limit(self.alpha, self.gamma)
         return usl(self.peak_concurrency, self.alpha, self.beta, self.gamma)
@@ -224,9 +233,9 @@ class ConcurrencyUslModel(CapacityModel):
         return self.floor_ms + self.quantile_factor * 1000 / self.gamma
 
     def concurrency(self, load_per_s: float) -> float:
-        """Return the concurrency N below the peak at which one node serves the load X, or infinity if there is none.
+        """Return how many requests are in progress on a node that serves `load_per_s`, or infinity if it cannot serve that many.
 
-        It is the smaller root of beta X N^2 + (alpha X - beta X - gamma) N + (1 - alpha) X = 0.
+        This inverts the universal scalability law, which gives a quadratic equation. The smaller root is the one before the peak.
         """
         square = self.beta * load_per_s
         linear = (self.alpha - self.beta) * load_per_s - self.gamma
@@ -237,7 +246,7 @@ class ConcurrencyUslModel(CapacityModel):
         return 2 * constant / (-linear + sqrt(discriminant))
 
     def per_node(self) -> float:
-        """Return the highest load on one node that meets both the latency objective and the utilisation limit."""
+        """Return the most requests per second that one node can serve within the latency and utilisation limits."""
         # The objective bounds the slowdown R(N) gamma = 1 + alpha (N - 1) + beta N (N - 1).
         slowdown_max = (self.objective.latency_ms - self.floor_ms) / 1000 / self.quantile_factor * self.gamma
         square = self.beta
@@ -270,7 +279,7 @@ class ConcurrencyUslModel(CapacityModel):
 
 @dataclass(frozen=True, slots=True)
 class ClusterUslModel(CapacityModel):
-    """Models the cluster by the universal scalability law over its node count. Beyond the peak, more nodes serve less."""
+    """Models a cluster's throughput by the universal scalability law, as a function of its node count. It predicts no latency."""
 
     alpha: float
     beta: float
@@ -302,7 +311,7 @@ class ClusterUslModel(CapacityModel):
         return high
 
     def best_node_count(self) -> int:
-        """Return the node count with the highest throughput, within the range that the measurements support."""
+        """Return the node count at which the cluster's throughput peaks, at most twice the largest count that was measured."""
         top = min(self.valid_up_to, peak_load(self.alpha, self.beta), PLANNER_MEMBERS_MAX)
         if top < 1:
             return 1
@@ -318,9 +327,10 @@ class ClusterUslModel(CapacityModel):
 
 
 def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max: float, level: IntervalEnd) -> CapacityModel:
-    """Build the capacity model of a node type. The `level` "high" selects the pessimistic end of the demand's interval.
+    """Build the capacity and latency model of the machine type `kind` from the measured cost of a request (`demand`).
 
-    Raises UnreachableLatencyError if even an idle node misses the objective.
+    `level` selects the optimistic end ("low"), the point estimate ("value") or the pessimistic end ("high") of that measurement.
+    Raises UnreachableLatencyError if even an idle node misses the latency objective.
     """
     if demand.service is not None:
         return build_queue_model(demand.service, kind, demand, objective, utilisation_max, level)
@@ -332,7 +342,11 @@ def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max:
 def build_usl_model(
     scaling: Scaling, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
 ) -> CapacityModel:
-    """Build a capacity model from a scalability law. Raises UnreachableLatencyError if even an idle node misses the objective."""
+    """Build a capacity model for the machine type `kind` from the parameters of the universal scalability law in `scaling`.
+
+    `level` selects their optimistic ends ("low"), point estimates ("value") or pessimistic ends ("high"). Raises
+    UnreachableLatencyError if even an idle node misses the latency objective.
+    """
 
     def at(quantity: Quantity, end: IntervalEnd) -> float:
         return float(getattr(estimate(quantity), end))

@@ -1,4 +1,4 @@
-"""Compares a plan with queueing rules of thumb and with the published sizing rules of other systems.
+"""Compares a capacity plan with queueing rules of thumb and with the published sizing rules of other systems.
 
 A failed check does not change the plan. It shows that the plan depends on something that the rule ignores, or that the rule was
 made for another workload.
@@ -23,7 +23,10 @@ STAFFING_QUALITY: Final = 1.0  # Q of square-root staffing: about one request in
 
 
 class CrossCheck(NamedTuple):
-    """The result of one rule. `agrees` is None if the rule is informational, with nothing in the plan to compare."""
+    """The result of comparing a capacity plan with one published sizing rule. `words` gives the numbers that were compared.
+
+    `agrees` is None if the rule is only informational.
+    """
 
     rule: str
     agrees: bool | None
@@ -31,7 +34,7 @@ class CrossCheck(NamedTuple):
 
 
 def crosschecks(plan: Plan) -> list[CrossCheck]:
-    """Return the result of every rule that applies to this plan."""
+    """Compare a capacity plan with every published sizing rule that applies to it (Kafka, HDFS and others)."""
     rules: tuple[Callable[[Plan], Iterator[CrossCheck]], ...] = (
         check_headroom,
         check_staffing,
@@ -45,12 +48,12 @@ def crosschecks(plan: Plan) -> list[CrossCheck]:
 
 
 def middle_scenario(plan: Plan) -> LoadScenario:
-    """Return the plan's middle load scenario."""
+    """Return the load that a capacity plan considers most likely, as opposed to its low and high estimates."""
     return plan.expected.middle
 
 
 def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
-    """Check that the utilisation leaves headroom for the tolerated failures."""
+    """Yield whether a capacity plan's utilisation stays within its limit after the failures that it must survive."""
     best = plan.chosen
     intent = plan.intent
     left = min(survivors(best.nodes, intent.site, case) for case in loss_cases(intent.survive))
@@ -61,7 +64,10 @@ def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
-    """Check the cores against square-root staffing, c = a + Q sqrt(a), which assumes one shared queue."""
+    """Yield whether a capacity plan has enough cores by the square-root staffing rule: the busy cores plus their square root.
+
+    That rule assumes one queue for all cores.
+    """
     service = plan.intent.demand.service
     best = plan.chosen
     if service is None:
@@ -77,7 +83,7 @@ def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
-    """Check cores and memory against Google's sizing rule for Kafka."""
+    """Yield whether a capacity plan with topics has the cores and memory that Google's sizing rule for Kafka recommends."""
     if plan.intent.streams is None:
         return
     flow = middle_scenario(plan)
@@ -94,7 +100,7 @@ def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
-    """Check the partition count against Confluent's rule."""
+    """Yield whether a capacity plan has as many partitions as Confluent's rule recommends for its throughput."""
     streams = plan.intent.streams
     if streams is None or plan.partitions is None:
         return
@@ -105,7 +111,7 @@ def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
-    """Check memory against Redpanda's rules per partition and per core."""
+    """Yield whether a capacity plan has the memory that Redpanda recommends per partition replica and per core."""
     if plan.partitions is None:
         return
     best = plan.chosen
@@ -122,7 +128,7 @@ def check_redpanda(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
-    """Check the node count and memory against the HDFS rules for DataNode density and NameNode heap."""
+    """Yield whether a capacity plan's node count and memory satisfy the HDFS rules for data per DataNode and NameNode heap."""
     if plan.intent.data is None:
         return
     best = plan.chosen
@@ -138,7 +144,7 @@ def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_voters(plan: Plan) -> Iterator[CrossCheck]:
-    """Check the voters against ZooKeeper's ensemble sizes and etcd's hardware recommendations."""
+    """Yield whether a capacity plan's consensus members match ZooKeeper's ensemble sizes and etcd's hardware recommendations."""
     group = plan.groups.get("voters")
     if group is None:
         return

@@ -45,7 +45,10 @@ class KOfN(NamedTuple):
 
 
 def loss_cases(survive: Survive) -> list[Losses]:
-    """Return the failure cases to survive: each kind separately, or all at once if `together` is set."""
+    """Return the worst failures that a cluster must survive: the tolerated node, zone and region losses as separate cases.
+
+    If `survive.together` is set, they form a single case in which all happen at once.
+    """
     if survive.together:
         return [Losses(survive.nodes, survive.zones, survive.regions)]
     alone = [Losses(survive.nodes), Losses(0, survive.zones), Losses(0, 0, survive.regions)]
@@ -53,7 +56,7 @@ def loss_cases(survive: Survive) -> list[Losses]:
 
 
 def spread_over_zones(total: int, site: Topology) -> list[list[int]]:
-    """Return the number of members in each zone of each region, assigned round-robin over regions first and then zones."""
+    """Spread `total` nodes or replicas evenly over the zones of `site`, and return the count per zone of each region."""
     sizes = [[0] * site.zones for _ in range(site.regions)]
     order = [(region, zone) for zone in range(site.zones) for region in range(site.regions)]
     for index, (region, zone) in enumerate(order):
@@ -62,14 +65,17 @@ def spread_over_zones(total: int, site: Topology) -> list[list[int]]:
 
 
 def survivors(total: int, site: Topology, lost: Losses) -> int:
-    """Return how many of `total` members remain after losing the largest regions, then the largest zones, then single nodes."""
+    """Return how many of `total` nodes or replicas, spread evenly over the zones of `site`, survive the failures `lost` at worst.
+
+    The worst case loses the largest regions, then the largest remaining zones, then single nodes.
+    """
     regions = sorted(spread_over_zones(total, site), key=sum, reverse=True)[lost.regions :]
     zones = sorted((size for region in regions for size in region), reverse=True)[lost.zones :]
     return max(0, sum(zones) - lost.nodes)
 
 
 def min_total(needed: int, site: Topology, survive: Survive) -> int | None:
-    """Return the fewest members of which `needed` remain in every failure case, or None if no number is enough."""
+    """Return the fewest nodes of which `needed` remain after each failure in `survive`, or None if no number is enough."""
     low = needed - 1
     high = max(1, needed)
 
@@ -91,7 +97,7 @@ def min_total(needed: int, site: Topology, survive: Survive) -> int | None:
 
 
 def utilisation_before_loss(nodes: int, lost: int, utilisation_max: float = 0.8) -> float:
-    """Return U (n - f) / n: the highest utilisation that stays within `utilisation_max` after `lost` nodes fail."""
+    """Return the highest utilisation at which the remaining nodes stay within `utilisation_max` after `lost` of them fail."""
     checks.count("nodes", nodes)
     if not 0 <= lost < nodes:
         raise InputError(f"{lost} of {nodes} nodes lost: at least one must be left")
@@ -99,7 +105,7 @@ def utilisation_before_loss(nodes: int, lost: int, utilisation_max: float = 0.8)
 
 
 def failure_domains(total: int, site: Topology) -> tuple[availability.FailureDomain, ...]:
-    """Return the tree of failure domains for `total` members that are spread over the zones."""
+    """Spread `total` nodes evenly over the zones of `site`, and return them as nested failure domains (regions, zones, nodes)."""
     regions = []
     for sizes in spread_over_zones(total, site):
         zones = availability.zones([size for size in sizes if size], site.node_availability, site.zone_availability)
@@ -109,14 +115,17 @@ def failure_domains(total: int, site: Topology) -> tuple[availability.FailureDom
 
 
 def k_of_n_availability(system: KOfN, site: Topology) -> float:
-    """Return the exact availability of one k-of-n system."""
+    """Return the fraction of time in which at least `system.needed` of `system.total` nodes, spread over the zones, are up."""
     if system.needed > system.total:
         return 0.0
     return joint_availability([system], site)
 
 
 def joint_availability(systems: list[KOfN], site: Topology) -> float:
-    """Return the fraction of time during which all these systems work: exact for one system, and a lower bound for several."""
+    """Return the fraction of time during which several groups of nodes, which each need k of their n members, all work at once.
+
+    The result is exact for one group, and a lower bound for several.
+    """
     if any(system.needed > system.total for system in systems):
         return 0.0
     if site.regions * site.zones > ZONES_JOINT_MAX:

@@ -1,4 +1,4 @@
-"""The input of a plan: objectives, tolerated failures, measurements, and the node types that can be bought.
+"""Defines the intent: the user's TOML input for a capacity plan, with objectives, failures to survive, load and machine types.
 
 An intent states objectives rather than machine counts, so it stays valid when the load or the prices change (Site Reliability
 Engineering, ch. 18). Unknown keys are rejected. A quantity is either an exact number or a table {value, low, high}, whose
@@ -24,7 +24,7 @@ LossCount = Annotated[int, Meta(ge=0, le=20)]
 
 
 class Interval(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An estimated quantity with its interval."""
+    """An uncertain number in the planner's input: the best estimate `value`, and the range from `low` to `high`."""
 
     value: float
     low: float
@@ -52,7 +52,10 @@ class Objective(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LoadIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Today's peak request rate, its growth, and the request sizes. A measured series replaces `per_s`."""
+    """The [load] section of the planner's input: today's peak request rate `per_s`, its growth, and the request sizes.
+
+    If the user passes a measured time series, its forecast replaces `per_s`.
+    """
 
     per_s: Quantity | None = None
     growth_per_year: Quantity = 0.0  # 0.4: 40 % more each year
@@ -63,7 +66,10 @@ class LoadIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Survive(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The failures under which the objective must hold: each kind separately, or all at once if `together` is set."""
+    """How many failed nodes, zones and regions a planned cluster must survive while it still meets its service level objective.
+
+    Each kind of failure is considered separately, or all at once if `together` is set.
+    """
 
     nodes: LossCount = 1
     zones: LossCount = 0
@@ -72,7 +78,10 @@ class Survive(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The regions and zones for nodes. Each availability excludes failures of the enclosing zone or region."""
+    """The number of regions and availability zones that nodes can be placed in, and the fraction of time that each is up.
+
+    The availability of a node or a zone excludes the failures of its enclosing zone or region.
+    """
 
     regions: Annotated[int, Meta(ge=1, le=50)] = 1
     zones: Annotated[int, Meta(ge=1, le=50)] = 1  # in each region
@@ -96,7 +105,7 @@ class NodeType(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ServiceTime(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request occupies one core for `mean_ms`; `cv2` is the squared coefficient of variation of that time."""
+    """The CPU cost of a request: it occupies one core for `mean_ms`, with the squared coefficient of variation `cv2`."""
 
     mean_ms: Quantity
     cv2: NotNegative = 1.0
@@ -104,7 +113,9 @@ class ServiceTime(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Scaling(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The universal scalability law X(N) = gamma N / (1 + alpha (N - 1) + beta N (N - 1)), in requests per second.
+    """Fitted parameters of the universal scalability law, which gives the requests per second at a concurrency or cluster size N.
+
+    The law is gamma N / (1 + alpha (N - 1) + beta N (N - 1)).
 
     `over` selects whether N counts the concurrent requests on one node, or the nodes of the cluster.
     """
@@ -117,7 +128,10 @@ class Scaling(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LoadTestPoints(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Load test results to fit the scalability law to. `extrapolate` allows its use beyond twice the largest N."""
+    """Load test results: the throughput `per_s` at each number `n` of concurrent requests or nodes.
+
+    The planner fits the universal scalability law to them. `extrapolate` allows using it beyond twice the largest `n`.
+    """
 
     n: list[Positive]
     per_s: list[Positive]
@@ -126,7 +140,7 @@ class LoadTestPoints(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Demand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The cost of one request, given by exactly one of `service`, `scaling` and `points`.
+    """The cost of one request, as exactly one of a CPU time (`service`), a scalability law (`scaling`) or a load test (`points`).
 
     `floor_ms` is the part of the latency that more nodes cannot reduce, such as the network and other services.
     """
@@ -140,7 +154,7 @@ class Demand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DataIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The stored data, before replication."""
+    """The [data] section of the planner's input: the size of one replica of the stored data, its growth and its replication."""
 
     size_gb: Quantity
     growth_per_year: Quantity = 0.0
@@ -151,7 +165,7 @@ class DataIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class StreamsIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The throughput of all topics, and the measured throughput of one partition."""
+    """The [streams] section of the planner's input: the throughput of all Kafka topics, and what one partition can handle."""
 
     produce_mb_per_s: Quantity
     consume_mb_per_s: Quantity
@@ -165,13 +179,19 @@ class StreamsIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class VotersIntent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Adds a quorum of voters (Paxos, Raft, ZooKeeper) to the plan. `most` limits them, since each costs a message per write."""
+    """The [voters] section of the planner's input, which asks it to size a consensus group such as a ZooKeeper ensemble.
+
+    `most` is the largest size to consider, since every member costs a message per write.
+    """
 
     most: Annotated[int, Meta(ge=1, le=15)] = 7
 
 
 class Intent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The complete input of a plan. Optional sections that are omitted are not planned."""
+    """The user's complete input for a capacity plan: objectives, load, failures to survive and the available machine types.
+
+    Storage, topics and a consensus group are planned only if their sections (`data`, `streams`, `voters`) are present.
+    """
 
     name: str
     objective: Objective
@@ -196,19 +216,22 @@ class Intent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def years(self) -> float:
-        """The planning period in years: the horizon plus the lead time."""
+        """How far ahead the plan looks, in years: `horizon_months` plus the time that ordered nodes take to arrive."""
         return self.horizon_months / 12 + self.lead_time_days / 365.25
 
 
 def estimate(quantity: Quantity) -> Estimate:
-    """Convert a quantity to an Estimate. An exact number gets an interval of zero width."""
+    """Convert an input number, which may have a low and a high bound, to an Estimate.
+
+    An exact number gets an interval of zero width.
+    """
     if isinstance(quantity, Interval):
         return Estimate(quantity.value, quantity.low, quantity.high)
     return Estimate(float(quantity), float(quantity), float(quantity))
 
 
 def parse(text: str, where: str = "intent") -> Intent:
-    """Parse an intent from TOML. Raises InputError with the line of the first problem."""
+    """Parse the TOML input of a capacity plan. Raises InputError with the file name `where` and the first invalid line."""
     intent = read(text, Intent, where)
     for path, problem in find_problems(intent):
         raise InputError(f"{locate(text, where, path)}: {problem}")
@@ -219,7 +242,7 @@ Problem = tuple[tuple[str | int, ...], str]
 
 
 def find_problems(intent: Intent) -> list[Problem]:
-    """Return (key path, message) for each inconsistency that the field types and ranges cannot express."""
+    """Return (TOML key path, message) for each inconsistency in a capacity plan's input that type checking cannot detect."""
     problems = demand_problems(intent.demand)
     named: dict[str, Quantity | None] = {
         "load.per_s": intent.load.per_s,
@@ -241,7 +264,7 @@ def find_problems(intent: Intent) -> list[Problem]:
 
 
 def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
-    """Check that a quantity is within its own interval and within the valid range for its key."""
+    """Return errors, as (TOML key path, message), if an input number is outside its own interval or invalid for `key`."""
     if quantity is None:
         return []
     path = tuple(key.split("."))
@@ -260,7 +283,10 @@ def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
 
 
 def demand_problems(demand: Demand) -> list[Problem]:
-    """Check that the demand has exactly one model, and that a load test has enough points."""
+    """Return errors, as (TOML key path, message), unless a request's cost is given in exactly one way.
+
+    If it is given as a load test, that must have a throughput for each load, and at least 6 different loads.
+    """
     given = [key for key in ("service", "scaling", "points") if getattr(demand, key) is not None]
     if len(given) != 1:
         listed = " and ".join(given) if given else "none of them"
@@ -278,7 +304,7 @@ def demand_problems(demand: Demand) -> list[Problem]:
 
 
 def replica_problems(intent: Intent) -> list[Problem]:
-    """Check that `in_sync_min` does not exceed the replication factor."""
+    """Return errors, as (TOML key path, message), if the minimum number of in-sync replicas exceeds the replication factor."""
     problems: list[Problem] = []
     for key, section in (("data", intent.data), ("streams", intent.streams)):
         if section is not None and section.in_sync_min > section.replication:
@@ -288,7 +314,7 @@ def replica_problems(intent: Intent) -> list[Problem]:
 
 
 def site_problems(intent: Intent) -> list[Problem]:
-    """Check that at least one zone remains after the tolerated failures."""
+    """Return errors, as (TOML key path, message), if the failures that the cluster must survive would leave no zone."""
     problems: list[Problem] = []
     if intent.survive.zones >= intent.zones:
         text = f"survive.zones is {intent.survive.zones}, and the site has {intent.zones} in all: nothing would be left"
@@ -304,7 +330,7 @@ def site_problems(intent: Intent) -> list[Problem]:
 
 
 def node_problems(intent: Intent) -> list[Problem]:
-    """Check that node types have unique names and enough memory to run."""
+    """Return errors, as (TOML key path, message), for machine types that share a name or lack the memory to run when idle."""
     problems: list[Problem] = []
     names = [kind.name for kind in intent.node]
     for number, kind in enumerate(intent.node):

@@ -1,8 +1,8 @@
-"""Builds a plan from an intent, or a refusal that explains why there is none and which changes would allow one.
+"""Builds a capacity plan from the user's objectives and load (the intent), or explains why none is possible and what would help.
 
-Every node type is tried at the node count that each scenario needs. An option's regret in a scenario is its cost above that of
-the best option in hindsight, where missing nodes are bought late at `shortfall_factor` times their price. Options are ranked by
-their maximum regret, and then by cost.
+There are three load scenarios: low, middle and high. Every machine type is tried at the node count that each scenario needs. An
+option's regret in a scenario is its cost above that of the best option in hindsight, where missing nodes are bought late at
+`shortfall_factor` times their price. Options are ranked by their maximum regret, and then by cost.
 
 Sources: Savage, The theory of statistical decision (1951), for minimax regret; Site Reliability Engineering, ch. 18, for intents.
 """
@@ -30,11 +30,11 @@ from loggos.planner.types import Estimate
 
 
 class PlanOption(NamedTuple):
-    """A number of nodes of one type, with its cost and performance.
+    """One candidate cluster in a capacity plan: `nodes` machines of the type `kind`, with their monthly cost and performance.
 
-    `latency_ms`, `after_loss_ms` and `utilisation` belong to the middle scenario, with an interval from the low to the high one.
-    `slack` is the spare capacity after failures, as a fraction of the middle load. `fails` names the scenarios that the option
-    cannot serve.
+    `latency_ms`, `after_loss_ms` (the latency after the tolerated failures) and `utilisation` are those at the expected load,
+    with an interval from the low to the high load scenario. `slack` is the spare capacity after failures, as a fraction of the
+    expected load. `fails` names the scenarios that this cluster cannot serve.
     """
 
     kind: NodeType
@@ -52,7 +52,10 @@ class PlanOption(NamedTuple):
 
     @property
     def binding(self) -> NodeCount:
-        """The calculation for the most demanding scenario that needs exactly this many nodes."""
+        """The sizing calculation that explains this candidate cluster's node count.
+
+        It is that of the highest load scenario (low, middle or high) that needs exactly this many nodes.
+        """
         return next((need for need in reversed(self.needs) if need.nodes == self.nodes), self.needs[-1])
 
 
@@ -74,7 +77,10 @@ class PartitionPlan(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A capacity plan. `options` is sorted best first, and `groups` holds the voter and replica counts."""
+    """A capacity plan: the candidate clusters (`options`, best first), and the input and load scenarios that they were sized for.
+
+    `groups` holds the size of the consensus group, and the replication factors of stored data and topics.
+    """
 
     intent: Intent
     expected: ExpectedLoad
@@ -90,15 +96,15 @@ class Plan:
 
     @property
     def chosen(self) -> PlanOption:
-        """The recommended option."""
+        """The recommended cluster (machine type and node count), which is the first of the ranked options."""
         return self.options[0]
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The result when no plan satisfies the intent.
+    """The result of capacity planning when no cluster can meet the user's objectives.
 
-    `why` gives the reasons, and `nearly` lists changes that would allow a plan.
+    `why` gives the reasons, and `nearly` lists changes to the input that would allow a plan.
     """
 
     intent: Intent
@@ -109,10 +115,11 @@ class Refusal:
 def plan_text(
     text: str, where: str, forecast: Estimate | None = None, source: str = "", measured_per_s: float | None = None
 ) -> Plan | Refusal:
-    """Parse an intent from TOML and return a `Plan`, or a `Refusal` if none satisfies it.
+    """Parse the TOML input of a capacity plan (an intent) and return a `Plan`, or a `Refusal` if no cluster meets its objectives.
 
-    `where` names the file in messages; see `make_plan` for the other arguments. Raises InputError with a line number if the
-    intent is invalid, or if its latency objective is below the latency of an idle node.
+    `where` names the file in messages. `forecast` is a forecast of the peak requests per second, which replaces the load in the
+    file; `source` describes it, and `measured_per_s` is today's peak. Raises InputError with a line number if the input is
+    invalid, or if its latency objective is below the latency of an idle node.
     """
     intent = parse(text, where)
     try:
@@ -124,11 +131,11 @@ def plan_text(
 def make_plan(
     intent: Intent, forecast: Estimate | None = None, source: str = "", measured_per_s: float | None = None
 ) -> Plan | Refusal:
-    """Return a plan for the intent, or a `Refusal` if none satisfies it.
+    """Return a capacity plan for the user's objectives and load (`intent`), or a `Refusal` if no cluster can meet them.
 
-    `forecast` is the peak load up to the horizon in requests per second, and replaces the intent's own load. `source` describes
-    the forecast, and `measured_per_s` is today's peak. Raises UnreachableLatencyError if no node type is fast enough even when
-    idle, and InputError if the load is unknown.
+    `forecast` is a forecast of the peak requests per second in the planning period, and replaces the load in `intent`. `source`
+    describes the forecast, and `measured_per_s` is today's peak. Raises UnreachableLatencyError if no machine type is fast enough
+    even when idle, and InputError if the load is unknown.
     """
     points = intent.demand.points
     intent, notes = fit_load_test(intent)
@@ -165,7 +172,7 @@ def make_plan(
 
 
 def unreached_scenarios(needs: list[NodeCount], infeasible: list[InfeasibleType]) -> dict[str, str]:
-    """Return the scenarios that no node type can serve, each with a reason."""
+    """Return the load scenarios ("low", "middle", "high") that no machine type can serve, as a dict from name to reason."""
     served = [result.scenario for result in needs]
     return {result.scenario: result.why for result in infeasible if result.scenario not in served}
 
@@ -173,10 +180,11 @@ def unreached_scenarios(needs: list[NodeCount], infeasible: list[InfeasibleType]
 def search_node_counts(
     intent: Intent, expected_load: ExpectedLoad
 ) -> tuple[list[NodeCount | InfeasibleType], dict[str, QuorumGroup], list[str]]:
-    """Return the node count per type and scenario, the voter and replica groups, and the reasons if no groups are feasible.
+    """Size the cluster for every machine type and load scenario, and size its quorums (consensus members and replicas).
 
-    Failures of the nodes use part of the allowed downtime. If no type can serve the middle scenario, the search is repeated with
-    half the downtime allowed for the groups.
+    Returns the node counts or the reasons why there are none, the quorums, and the reasons if no quorum size is enough. The
+    quorums and the serving nodes share the allowed downtime. So if no machine type can serve the expected load, the search is
+    repeated with quorums that are allowed half as much downtime.
     """
     outage = 1 - intent.objective.availability
     found: list[NodeCount | InfeasibleType] = []
@@ -194,7 +202,10 @@ def search_node_counts(
 
 
 def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
-    """Replace an intent's load test with the scalability law fitted to it. Returns the new intent, and notes for the report."""
+    """Fit the universal scalability law to the load test in a plan's input, if there is one.
+
+    Returns a copy of the input with the fitted law in place of the load test, and notes on the fit for the report.
+    """
     points = intent.demand.points
     if points is None:
         return intent, []
@@ -216,7 +227,10 @@ def fit_load_test(intent: Intent) -> tuple[Intent, list[str]]:
 def rank_options(
     intent: Intent, expected_load: ExpectedLoad, needs: list[NodeCount], groups: dict[str, QuorumGroup]
 ) -> list[PlanOption]:
-    """Return an option for each node type and each scenario's node count, with the smallest maximum regret first."""
+    """Turn each combination of machine type and node count in `needs` into a candidate cluster, and return them best first.
+
+    The best has the smallest maximum regret: its cost above that of the cheapest sufficient cluster, in the worst load scenario.
+    """
     by_kind = {kind.name: [result for result in needs if result.kind.name == kind.name] for kind in intent.node}
     served = [scenario for scenario in expected_load.scenarios if any(result.scenario == scenario.name for result in needs)]
     lowest_cost = {}
@@ -235,7 +249,10 @@ def rank_options(
 
 
 def cost_in_scenario(intent: Intent, nodes: int, needs: list[NodeCount], scenario: str) -> float:
-    """Return the monthly cost if this scenario occurs, including the surcharge on nodes that must be bought late."""
+    """Return the monthly cost of starting with `nodes` nodes if the named load scenario occurs, and missing ones are bought late.
+
+    Late nodes cost a surcharge. `needs` holds the node count that each scenario requires of this machine type.
+    """
     wanted = next((result.nodes for result in needs if result.scenario == scenario), None)
     if wanted is None:
         return inf
@@ -250,7 +267,10 @@ def build_option(
     regret: float,
     groups: dict[str, QuorumGroup],
 ) -> PlanOption:
-    """Evaluate a number of nodes of one type in every scenario."""
+    """Compute the cost, latency, utilisation and availability of a cluster of `nodes` nodes under the low, middle and high load.
+
+    `needs` holds the node count that each of those load scenarios requires of one machine type.
+    """
     kind = needs[0].kind
     left = min(survivors(nodes, intent.site, case) for case in loss_cases(intent.survive))
     latencies: list[float] = []
@@ -295,7 +315,10 @@ def build_option(
 def plan_partitions(
     intent: Intent, expected_load: ExpectedLoad, nodes: int, nodes_today: int, groups: dict[str, QuorumGroup]
 ) -> PartitionPlan | None:
-    """Choose the partition count and place the replicas. It uses the high scenario, because the count is hard to change later."""
+    """Choose the number of Kafka partitions and place their replicas on `nodes` nodes. Returns None if the input has no topics.
+
+    The count is sized for the highest load scenario, because it is hard to change later.
+    """
     streams = intent.streams
     if streams is None:
         return None
@@ -335,12 +358,15 @@ def _even_range(total: int, nodes: int) -> tuple[int, int]:
 
 
 def zones_in_order(intent: Intent, nodes: int) -> list[int]:
-    """Assign nodes to zones round-robin, so that every prefix of the nodes is also spread evenly."""
+    """Return a zone number for each of `nodes` nodes, round-robin, so that the first k nodes are spread evenly for any k."""
     return [node % intent.zones for node in range(nodes)]
 
 
 def suggest_relaxations(intent: Intent, expected_load: ExpectedLoad) -> tuple[str, ...]:
-    """Describe the single changes to the intent that would allow a plan, each with the resulting nodes and cost."""
+    """Return single changes to an infeasible input, such as a looser latency objective, that would allow a capacity plan.
+
+    Each is a sentence with the resulting nodes and cost.
+    """
     survive = intent.survive
     objective = intent.objective
     changes: list[tuple[str, Intent]] = []
@@ -375,7 +401,7 @@ def suggest_relaxations(intent: Intent, expected_load: ExpectedLoad) -> tuple[st
 
 
 def describe_groups(groups: dict[str, QuorumGroup]) -> list[str]:
-    """Return one line per group of voters or replicas, with its size, placement and availability."""
+    """Return a sentence for each quorum (consensus members or replicas), with its size, spread over zones and availability."""
     lines = []
     for key, group in groups.items():
         where = "; ".join("+".join(str(size) for size in region) for region in group.per_zone)

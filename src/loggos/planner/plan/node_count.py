@@ -23,7 +23,7 @@ ROUNDING_TOLERANCE: Final = 1e-9  # the relative floating-point error to ignore 
 
 
 class Requirement(NamedTuple):
-    """A constraint `what` that needs `alive` nodes, for the reason `why`."""
+    """One constraint on a cluster's size: `what` (such as "memory") needs `alive` nodes, and `why` explains the calculation."""
 
     what: str
     alive: int
@@ -31,10 +31,10 @@ class Requirement(NamedTuple):
 
 
 class NodeCount(NamedTuple):
-    """The number of nodes of one type that a scenario needs.
+    """The number of `nodes` of one machine type that a load scenario ("low", "middle" or "high") needs, including spares.
 
     `alive` of them must be working, and `availability` is the fraction of time during which they are and all quorums are up.
-    `steps` explains each increase from `alive` to `nodes`.
+    `requirements` gives the nodes that each resource needs, and `steps` explains each addition of spares.
     """
 
     kind: NodeType
@@ -47,12 +47,15 @@ class NodeCount(NamedTuple):
 
     @property
     def binding(self) -> Requirement:
-        """The resource requirement that needs the most nodes."""
+        """The bottleneck: the requirement (load, memory, disk or network) that needs the most nodes."""
         return max(self.requirements, key=lambda requirement: requirement.alive)
 
 
 class InfeasibleType(NamedTuple):
-    """The reason why a node type cannot serve a scenario. `zero_load_ms` is set if even an idle node misses the objective."""
+    """The reason why no number of nodes of one machine type can serve a load scenario.
+
+    If even an idle node misses the latency objective, `zero_load_ms` is that node's latency.
+    """
 
     kind: NodeType
     scenario: str
@@ -68,7 +71,10 @@ def round_up(amount: float) -> int:
 def resource_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement] | InfeasibleType:
-    """Return the number of working nodes that each resource needs, or the reason why no number is enough."""
+    """Return how many working nodes of the type `kind` are needed for request load, memory, disk and network, one entry each.
+
+    If no number of nodes can serve the load, the result is the reason instead.
+    """
     try:
         model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
     except capacity.UnreachableLatencyError as error:
@@ -88,7 +94,7 @@ def resource_requirements(
 
 
 def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> str:
-    """Explain that a scenario's load exceeds the peak of the cluster's scalability law."""
+    """Return a message that a load exceeds the cluster's peak throughput, which adding nodes cannot raise."""
     assert isinstance(model, capacity.ClusterUslModel), "other models carry twice as much with twice the nodes"
     best = model.best_node_count()
     valid_range = ""
@@ -104,7 +110,10 @@ def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> 
 def memory_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Return the nodes needed for in-memory data and for requests in flight (by Little's law, at the objective's latency)."""
+    """Return how many nodes are needed for the memory of cached data and of requests in progress, as a list of at most one entry.
+
+    The requests in progress follow from Little's law, assuming that each takes as long as the latency objective allows.
+    """
     in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / MB_PER_GB
     held_gb = 0.0
     if intent.data is not None:
@@ -123,7 +132,7 @@ def memory_requirements(
 def disk_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Return the nodes needed for the disk space and the write throughput of all replicas."""
+    """Return how many nodes are needed for the disk space of all replicas, and how many for their write throughput."""
     stored_gb = 0.0
     written_mb_per_s = 0.0
     fill = 0.75
@@ -153,7 +162,7 @@ def disk_requirements(
 def network_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Return the nodes needed for requests, responses and replication traffic in the busier direction."""
+    """Return how many nodes are needed for client and replication traffic, in whichever direction (in or out) has more of it."""
     if not kind.network_mb_per_s:
         return []
     inward = scenario.per_s * intent.load.request_kb / 1000
@@ -174,7 +183,10 @@ def network_requirements(
 def count_nodes(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> NodeCount | InfeasibleType:
-    """Return the fewest nodes of this type that satisfy the intent in this scenario, or the reason why no number does."""
+    """Return the fewest nodes of the type `kind`, including spares, that meet all objectives under one load scenario.
+
+    If no number does, the result is the reason instead.
+    """
     requirements = resource_requirements(intent, kind, scenario, groups)
     if isinstance(requirements, InfeasibleType):
         return requirements
@@ -206,17 +218,20 @@ def count_nodes(
 
 
 def member_noun(key: str) -> str:
-    """Return the word for the members of a group: "voters" or "replicas"."""
+    """Return what messages call the members of the quorum named `key`: "voters" for the consensus group, or else "replicas"."""
     return "voters" if key == "voters" else "replicas"
 
 
 def availability(intent: Intent, nodes: int, alive: int, groups: dict[str, QuorumGroup]) -> float:
-    """Return the fraction of time during which `alive` nodes, the voter quorum and the replica quorums are all up."""
+    """Return the fraction of time during which at least `alive` of `nodes` nodes are up, and so is every quorum in `groups`."""
     return joint_availability([KOfN(alive, nodes), *(group.k_of_n for group in groups.values())], intent.site)
 
 
 def nodes_for_availability(intent: Intent, least: int, alive: int, groups: dict[str, QuorumGroup]) -> int | None:
-    """Return the fewest nodes, at least `least`, that meet the availability objective, or None if no number does."""
+    """Return the fewest nodes, at least `least`, of which `alive` are up often enough to meet the availability objective.
+
+    Returns None if no number is enough.
+    """
     asked = intent.objective.availability
     if availability(intent, least, alive, groups) >= asked:
         return least

@@ -24,7 +24,7 @@ LEADER_PASSES: Final = 3  # passes after which leaders are balanced in practice;
 
 
 class Placement(NamedTuple):
-    """A replica placement.
+    """An assignment of partition replicas to nodes.
 
     `replicas[p]` lists the nodes of partition p, preferred leader first. `zone_of[n]` is node n's zone.
     """
@@ -44,16 +44,17 @@ class Placement(NamedTuple):
 
 
 class Reassignment(NamedTuple):
-    """A placement after a change of nodes, with the number of replicas that moved."""
+    """The assignment of replicas to nodes after nodes were added or removed, with the number of replicas that moved."""
 
     placement: Placement
     moved: int
 
 
 def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], held: Sequence[int]) -> list[int]:
-    """Divide `total` replicas among zones in proportion to their node counts, up to each zone's capacity.
+    """Divide `total` replicas among zones in proportion to their numbers of `nodes`, and return the count for each zone.
 
-    The remainder from rounding goes to the zones that already hold the most above their share, which minimises moves.
+    No zone gets more than its entry in `capacities`. The remainder from rounding goes to the zones that already hold (`held`) the
+    most above their share, which minimises moves.
     """
     shares = [0] * len(nodes)
     open_zones = [zone for zone, size in enumerate(nodes) if size]
@@ -81,7 +82,10 @@ def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], hel
 
 
 def per_zone_max(replication: int, nodes: Sequence[int]) -> int:
-    """Return the smallest limit on a partition's replicas per zone with which all fit. Raises InputError if nodes are too few."""
+    """Return how many replicas of one partition a zone must be allowed to hold, given the number of `nodes` in each zone.
+
+    Raises InputError if there are fewer nodes than the replication factor.
+    """
     for limit in range(1, replication + 1):
         if sum(min(limit, size) for size in nodes) >= replication:
             return limit
@@ -89,8 +93,9 @@ def per_zone_max(replication: int, nodes: Sequence[int]) -> int:
 
 
 def place_replicas(partitions: int, replication: int, zone_of: Sequence[int]) -> Placement:
-    """Place replicas from scratch. `zone_of[n]` is node n's zone, from 0. Raises InputError if there are fewer nodes than
-    replicas.
+    """Assign the replicas of all partitions to nodes from scratch, evenly across nodes and zones.
+
+    `zone_of[n]` is node n's zone, from 0. Raises InputError if there are fewer nodes than the replication factor.
     """
     checks.count("partitions", partitions)
     checks.count("replication", replication)
@@ -119,7 +124,7 @@ def place_replicas(partitions: int, replication: int, zone_of: Sequence[int]) ->
 
 
 def balance_leaders(placement: Placement) -> Placement:
-    """Choose leaders evenly, without moving replicas.
+    """Reorder each partition's replicas so that the preferred leaders are spread evenly over the nodes. No data moves.
 
     Each partition goes to the replica that leads the fewest so far. Later passes transfer leadership from overloaded nodes.
     """
@@ -140,7 +145,7 @@ def balance_leaders(placement: Placement) -> Placement:
 
 
 def reassign(placement: Placement, zone_of: Sequence[int], removed: Sequence[int] = ()) -> Reassignment:
-    """Rebalance after nodes were added (`zone_of` has grown) or removed (`removed`).
+    """Rebalance partition replicas with few moves after nodes were added (appended to `zone_of`) or `removed`.
 
     Replicas leave only nodes that exceed their new share, and zones that hold too many of one partition. Raises InputError if
     fewer nodes than replicas remain.
@@ -156,7 +161,10 @@ def reassign(placement: Placement, zone_of: Sequence[int], removed: Sequence[int
 
 
 class _Reassigner:
-    """The state of one reassignment: the replicas on each node, each node's target count, and the moves so far."""
+    """Moves partition replicas between nodes until each has its even share.
+
+    It tracks each node's replicas and counts the moves.
+    """
 
     def __init__(self, placement: Placement, zone_of: tuple[int, ...], removed: tuple[int, ...]) -> None:
         self.zone_of = zone_of
@@ -184,15 +192,16 @@ class _Reassigner:
                 self.target[node] = self.zone_target[zone] // len(nodes) + (index < self.zone_target[zone] % len(nodes))
 
     def surplus(self, node: int) -> int:
+        """Return how many replicas a node holds above its even share. It is negative if the node holds fewer."""
         return len(self.holds[node]) - self.target[node]
 
     def has_surplus(self, node: int, across_zones: bool) -> bool:
-        """Return whether a node holds more replicas than its target. With `across_zones`, its zone must do so too."""
+        """Return whether a node holds more replicas than its even share. With `across_zones`, its whole zone must do so too."""
         zone = self.zone_of[node]
         return self.surplus(node) > 0 and (not across_zones or self.zone_held[zone] > self.zone_target[zone])
 
     def separate_crowded(self) -> None:
-        """Move replicas out of zones that hold more of one partition than the limit allows."""
+        """Move replicas out of any zone that holds more replicas of the same partition than an even spread would put there."""
         zones = np.sort(np.array(self.zone_of)[np.array(self.rows)], axis=1)
         crowded = (zones[:, self.zone_limit :] == zones[:, : -self.zone_limit]).any(axis=1)
         for partition in np.flatnonzero(crowded).tolist():
@@ -220,7 +229,10 @@ class _Reassigner:
                 self.move(partition, node, to)
 
     def find_target(self, partition: int, own_zone: int, across_zones: bool) -> int | None:
-        """Return the node furthest below its target that may take the partition, or None if there is none."""
+        """Return the node to move a replica of `partition` to: the one furthest below its even share that does not hold it yet.
+
+        The node is in another zone if `across_zones` is set, and otherwise in `own_zone`. Returns None if there is no such node.
+        """
         zones = [own_zone]
         if across_zones:
             lacking = [zone for zone in range(len(self.members)) if self.zone_held[zone] < self.zone_target[zone]]
@@ -235,9 +247,11 @@ class _Reassigner:
         return best
 
     def in_zone(self, partition: int, zone: int) -> int:
+        """Return how many replicas of a partition are in a zone."""
         return sum(self.zone_of[node] == zone for node in self.rows[partition])
 
     def move(self, partition: int, node: int, to: int) -> None:
+        """Move a partition's replica from `node` to the node `to`, and update the counts."""
         row = self.rows[partition]
         row[row.index(node)] = to
         del self.holds[node][partition]

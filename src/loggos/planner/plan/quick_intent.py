@@ -1,4 +1,4 @@
-"""Generates an intent from one machine's throughput and price, for a first estimate.
+"""Generates the input file of a capacity plan (an intent) from only one machine's throughput and price, for a first estimate.
 
 The result is ordinary TOML, which the user can save and refine.
 """
@@ -13,7 +13,7 @@ LATENCY_FACTOR = 6.0  # times the idle latency; reached at 5/6 utilisation, so t
 
 
 def describe_assumptions(per_node: float) -> str:
-    """Describe the assumptions that the generated intent makes."""
+    """Return a sentence on the service time and latency objective assumed if the user gives only a machine's requests/s."""
     alone = 1000 / per_node
     return (
         f"Only a machine's {per_node:g} requests/s were given, so the plan assumes a service time of {alone:.4g} ms, and"
@@ -22,9 +22,10 @@ def describe_assumptions(per_node: float) -> str:
 
 
 def quick_intent(per_node: float, price: float, months: float) -> str:
-    """Return an intent as TOML. `per_node` is the request rate that saturates one machine, and `price` is its monthly price.
+    """Return the TOML input for a capacity plan that looks `months` ahead, given only a machine's throughput and price.
 
-    Raises InputError if an argument is not positive.
+    `per_node` is the request rate that saturates one machine, and `price` is its monthly price. Raises InputError if an argument
+    is not positive.
     """
     for name, value in (("--per-node", per_node), ("--price", price), ("--months", months)):
         if not (isfinite(value) and value > 0):

@@ -1,4 +1,4 @@
-"""Chooses the fewest voters and replicas that survive the tolerated failures and meet the availability objective.
+"""Chooses the fewest consensus members (voters) and replicas that survive the tolerated failures and are available enough.
 
 Voters are available while a majority is up. Replicated data is writable while `in_sync_min` replicas are up, and readable while
 one is. Voters and replicas are spread over zones and regions in the same way as nodes.
@@ -17,10 +17,10 @@ from loggos.planner.plan.intent import Intent, Survive, Topology
 
 
 class QuorumGroup(NamedTuple):
-    """The voters of a cluster, or the replicas of one partition, of which `needed` must be up.
+    """The voting members of a cluster, or the replicas of one partition: `needed` of the `total` must be up to accept writes.
 
-    `per_zone` holds the members per zone of each region. `read` is the availability if one member is enough. `why` explains why a
-    smaller group is not enough.
+    `per_zone` holds the members per zone of each region. `availability` is that of writes, and `read` that of reads, which need
+    only one member. `why` explains why a smaller group is not enough.
     """
 
     total: int
@@ -32,12 +32,12 @@ class QuorumGroup(NamedTuple):
 
     @property
     def k_of_n(self) -> KOfN:
-        """The group as a k-of-n system."""
+        """The number of members that must be up and the total number, as the input for computing availability."""
         return KOfN(self.needed, self.total)
 
 
 class InfeasibleQuorum(NamedTuple):
-    """The reason why no group size is enough. `nearly` is the most available group that was tried."""
+    """The reason why no number of voters or replicas meets the objectives. `nearly` is the most available size that was tried."""
 
     why: str
     nearly: QuorumGroup
@@ -51,7 +51,11 @@ def majority(total: int) -> int:
 def choose_voters(
     site: Topology, survive: Survive, availability: float, most: int, least: int = 1
 ) -> QuorumGroup | InfeasibleQuorum:
-    """Return the smallest odd number of voters whose majority survives the failures and has this availability."""
+    """Return the smallest odd number of consensus members that keeps a majority after the failures in `survive`.
+
+    The majority must also be up for the fraction `availability` of the time. If no size from `least` to `most` is enough, the
+    result is the reason instead.
+    """
     counts = [count for count in range(1, most + 1, 2) if count >= least] or [most]
     return smallest_group(counts, majority, site, survive, availability, "voters")
 
@@ -59,7 +63,11 @@ def choose_voters(
 def choose_replicas(
     site: Topology, survive: Survive, availability: float, least: int, in_sync_min: int
 ) -> QuorumGroup | InfeasibleQuorum:
-    """Return the fewest replicas, at least `least`, of which `in_sync_min` survive the failures and have this availability."""
+    """Return the lowest replication factor, at least `least`, that keeps `in_sync_min` replicas after the failures in `survive`.
+
+    That many must also be up for the fraction `availability` of the time. If no factor is enough, the result is the reason
+    instead.
+    """
     counts = range(least, PLAN_REPLICAS_EACH_MAX + 1)
     return smallest_group(counts, lambda count: min(in_sync_min, count), site, survive, availability, "replicas")
 
@@ -67,7 +75,11 @@ def choose_replicas(
 def smallest_group(
     counts: Iterable[int], needed_of: Callable[[int], int], site: Topology, survive: Survive, availability: float, what: str
 ) -> QuorumGroup | InfeasibleQuorum:
-    """Return a group of the first size in `counts` that is enough. Its reason is the shortcoming of the previous size."""
+    """Return the first number of voters or replicas in `counts` whose quorum survives the failures and has this availability.
+
+    `needed_of` gives the quorum for each size, and `what` is the word for the members in messages. If no size is enough, the
+    result is the reason instead.
+    """
     previous_shortcoming = ""
     nearly = None
     for count in counts:
@@ -83,7 +95,7 @@ def smallest_group(
 
 
 def evaluate_group(total: int, needed: int, site: Topology, why: str = "") -> QuorumGroup:
-    """Spread a group of this size over the zones, and compute its availability."""
+    """Spread `total` voters or replicas over the zones, and compute the fraction of time during which `needed` of them are up."""
     sizes = tuple(tuple(region) for region in spread_over_zones(total, site))
     up = k_of_n_availability(KOfN(needed, total), site)
     read = k_of_n_availability(KOfN(1, total), site)
@@ -91,7 +103,7 @@ def evaluate_group(total: int, needed: int, site: Topology, why: str = "") -> Qu
 
 
 def find_shortcoming(group: QuorumGroup, site: Topology, survive: Survive, availability: float) -> str:
-    """Describe why a group is not enough, or return an empty string if it is."""
+    """Return a message if a group of voters or replicas loses its quorum in a tolerated failure or is down too often, else ""."""
     for case in loss_cases(survive):
         left = survivors(group.total, site, case)
         if left < group.needed:
@@ -102,7 +114,7 @@ def find_shortcoming(group: QuorumGroup, site: Topology, survive: Survive, avail
 
 
 def explain_infeasible(last_shortcoming: str, what: str, site: Topology, survive: Survive) -> str:
-    """Explain why no group size is enough, and what would help."""
+    """Return a message on why no number of voters or replicas (`what`) meets the objectives, and what the user could change."""
     lost = next((case for case in loss_cases(survive) if case.zones or case.regions), Losses(0))
     zones = site.regions * site.zones
     if what == "voters" and 2 * (lost.zones + lost.regions * site.zones) >= zones:
@@ -113,7 +125,10 @@ def explain_infeasible(last_shortcoming: str, what: str, site: Topology, survive
 
 
 def choose_groups(intent: Intent, availability: float) -> tuple[dict[str, QuorumGroup], list[str]]:
-    """Return the groups of voters and replicas that the intent asks for, and the reason for each infeasible one."""
+    """Choose the number of consensus members and the replication factors of stored data and topics, as far as the input has them.
+
+    Returns those quorums by name ("voters", "data", "streams"), and a message for each one that cannot meet the objectives.
+    """
     found: dict[str, QuorumGroup | InfeasibleQuorum] = {}
     if intent.voters is not None:
         found["voters"] = choose_voters(intent.site, intent.survive, availability, intent.voters.most)

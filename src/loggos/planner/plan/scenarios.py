@@ -1,4 +1,4 @@
-"""Projects the load and the data size to the horizon, in a low, a middle and a high scenario.
+"""Projects the load and the data size to the end of the planning period, in a low, a middle and a high scenario.
 
 The middle scenario uses the point estimates of load, growth, service time and data size. The low and high scenarios use the
 optimistic and the pessimistic end of every interval. An input without an interval is the same in all three.
@@ -17,7 +17,7 @@ LEVELS: Final[dict[str, IntervalEnd]] = {"low": "low", "middle": "value", "high"
 
 
 class LoadScenario(NamedTuple):
-    """The demand at the horizon in one scenario. Data size and throughput exclude replication."""
+    """The request rate, data size and topic throughput to plan for, in the low, middle or high case. They exclude replication."""
 
     name: str
     level: IntervalEnd
@@ -42,23 +42,26 @@ class ExpectedLoad(NamedTuple):
 
     @property
     def middle(self) -> LoadScenario:
-        """The middle scenario."""
+        """The most likely load scenario, which uses the point estimate of every input and not its low or high bound."""
         return self.scenarios[1]
 
 
 def apply_growth(now: Quantity, growth: Quantity, years: float, level: IntervalEnd) -> float:
-    """Apply compound growth, taking both the quantity and the rate at the same end of their intervals."""
+    """Return the quantity `now` after `years` of compound growth at the yearly rate `growth`.
+
+    `level` selects the "low" bound, the "value" or the "high" bound of both inputs.
+    """
     return float(getattr(estimate(now), level) * (1 + getattr(estimate(growth), level)) ** years)
 
 
 def project_load(
     intent: Intent, forecast: Estimate | None = None, source: str = "", measured_per_s: float | None = None
 ) -> ExpectedLoad:
-    """Build the scenarios of an intent. Raises InputError if neither the intent nor `forecast` gives a load.
+    """Project the load to the end of the planning period, as a low, a middle and a high scenario.
 
-    `forecast` is the peak load up to the horizon in requests per second, and `source` describes it. Without a forecast, the
-    intent's load and growth rate are used. A forecast knows only the past, so the intent's growth rate is also applied to today's
-    peak, `measured_per_s`, and the higher result is used.
+    `forecast` is a forecast of the peak requests per second in that period, and `source` describes it. Without one, the load and
+    growth rate in the user's input (`intent`) are used. A forecast knows only the past, so the user's growth rate is also applied
+    to today's peak, `measured_per_s`, and the higher result is used. Raises InputError if neither gives a load.
     """
     if forecast is None and intent.load.per_s is None:
         raise InputError("the load is not known: write load.per_s, or pass a measured series with --data")
@@ -88,7 +91,10 @@ def project_load(
 
 
 def scenario(intent: Intent, name: str, level: IntervalEnd, per_s: float, years: float) -> LoadScenario:
-    """Build a scenario with this request rate, and with data size and stream throughput grown over `years`."""
+    """Build a load scenario with the request rate `per_s`, and the user's data size and topic throughput grown over `years`.
+
+    `level` selects the "low" bound, the "value" or the "high" bound of those inputs.
+    """
     data = intent.data
     streams = intent.streams
     return LoadScenario(
@@ -102,7 +108,7 @@ def scenario(intent: Intent, name: str, level: IntervalEnd, per_s: float, years:
 
 
 def describe_growth(intent: Intent) -> str:
-    """Describe the intent's growth assumption."""
+    """Return a phrase for the report on the yearly growth rate that the user stated, and the period over which it is applied."""
     growth = estimate(intent.load.growth_per_year)
     exact = growth.low == growth.high
     rate = f"{100 * growth.value:g} %" if exact else f"{100 * growth.value:g} % ({100 * growth.low:g} to {100 * growth.high:g} %)"

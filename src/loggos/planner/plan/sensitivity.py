@@ -1,4 +1,4 @@
-"""Sensitivity analysis: how the plan changes with each input, which shows the inputs that are worth measuring better."""
+"""Sensitivity analysis: how a capacity plan changes with each input, which shows the inputs that are worth measuring better."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from loggos.planner.plan.scenarios import ExpectedLoad
 
 
 class SensitivityResult(NamedTuple):
-    """The best option after the change `what`: `nodes` nodes of the type `kind`. `nodes` is None if there is no plan."""
+    """The best cluster if one input of a capacity plan changes as `what` describes: `nodes` machines of the type `kind`.
+
+    `words` names the resource that limits it. If no cluster is feasible, `nodes` is None and `words` is the reason.
+    """
 
     what: str
     nodes: int | None
@@ -24,7 +27,7 @@ class SensitivityResult(NamedTuple):
 
 
 def sensitivity(plan: Plan) -> list[SensitivityResult]:
-    """Return the best option for each change of a single input."""
+    """Redo a capacity plan with one input changed at a time (such as twice the load), and return each best cluster."""
     changes = []
     for what, intent, expected_load in variations(plan.intent, plan.expected):
         found, groups, why = search_node_counts(intent, expected_load)
@@ -43,7 +46,7 @@ def sensitivity(plan: Plan) -> list[SensitivityResult]:
 
 
 def variations(intent: Intent, expected_load: ExpectedLoad) -> Iterator[tuple[str, Intent, ExpectedLoad]]:
-    """Yield a description, an intent and the load scenarios for each change of a single input."""
+    """Yield variants of a capacity plan's input with one value changed each, as (description, input, load scenarios)."""
     replace = msgspec.structs.replace
     for factor in (0.5, 1.25, 1.5, 2.0):
         scaled = tuple(scenario._replace(per_s=scenario.per_s * factor) for scenario in expected_load.scenarios)
@@ -73,7 +76,7 @@ def scale_quantity(quantity: Quantity, factor: float) -> Interval:
 
 
 def scale_demand(demand: Demand, factor: float) -> Demand:
-    """Return a demand in which every request costs `factor` times as much."""
+    """Return a copy of a request's measured cost (`demand`) in which every request takes `factor` times as long to serve."""
     if demand.service is not None:
         service: ServiceTime = msgspec.structs.replace(demand.service, mean_ms=scale_quantity(demand.service.mean_ms, factor))
         return msgspec.structs.replace(demand, service=service)

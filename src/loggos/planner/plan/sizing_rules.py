@@ -21,7 +21,7 @@ REDPANDA_GB_PER_CORE: Final = 2
 
 
 class KafkaCluster(NamedTuple):
-    """The size of a Kafka cluster by Google's rule. Throughputs are in MB/s."""
+    """The cores and memory that Google's sizing rule recommends for a Kafka cluster, and its throughputs in MB/s."""
 
     write: float
     read: float
@@ -51,7 +51,7 @@ def kafka_cluster(
 
 
 def partitions(target_mb_per_s: float, produce_mb_per_s: float, consume_mb_per_s: float) -> int:
-    """Return max(t/p, t/c) partitions for the throughput t, where p and c are one partition's produce and consume throughput.
+    """Return how many partitions a topic needs for `target_mb_per_s`, given the produce and consume throughput of one partition.
 
     Source: Confluent, "5 Common Pitfalls When Using Apache Kafka".
     """
@@ -61,7 +61,10 @@ def partitions(target_mb_per_s: float, produce_mb_per_s: float, consume_mb_per_s
 
 
 def redpanda_memory_gb(partitions: int, replication: int, mb_per_replica: float = REDPANDA_MB_PER_REPLICA) -> float:
-    """Return the cluster-wide memory for these partition replicas. Older releases need 4 MB each. Source: Redpanda, "Sizing"."""
+    """Return the GB of memory that Redpanda needs across the cluster for all replicas of these partitions.
+
+    Older releases need 4 MB per replica instead of 2. Source: Redpanda, "Sizing".
+    """
     checks.count("partitions", partitions)
     checks.count("replication", replication)
     return partitions * replication * checks.positive("mb_per_replica", mb_per_replica) / 1000
@@ -120,7 +123,7 @@ ETCD_FSYNC_P99_MS_MAX: Final = 20.0  # Red Hat: p99 of the fsync that etcd itsel
 
 
 def etcd_recovery_s(data_mb: float, disk_mb_per_s: float = 10.0) -> float:
-    """Return the seconds that a failed member needs to catch up, at two thirds of the disk's throughput.
+    """Return the seconds that a failed etcd member needs to catch up on `data_mb`, at two thirds of the disk's throughput.
 
     Source: etcd, "Hardware recommendations" (100 MB in 15 s at 10 MB/s).
     """
@@ -139,7 +142,9 @@ ZOOKEEPER_ENSEMBLES: Final = (3, 5, 7)
 
 
 def zookeeper_member(ephemerals: int, clients: int) -> ZooKeeperMember:
-    """Recommend 1 GB of heap, or more from 10,000 ephemeral znodes or 1,000 clients, and a dedicated disk for the log.
+    """Return the recommended setup of a ZooKeeper server: 1 GB of heap, and a dedicated disk for its transaction log.
+
+    The result also advises more heap from 10,000 ephemeral znodes or 1,000 clients on.
 
     Sources: Apache Kafka, "ZooKeeper" in Operations; Cloudera, ZooKeeper service requirements.
     """

@@ -44,7 +44,7 @@ def read(text: str, kind: type[T], where: str) -> T:
 
 
 def dotted(path: KeyPath) -> str:
-    """Format a key path with dots."""
+    """Format the path to a TOML key with dots, as in "node.0.cores"."""
     return ".".join(str(part) for part in path)
 
 
@@ -61,13 +61,13 @@ def non_finite_paths(value: object, path: KeyPath) -> Iterator[KeyPath]:
 
 
 def locate(text: str, where: str, path: KeyPath) -> str:
-    """Return "file:line" for a key, or only the file name if the key is absent."""
+    """Return "`where`:line" for the key at `path` in the TOML `text`, for an error message, or `where` if it is not found."""
     line = find_line(text, path)
     return f"{where}:{line}" if line else where
 
 
 def find_line(text: str, path: KeyPath) -> int:
-    """Return the line of a key (from 1), or else that of its nearest enclosing table, or else 0."""
+    """Return the line number of the key at `path` in the TOML `text`, or else of its nearest enclosing table, or else 0."""
     has_names = any(isinstance(part, str) for part in path)
     best_line = 0
     best_depth = 0
@@ -94,7 +94,7 @@ def find_line(text: str, path: KeyPath) -> int:
 
 
 def with_array_indices(parts: tuple[str, ...], arrays: dict[tuple[str, ...], int]) -> KeyPath:
-    """Return a table's key path, including its index in each enclosing array of tables."""
+    """Insert the current index of each enclosing TOML array of tables into a table's name, as in ("node",) -> ("node", 1)."""
     path: list[str | int] = []
     for depth, part in enumerate(parts, 1):
         path.append(part)
@@ -115,7 +115,7 @@ def parse_path(message: str) -> KeyPath:
 
 
 def reject_unknown_keys(data: dict[str, Any], kind: type[msgspec.Struct], text: str, where: str, path: KeyPath) -> None:
-    """Raise InputError for the first key, at any depth, that the struct does not define."""
+    """Raise InputError for the first key in the parsed TOML `data`, at any depth, that the struct `kind` does not define."""
     known = get_type_hints(kind)
     for name, value in data.items():
         here = (*path, name)
@@ -135,7 +135,7 @@ def reject_unknown_keys(data: dict[str, Any], kind: type[msgspec.Struct], text: 
 
 
 def struct_in(hint: object) -> type[msgspec.Struct] | None:
-    """Return the struct type within an annotation, looking inside lists and unions, or None if there is none."""
+    """Return the msgspec struct type within a type annotation, looking inside lists and unions, or None if there is none."""
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         return hint
     found: Sequence[type[msgspec.Struct] | None] = [struct_in(part) for part in get_args(hint)]

@@ -1,4 +1,4 @@
-"""The elements of a report, which html.py and markdown.py render.
+"""The elements of a planner report (paragraphs, lists, tables and charts), which html.py and markdown.py render.
 
 All text is plain text, which the renderer escapes. A plot carries its SVG and a caption, which replaces it in Markdown.
 """
@@ -15,7 +15,7 @@ from loggos.planner.types import Estimate
 
 @dataclass(frozen=True, slots=True)
 class Paragraph:
-    """A paragraph. `soft` shows it as secondary text."""
+    """A paragraph of a report. If `is_secondary` is set, HTML shows it in grey."""
 
     text: str
     is_secondary: bool = False
@@ -30,7 +30,7 @@ class BulletList:
 
 @dataclass(frozen=True, slots=True)
 class Tiles:
-    """The headline numbers, as (value, label) pairs."""
+    """The key numbers at the top of a report, as (value, label) pairs. HTML shows each in a box of its own."""
 
     shown: Sequence[tuple[str, str]]
 
@@ -46,7 +46,7 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Checklist:
-    """A list of (claim, evidence, result).
+    """A report's list of checks, each as (claim, evidence, result).
 
     The result is True if the claim holds, False if not, and None if it is informational.
     """
@@ -63,7 +63,7 @@ class DefinitionList:
 
 @dataclass(frozen=True, slots=True)
 class Plot:
-    """An inline SVG chart, and a caption that states its message."""
+    """A chart in a report: inline SVG, and a caption that states its main point."""
 
     svg: str
     caption: str
@@ -74,7 +74,7 @@ Block = Paragraph | BulletList | DefinitionList | Tiles | Table | Checklist | Pl
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A heading, an optional introductory note, and the blocks below them."""
+    """A section of a report: a heading, an optional introductory note, and its paragraphs, tables and charts."""
 
     title: str
     note: str

@@ -1,4 +1,4 @@
-"""Builds the plots of a plan report, each as inline SVG with a caption."""
+"""Builds the charts in the report of a capacity plan, each as inline SVG with a caption."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ POINTS_MAX: Final = 300  # longer series are downsampled to the maximum of each 
 
 
 class PeakUntil(NamedTuple):
-    """The highest load up to the future time `at`, with its interval."""
+    """The highest load that is expected from today until the future time `at`, in requests per second, with its interval."""
 
     at: float
     value: float
@@ -50,12 +50,12 @@ class Outlook(NamedTuple):
 
     @property
     def begin(self) -> float:
-        """The time at which the forecast period starts."""
+        """The time at which the measured load ends and its forecast starts, in seconds since the epoch."""
         return self.history[-1][0] if self.history else self.forecast[0][0]
 
     @property
     def today(self) -> float:
-        """The highest load of the last 28 days."""
+        """The current peak load: the highest value in the last 28 days of the measurements."""
         since = self.begin - RECENT_S
         return max((value for at, value in self.history if at > since), default=self.forecast[0][1])
 
@@ -104,9 +104,9 @@ def load_plot(
 
 
 def date_ticks(begin: float, end: float) -> list[ReferenceLine]:
-    """Return ticks for a time axis at the starts of months, days or hours in UTC.
+    """Return labelled ticks for a chart's time axis from `begin` to `end`, at the starts of months, days or hours in UTC.
 
-    The list is empty if the times are not dates.
+    The list is empty if the two are not plausible as seconds since the epoch.
     """
     if not 1e8 <= begin <= end <= 1e11:
         return []
@@ -146,13 +146,13 @@ def _month(text: str) -> str:
 
 
 def rows_per_span(span: float, rows: Sequence[Sequence[float]]) -> int:
-    """Return how many rows cover the time `span`, at least 1. A forecast may have longer steps than its history."""
+    """Return how many consecutive (time, ...) rows of an evenly spaced series cover the duration `span`, and at least 1."""
     total_span = rows[-1][0] - rows[0][0] if rows else 0.0
     return max(1, int(len(rows) * span / total_span)) if total_span else 1
 
 
 def downsample_max(points: Sequence[tuple[float, float]], group_size: int) -> list[tuple[float, float]]:
-    """Downsample to the maximum of each group of about `group_size` points, dated at the group's start.
+    """Reduce a chart's (time, value) points to the maximum of each group of about `group_size`, dated at the group's start.
 
     The groups have nearly equal sizes, so a short last group cannot make the line dip. The line is extended to the last time.
     """
@@ -166,7 +166,10 @@ def downsample_max(points: Sequence[tuple[float, float]], group_size: int) -> li
 
 
 def latency_plot(plan: Plan) -> Plot | None:
-    """Plot latency against load, with all nodes and after failures. Returns None if there is no latency to plot."""
+    """Plot the recommended cluster's latency against load, with all nodes and after the tolerated failures.
+
+    Returns None if the plan's capacity model predicts no latency.
+    """
     best = plan.chosen
     objective = plan.intent.objective
     model = capacity.model(plan.intent.demand, best.kind, objective, plan.intent.utilisation_max, "value")
@@ -194,7 +197,7 @@ def latency_plot(plan: Plan) -> Plot | None:
 
 
 def cost_plot(plan: Plan) -> Plot:
-    """Plot each option's monthly cost, split into required nodes and redundancy."""
+    """Plot the monthly cost of each candidate cluster in a plan, split into the nodes that serve the load and the spare ones."""
     rows = [cost_bar(plan, option) for option in plan.options[:OPTIONS_SHOWN_MAX]]
     parts = ("serves the load", "redundancy")
     text = "The monthly cost of each option, split into the nodes that serve the load and those added for redundancy."
@@ -202,7 +205,7 @@ def cost_plot(plan: Plan) -> Plot:
 
 
 def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
-    """Return the bar of one option in the cost plot."""
+    """Return a stacked bar with the monthly cost of one candidate cluster: the nodes that serve the load, and the spare ones."""
     price = option.kind.price_per_month
     alive = min(option.nodes, option.binding.alive)
     note = ""
@@ -214,7 +217,7 @@ def cost_bar(plan: Plan, option: PlanOption) -> StackedBar:
 
 
 def scaling_plot(plan: Plan) -> Plot | None:
-    """Plot the load test and the scalability law fitted to it. Returns None if there was no load test."""
+    """Plot the user's load test results and the universal scalability law fitted to them, or return None without a load test."""
     law = plan.intent.demand.scaling
     points = plan.points
     if law is None or points is None:

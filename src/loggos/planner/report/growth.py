@@ -27,7 +27,10 @@ YEAR_S: Final = 365.25 * 86_400.0
 
 
 class ScaleUpStep(NamedTuple):
-    """The expected and the earliest time from which `nodes` nodes are needed. None means not before the horizon."""
+    """The time from which the cluster needs `nodes` nodes: `expected` at the likely load, and `earliest` at the high estimate.
+
+    Either is None if it does not happen within the planning period.
+    """
 
     nodes: int
     expected: float | None
@@ -35,7 +38,7 @@ class ScaleUpStep(NamedTuple):
 
 
 class GrowthSchedule(NamedTuple):
-    """The node count that today's peak needs, and the later increases in order."""
+    """When a cluster must grow: the node count that today's peak load needs, and each later increase in order."""
 
     today: int
     steps: tuple[ScaleUpStep, ...]
@@ -43,7 +46,10 @@ class GrowthSchedule(NamedTuple):
 
 
 def peaks_from_paths(times: Floats, paths: Floats, level: float = 0.95) -> list[PeakUntil]:
-    """Return the running peak with its interval at up to `STEPS` times, from simulated paths (paths × steps)."""
+    """Return the highest load to expect until each of up to 60 future times, with a prediction interval at `level`.
+
+    `paths` holds a forecast's simulated loads, with a row per simulation and a column for each of `times`.
+    """
     found: list[PeakUntil] = []
     highest = np.full(len(paths), -np.inf)
     edges = np.unique(np.linspace(0, len(times), min(STEPS, len(times)) + 1).astype(int)).tolist()
@@ -55,7 +61,7 @@ def peaks_from_paths(times: Floats, paths: Floats, level: float = 0.95) -> list[
 
 
 def running_peaks(forecast: Sequence[Sequence[float]]) -> list[PeakUntil]:
-    """Return the running maximum of a forecast's (time, value, low, high) rows, sampled at about `STEPS` times."""
+    """Return the running maximum of a forecast's (time, value, low, high) rows, sampled at about 60 times."""
     rows = np.asarray(forecast, dtype=np.float64)
     rows[:, 1:] = np.maximum.accumulate(rows[:, 1:], axis=0)
     stride = max(1, len(rows) // STEPS)
@@ -64,7 +70,11 @@ def running_peaks(forecast: Sequence[Sequence[float]]) -> list[PeakUntil]:
 
 
 def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
-    """Return the running peak load over time, from the forecast or from the intent's growth rate where that is higher."""
+    """Return the highest load to expect until each of about 60 times in the planning period, or [] if the load is unknown.
+
+    It comes from the forecast in `outlook`, or from the user's stated growth rate if that is higher or there is no forecast.
+    Times are seconds since the epoch with a forecast, and months from today without one.
+    """
     load = plan.intent.load
     levels = [LEVELS[name] for name in ("middle", "low", "high")]  # in the order of the fields of PeakUntil
 
@@ -87,7 +97,7 @@ def projected_peaks(plan: Plan, outlook: Outlook | None) -> list[PeakUntil]:
 
 
 def growth_schedule(plan: Plan, outlook: Outlook | None) -> GrowthSchedule | None:
-    """Return when each node count is needed, or None if the load over time is unknown."""
+    """Return the times at which the growing load requires more nodes, or None if the load over time is unknown."""
     peaks = projected_peaks(plan, outlook)
     if not peaks:
         return None
@@ -117,14 +127,17 @@ def _format_month(months: float) -> str:
 
 
 def nodes_needed(plan: Plan, scenario_name: str, per_s: float, years: float) -> int | None:
-    """Return how many nodes of the chosen type a load needs `years` from today, or None if no number is enough."""
+    """Return how many nodes of the plan's machine type are needed for `per_s` requests per second, `years` from today.
+
+    `scenario_name` selects the "low", "middle" or "high" estimate of the other inputs. Returns None if no number is enough.
+    """
     load_scenario = scenario(plan.intent, scenario_name, LEVELS[scenario_name], per_s, years)
     found = count_nodes(plan.intent, plan.chosen.kind, load_scenario, plan.groups)
     return found.nodes if isinstance(found, NodeCount) else None
 
 
 def max_load_after_losses(plan: Plan, nodes: int) -> float:
-    """Return the highest load that this many nodes can serve after the tolerated failures."""
+    """Return the most requests per second that `nodes` nodes of the plan's machine type serve after the tolerated failures."""
     intent = plan.intent
     try:
         model = capacity.model(intent.demand, plan.chosen.kind, intent.objective, intent.utilisation_max, "value")
@@ -135,7 +148,7 @@ def max_load_after_losses(plan: Plan, nodes: int) -> float:
 
 
 def describe_schedule(plan: Plan, schedule: GrowthSchedule) -> str:
-    """Describe when today's node count stops being enough, and how many nodes are needed then."""
+    """Return a few sentences on when today's node count stops being enough, and how many nodes are needed then."""
     kind = plan.chosen.kind.name
     format_time = schedule.format_time
     begin = f"Today's peak needs {schedule.today} × {kind}"
@@ -164,7 +177,7 @@ def describe_schedule(plan: Plan, schedule: GrowthSchedule) -> str:
 
 
 def schedule_table(plan: Plan, schedule: GrowthSchedule) -> Table:
-    """Return the schedule as a table with one row per node count."""
+    """Return a table of when the cluster must grow, with a row per node count: its cost, when it is needed, and its capacity."""
     shown = schedule.steps
     if len(shown) > ROWS_MAX:
         shown = tuple(shown[round(index * (len(shown) - 1) / (ROWS_MAX - 1))] for index in range(ROWS_MAX))

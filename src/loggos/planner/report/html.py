@@ -28,7 +28,7 @@ def render(report: Report) -> str:
 
 
 def render_section(section: Section) -> str:
-    """Render a section with its heading, note and blocks."""
+    """Return the HTML of a report section: its heading, its introductory note and its content."""
     note = f'<p class="soft">{escape(section.note)}</p>' if section.note else ""
     inner = "".join(
         f'<div class="card">{render_block(block)}</div>' if needs_card(block) else render_block(block) for block in section.blocks
@@ -37,12 +37,12 @@ def render_section(section: Section) -> str:
 
 
 def needs_card(block: Block) -> bool:
-    """Return whether a block is shown inside a bordered card."""
+    """Return whether a report element is drawn inside a bordered box, as all are except paragraphs and the key numbers."""
     return not isinstance(block, Paragraph | Tiles)
 
 
 def render_block(block: Block) -> str:
-    """Render one block."""
+    """Return the HTML of one report element, such as a paragraph, a list, a table or a chart."""
     match block:
         case Paragraph(text, is_secondary):
             return f'<p class="soft">{escape(text)}</p>' if is_secondary else f"<p>{escape(text)}</p>"
@@ -63,12 +63,12 @@ def render_block(block: Block) -> str:
 
 
 def render_list(lines: Sequence[str]) -> str:
-    """Render a bulleted list."""
+    """Return the HTML of a bulleted list."""
     return '<ul class="words">' + "".join(f"<li>{escape(line)}</li>" for line in lines) + "</ul>"
 
 
 def render_check(claim: str, evidence: str, holds: bool | None) -> str:
-    """Render one item of a checklist."""
+    """Return the HTML of one checklist item, marked as passed, failed or (if `holds` is None) informational."""
     kind, mark = {True: ("holds", "✓"), False: ("fails", "✗"), None: ("", "·")}[holds]
     return f'<li class="{kind}"><span class="mark">{mark}</span><b>{escape(claim)}</b><div>{escape(evidence)}</div></li>'
 

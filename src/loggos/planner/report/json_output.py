@@ -1,4 +1,4 @@
-"""Converts plans, refusals and advice to JSON-compatible data.
+"""Converts the results of `loggos plan make` and `loggos plan advise` to JSON-compatible data.
 
 An estimate becomes {value, low, high}. NaN and infinity become None, because JSON has neither.
 """
@@ -48,7 +48,7 @@ def plan_to_dict(answer: Plan | Refusal) -> dict[str, Any]:
 
 
 def option_to_dict(option: PlanOption) -> dict[str, Any]:
-    """Return the data of one option of a plan."""
+    """Return one candidate cluster of a capacity plan (machine type, size, cost and performance) as JSON-compatible data."""
     return {
         "type": option.kind.name,
         "nodes": option.nodes,

@@ -29,7 +29,7 @@ def escape(text: str) -> str:
 
 
 def render_block(block: Block) -> str:
-    """Render one block."""
+    """Return the Markdown of one report element, such as a paragraph, a list or a table. A chart becomes its caption."""
     match block:
         case Paragraph(text):
             return escape(text)
@@ -53,5 +53,5 @@ MARKS = {True: "✓", False: "✗", None: "·"}
 
 
 def escape_row(row: Sequence[str]) -> list[str]:
-    """Escape each cell of a table row."""
+    """Escape Markdown's special characters in each cell of a table row."""
     return [escape(cell) for cell in row]

@@ -1,4 +1,4 @@
-"""Builds the report of an advice: the services to use, their configuration and trade-offs, and the voter placement."""
+"""Builds the report of `loggos plan advise`: the services to use, their configuration and trade-offs, and node placement."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from loggos.planner.report.blocks import Block, DefinitionList, Paragraph, Plot,
 
 
 def report(advice: Advice) -> Report:
-    """Return the report of an advice."""
+    """Return the report of `loggos plan advise`, ready to be rendered as HTML or Markdown."""
     needs = advice.needs
     where = f"in {len(needs.regions)} regions" if len(needs.regions) > 1 else "in one region"
     loss = "nothing" if needs.survive == "nothing" else f"a {needs.survive}"
@@ -31,13 +31,13 @@ def report(advice: Advice) -> Report:
 
 
 def heading(verdict: ServiceVerdict) -> str:
-    """Return the heading of a service's section."""
+    """Return the heading of the report section on one Loggos service, such as "Streams: use it"."""
     instead = f" ({verdict.instead} today)" if verdict.instead else ""
     return f"{verdict.service.name.capitalize()}: {verdict.answer}{instead}"
 
 
 def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
-    """Return a service's reasons, configuration, trade-offs, limits and suggested measurements."""
+    """Return the report's lists on one Loggos service: reasons, configuration, trade-offs, limits and what to measure."""
     named = (
         ("Why", verdict.why),
         ("Configure", verdict.configure),
@@ -49,7 +49,7 @@ def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
 
 
 def tiles(advice: Advice) -> Tiles:
-    """Return the headline numbers."""
+    """Return the key numbers at the top of the advice report, such as the number of voting members and the write latency."""
     shown = [(str(sum(v.answer == "use it" for v in advice.verdicts)), "services from Loggos today")]
     if advice.layouts:
         best = advice.layouts[0]
@@ -63,14 +63,14 @@ def tiles(advice: Advice) -> Tiles:
 
 
 def voters_note(advice: Advice) -> str:
-    """Return the introduction of the section on voter placement."""
+    """Return the sentence that introduces the report's table of ways to place the cluster's voting members across regions."""
     if advice.meets:
         return "The first one is recommended: it meets the requirements, and has the fastest writes from the home region."
     return "No layout has the requested fault tolerance and availability. The first one comes closest."
 
 
 def layout_blocks(advice: Advice) -> list[Block]:
-    """Return the table of voter layouts, with a plot if there are several regions."""
+    """Return the report's table of ways to place the cluster's voting members, with a latency chart for several regions."""
     needs = advice.needs
     columns = ("layout", "write, home", "write, worst region", "survives", "available", "downtime, min/year")
     rows = []
@@ -98,7 +98,7 @@ def layout_blocks(advice: Advice) -> list[Block]:
 
 
 def latency_plot(needs: Needs, layouts: tuple[VoterLayout, ...]) -> Plot:
-    """Plot the network time of a write for each layout."""
+    """Plot the network time of a write for each placement of the cluster's voting members in `layouts`."""
     rows = []
     for layout in layouts:
         where = "+".join(str(count) for count in layout.voters)
@@ -112,6 +112,6 @@ def latency_plot(needs: Needs, layouts: tuple[VoterLayout, ...]) -> Plot:
 
 
 def state_table() -> Table:
-    """Return the table of all services and their status."""
+    """Return a table of all Loggos services: what each does, whether it is built yet, and its established alternative."""
     rows = [(service.name, service.what, service.state, service.instead) for service in SERVICES]
     return Table(("service", "what it does", "state", "established alternative"), rows, text_columns=(1, 2, 3))

@@ -1,7 +1,7 @@
-"""Builds the report of a plan or a refusal.
+"""Builds the report of `loggos plan make`: the capacity plan, or the reasons why no cluster meets the objectives.
 
-A plan's report gives the answer first, followed by the growth schedule, alternatives, sensitivity analysis, reasons,
-cross-checks, assumptions and suggested measurements.
+A plan's report gives the recommended cluster first, followed by when it must grow, alternatives, a sensitivity analysis, reasons,
+comparisons with published sizing rules, assumptions and suggested measurements.
 """
 
 from __future__ import annotations
@@ -41,12 +41,15 @@ GROWTH_TITLE: Final = "Load and capacity"
 
 
 def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Report:
-    """Return the report of a plan or a refusal. `outlook` adds the measured load and its forecast."""
+    """Return the report of a capacity plan, or of a `Refusal` (no cluster meets the objectives), ready to be rendered.
+
+    `outlook` adds a chart of the measured load and its forecast.
+    """
     return refusal_report(answer) if isinstance(answer, Refusal) else plan_report(answer, outlook)
 
 
 def question(intent: Intent) -> str:
-    """State the intent as the question that the report answers."""
+    """Phrase the user's objectives as the question that opens the report, which asks how many machines meet them."""
     objective = intent.objective
     lost = " or ".join(str(case) for case in loss_cases(intent.survive))
     return (
@@ -56,7 +59,7 @@ def question(intent: Intent) -> str:
 
 
 def answer_text(plan: Plan) -> str:
-    """State the chosen option and its cost."""
+    """Return the sentence that states the recommended cluster: the number and type of machines, and their monthly cost."""
     best = plan.chosen
     currency = plan.intent.currency
     zones = [size for region in plan.per_zone for size in region]
@@ -66,7 +69,7 @@ def answer_text(plan: Plan) -> str:
 
 
 def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
-    """Return the report of a plan."""
+    """Return the report of a feasible capacity plan. `outlook` adds a chart of the measured load and its forecast."""
     best = plan.chosen
     downtime_minutes = downtime_s_per_year(min(1.0, best.availability)) / 60
     tiles = [
@@ -104,14 +107,14 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
 
 
 def interval_suffix(estimate: Estimate) -> str:
-    """Format an estimate's interval to follow a label, or return an empty string if the estimate is exact."""
+    """Return an estimate's interval as " [low, high]", to append to a label, or an empty string if the estimate is exact."""
     if estimate.low == estimate.high or isnan(estimate.value):
         return ""
     return f" [{format_number(estimate.low)}, {format_number(estimate.high)}]"
 
 
 def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
-    """Return the section on when the load outgrows the nodes, with a plot and a table."""
+    """Return the report section on when the growing load requires more nodes, with a chart and a table."""
     peaks = growth.projected_peaks(plan, outlook)
     schedule = growth.growth_schedule(plan, outlook)
     if schedule is None:
@@ -131,7 +134,7 @@ def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
 
 
 def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
-    """Return a table of each scenario's demand, omitting columns that do not apply."""
+    """Return a table of the low, middle and high load scenarios: request rate, data size, topic throughput and nodes needed."""
     needed = {need.scenario: str(need.nodes) for need in plan.chosen.needs}
     columns = {
         "scenario": [scenario.name for scenario in expected_load.scenarios],
@@ -149,7 +152,7 @@ def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
 
 
 def reason_blocks(plan: Plan) -> Iterator[Block]:
-    """Yield the blocks that explain how the requirements lead to the node count."""
+    """Yield the report's paragraphs and tables that explain which requirements lead to the recommended node count."""
     need = plan.chosen.binding
     binding = need.binding
     yield Paragraph(f"{binding.what.capitalize()} is the binding constraint: {binding.why} need {binding.alive} working nodes.")
@@ -167,7 +170,7 @@ def reason_blocks(plan: Plan) -> Iterator[Block]:
 
 
 def describe_partitions(placed: PartitionPlan) -> list[str]:
-    """Describe the partition count, the balance of replicas, and the moves needed to grow."""
+    """Return sentences on the planned partition count, the replicas per node, and how many move when the cluster grows."""
     low, high = placed.per_node
     led = f"leads {placed.leaders[0]} to {placed.leaders[1]}"
     lines = [f"{placed.total:,} partitions: {placed.why}. A node holds {low} to {high} replicas and {led}."]
@@ -182,7 +185,7 @@ def describe_partitions(placed: PartitionPlan) -> list[str]:
 
 
 def describe_regret(plan: Plan) -> str:
-    """Explain how the options are ranked."""
+    """Return the report's explanation of how candidate clusters are ranked: by their worst extra cost over the load scenarios."""
     return (
         "Ranked by the largest regret over the scenarios: the cost above the best choice in hindsight, where a node that is"
         f" missing then costs {plan.intent.shortfall_factor:g} times its price."
@@ -190,7 +193,7 @@ def describe_regret(plan: Plan) -> str:
 
 
 def alternatives_table(plan: Plan) -> Table:
-    """Return a table of the best options and the infeasible node types."""
+    """Return a table of a plan's best candidate clusters, followed by the machine types that cannot meet the objectives."""
     columns = ("option", "fails in", "cost", "regret", "latency ms", "degraded ms", "utilisation", "slack", "uptime")
     rows = []
     for option in plan.options[: figures.OPTIONS_SHOWN_MAX]:
@@ -215,7 +218,7 @@ def alternatives_table(plan: Plan) -> Table:
 
 
 def sensitivity_table(plan: Plan) -> Table:
-    """Return a table of the best option for each change of one input."""
+    """Return a table of how the best cluster and its cost change when one input, such as the load, changes."""
 
     def cells(change: SensitivityResult) -> tuple[str, ...]:
         if change.nodes is None:
@@ -229,12 +232,12 @@ def sensitivity_table(plan: Plan) -> Table:
 
 
 def crosscheck_list(plan: Plan) -> Checklist:
-    """Return the cross-checks as a checklist."""
+    """Return a checklist of whether the plan agrees with published sizing rules, such as those for Kafka and HDFS."""
     return Checklist([(check.rule, check.words, check.agrees) for check in crosschecks(plan)])
 
 
 def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
-    """Yield the measurements and assumptions that the plan depends on."""
+    """Yield a sentence for the report on each measurement and assumption that a capacity plan depends on."""
     intent = plan.intent
     yield f"Load: {plan.expected.source}: {format_interval(plan.expected.load, 'requests/s')} at the horizon."
     if outlook is not None:
@@ -268,7 +271,7 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
 
 
 def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
-    """Yield the measurements that would improve the plan, the most useful first."""
+    """Yield suggestions for what the user should measure to make a capacity plan more reliable, the most useful first."""
     intent = plan.intent
     best = plan.chosen
     load = plan.expected.load
@@ -294,7 +297,7 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
 
 
 def refusal_report(answer: Refusal) -> Report:
-    """Return the report of a refusal."""
+    """Return the report for objectives that no cluster can meet: the reasons, and the changes that would allow a plan."""
     nearly = list(answer.nearly) or ["None of the changes that were tried allows a plan. Resolve the cause above first."]
     sections = [
         Section("Why", "", [BulletList(list(answer.why))]),
