@@ -41,9 +41,8 @@ class RequestAggregator:
         steps, step_of_request = np.unique(np.floor(times_s[known] / self._step_s).astype(np.int64), return_inverse=True)
         counts = np.bincount(step_of_request)
         failures = np.bincount(step_of_request, weights=failed[known]) if failed is not None else np.zeros(len(steps))
-        seconds = np.zeros(len(steps))
-        if durations_s is not None:
-            seconds = np.bincount(step_of_request, weights=np.nan_to_num(durations_s[known]))
+        known_durations_s = np.zeros(len(step_of_request)) if durations_s is None else np.nan_to_num(durations_s[known])
+        seconds = np.bincount(step_of_request, weights=known_durations_s)
         self._is_timed |= durations_s is not None
         for step, *new in zip(steps.tolist(), counts.tolist(), failures.tolist(), seconds.tolist(), strict=True):
             totals = self._steps.setdefault(step, [0, 0, 0.0])

@@ -195,7 +195,7 @@ def describe_regret(plan: Plan) -> str:
 def alternatives_table(plan: Plan) -> Table:
     """Return a table of a plan's best candidate clusters, followed by the machine types that cannot meet the objectives."""
     columns = ("option", "fails in", "cost", "regret", "latency ms", "degraded ms", "utilisation", "slack", "uptime")
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for option in plan.options[: figures.OPTIONS_SHOWN_MAX]:
         rows.append(
             (
