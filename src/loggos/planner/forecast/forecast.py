@@ -149,12 +149,10 @@ def forecast(
 ) -> Forecast:
     """Forecast a time series for `lead_s` seconds (until ordered hardware arrives) and `horizon_s` seconds after that.
 
-    `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. `levels` are those of the prediction
-    intervals. `paths` futures are simulated, or fewer if they would not fit in memory, and the capacity to provision is the
-    `percentile` quantile of their peaks. `force` allows forecasting beyond twice the length of the history. `maximum` caps the
-    forecast; it defaults to 100 for a percentage and 1 for a ratio.
-
-    Raises InputError if the series or an argument is unusable.
+    `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. Up to `paths` futures are simulated,
+    and the capacity to provision is the `percentile` quantile of their peaks. `levels` are the confidence levels of the
+    intervals. `force` allows forecasting beyond twice the length of the history. `maximum` caps the forecast; it defaults to 100
+    for a percentage and 1 for a ratio. Raises InputError if the series or an argument is unusable.
     """
     _check_arguments(horizon_s, lead_s, levels, percentile, paths)
     finding_log = FindingLog()
