@@ -256,7 +256,7 @@ class RoomLater(AsyncLock):
     async def _refuse(self) -> AsyncHeld:
         raise combined_error(LockRefused, NotReadOnlyCallError, "no room")
 
-    async def pause(self, deadline_s: float) -> None:
+    async def wait_for_state_change(self, deadline_s: float) -> None:
         self.pauses += 1
 
 

@@ -77,7 +77,7 @@ class RoomLater(Lock):
             raise combined_error(LockRefused, NotReadOnlyCallError, "no room")
         return super().acquire(blocking, timeout)
 
-    async def pause(self, deadline_s: float) -> None:
+    async def wait_for_state_change(self, deadline_s: float) -> None:
         self.pauses += 1
 
 

@@ -23,7 +23,7 @@ class Held:
         self.looks = looks
         self.done = threading.Event()
 
-    def look_after(self, time_s):
+    def run_due_checks(self, time_s):
         self.looks -= 1
         if self.looks:
             return time_s + FAR_S

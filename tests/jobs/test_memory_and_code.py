@@ -55,10 +55,10 @@ def test_a_reducer_of_lines_merges_many_runs_within_the_spill_limit(step, here):
 
     runs = tuple(map(lines, [own[:8], own[8:]]) for own in keys)  # a frame of each is 24 MB
     spec = JobSpec("id", "name", (), (), "out", str(here), JobSettings(spill_bytes=1 << 20))
-    attempt = Attempt(TaskAttempt(spec, b"", b"", 0, 0, True, REDUCE, 0, StepPlan((), 1), carried=runs))
+    attempt = Attempt(TaskAttempt(spec, b"", b"", 0, 0, True, REDUCE, 0, StepPlan((), 1), in_memory_runs=runs))
     tracemalloc.start()
     try:
-        done = attempt.work(step)
+        done = attempt.run_step(step)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

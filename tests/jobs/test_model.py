@@ -9,7 +9,7 @@ import pytest
 
 import loggos
 from loggos.bench.jobs import ours
-from loggos.jobs.limits import HOT_KEYS
+from loggos.jobs.limits import COMBINER_KEYS_MAX
 from loggos.jobs.model import sort
 from tests.jobs.kit import counted, index, outcome, text, tree, words
 
@@ -152,7 +152,7 @@ def test_a_job_that_cannot_begin_leaves_nothing_and_its_id_free(typo):
 @pytest.mark.parametrize(("combine", "reducers"), [(sum, 2), (lambda self, values: sum(values), 7)])
 def test_more_keys_than_a_combiners_dict_holds(combine, reducers):
     for name in "abc":
-        Path("in", name).write_text("\n".join(f"w{number * ord(name)}" for number in range(HOT_KEYS + 99)))
+        Path("in", name).write_text("\n".join(f"w{number * ord(name)}" for number in range(COMBINER_KEYS_MAX + 99)))
     Path("in/z").write_text("w0 last")
     job = loggos.job(type("many", (), {"map": lambda self, line: [(word, 1) for word in line.split()], "combine": combine}))
     job.run("in", "out", engine="inline", reducers=reducers)

@@ -50,7 +50,7 @@ class Unruly(Engine):
             return []
         task, fate = self.running.pop(self.chance.randrange(len(self.running))), self.chance.random()
         result = Attempt(task).run() if fate > 0.1 else None
-        return [(key_of(task), result if fate > 0.2 else AttemptFailure("killed", task.name, is_death=True))]
+        return [(key_of(task), result if fate > 0.2 else AttemptFailure("killed", task.name, is_crash=True))]
 
     def stop(self, key):
         """It comes to its end all the same."""
@@ -97,7 +97,7 @@ class Trial:
 
     def run(self):
         with suppress(Died, JobStopped):
-            self.coordinator(self.ledger(self, "j"), self.spec, two_steps.whole, Unruly(self.steps)).run()
+            self.coordinator(self.ledger(self, "j"), self.spec, two_steps.stages_to_run, Unruly(self.steps)).run()
 
     def history(self):
         told = []

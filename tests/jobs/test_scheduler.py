@@ -23,13 +23,13 @@ def test_a_straggler_gets_one_rival_and_the_first_to_end_wins():
     assert tasks.next("", 9) is None
     rival = tasks.next("", 11)
     assert tasks.next("", 100) is None and tasks.done(key_of(rival), 100) == [key_of(slow)]
-    assert not tasks.is_running(key_of(slow)) and not tasks.left
+    assert not tasks.is_running(key_of(slow)) and not tasks.unfinished
 
 
 def test_what_may_pass_is_waited_for_and_attempts_are_counted():
     tasks = scheduler("a", attempts=2)
-    assert tasks.failed(key_of(tasks.next("", 0)), AttemptFailure("", is_passing=True), 0) and tasks.next("", 0.5) is None
-    assert not tasks.failed(key_of(tasks.next("", 1)), AttemptFailure(""), 1) and not tasks.left
+    assert tasks.failed(key_of(tasks.next("", 0)), AttemptFailure("", is_transient=True), 0) and tasks.next("", 0.5) is None
+    assert not tasks.failed(key_of(tasks.next("", 1)), AttemptFailure(""), 1) and not tasks.unfinished
 
 
 def test_a_worker_with_nothing_near_leaves_tasks_to_the_free_workers_of_their_hosts():

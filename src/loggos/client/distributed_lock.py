@@ -53,7 +53,7 @@ class DistributedLock:
         """Reset to the state of not connected and not held."""
         self._connecting: list[threading.Lock] = []  # holds at most one lock: see `_connect_lock`
         self._cluster: Cluster | None = None
-        self._holds: dict[Caller, Held] = {}  # by the thread or pool job that acquired the lock
+        self._held_by_owner: dict[Caller, Held] = {}  # by the thread or pool job that acquired the lock
 
     @accepts_timeout_s
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> bool:
@@ -69,7 +69,7 @@ class DistributedLock:
 
     def release(self) -> None:
         """Release the lock. Raises `NotHeld` if this thread does not hold it, and `LockLost` if it was lost before this call."""
-        self._pop_hold().release()
+        self._pop_held().release()
 
     def locked(self) -> bool:
         """Return whether any client holds the lock. The result may be outdated as soon as it is returned."""
@@ -86,7 +86,7 @@ class DistributedLock:
 
         It becomes false when the lock is lost, so `while lock.held:` ends then.
         """
-        return self._holds[self._owner()]
+        return self._held_by_owner[self._owner()]
 
     def check(self) -> None:
         """Raise `LockLost` unless the lock is certainly still held, or `NotHeld` if this thread has not acquired it."""
@@ -97,7 +97,7 @@ class DistributedLock:
         with self._connect_lock():
             cluster, self._cluster = self._cluster, None
             for job in self._pool_jobs():
-                del self._holds[job]  # the task that waited for this job may be cancelled, and then would never release
+                del self._held_by_owner[job]  # the task that waited for this job may be cancelled, and then would never release
         if cluster is not None:
             cluster.close()
 
@@ -114,7 +114,7 @@ class DistributedLock:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
-            held = self._pop_hold()
+            held = self._pop_held()
         except NotHeld:
             if error is None:  # the block's own exception takes precedence, such as a forked child's SystemExit
                 raise
@@ -123,7 +123,7 @@ class DistributedLock:
 
     def _acquire(self, seconds: float | None) -> bool:
         caller = current_caller()
-        if seconds == 0 and self._holds.get(caller):
+        if seconds == 0 and self._held_by_owner.get(caller):
             return False
         self._check_not_held(caller, "this thread")
         try:
@@ -139,29 +139,29 @@ class DistributedLock:
             except LockError:
                 held.release()
                 raise
-        self._holds[caller] = held
+        self._held_by_owner[caller] = held
         return True
 
     def _pool_jobs(self) -> list[Caller]:
-        return [caller for caller in tuple(self._holds) if not isinstance(caller, threading.Thread)]
+        return [caller for caller in tuple(self._held_by_owner) if not isinstance(caller, threading.Thread)]
 
     def _check_not_held(self, caller: Caller, holder: str) -> None:
-        held = self._holds.get(caller)
+        held = self._held_by_owner.get(caller)
         if held is None:
             return
         if held:
             raise LockError(f"{holder} already holds the lock at {self.path}, which is not reentrant: release it first")
         raise LockError(f"{holder} held the lock at {self.path} and lost it: call release(), then acquire it again")
 
-    def _pop_hold(self) -> Held:
-        return self._holds.pop(self._owner())
+    def _pop_held(self) -> Held:
+        return self._held_by_owner.pop(self._owner())
 
     def _owner(self) -> Caller:
         """Return the owner on whose behalf this thread may act. Raises NotHeld if there is none."""
         caller = current_caller()
-        if caller in self._holds:
+        if caller in self._held_by_owner:
             return caller
-        for owner in (*self._pool_jobs(), *tuple(self._holds)):
+        for owner in (*self._pool_jobs(), *tuple(self._held_by_owner)):
             if is_unowned(owner):
                 return owner
         raise NotHeld(

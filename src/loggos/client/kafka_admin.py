@@ -78,14 +78,19 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
     (response,) = kafka.any().ask("DescribeConfigs", {"resources": [resource], "include_documentation": True}).results
     raise_for_error(response.error_code, f"settings of {name}", response.error_message)
     own = [one for one in response.configs if one.config_source == _SET_BY_TOPIC]
-    idle = {one.name: one.documentation for one in own if (one.documentation or "").startswith(NO_EFFECT)}
-    return {"topic": name, "partitions": partitions, "settings": {one.name: one.value for one in own}, "without_effect": idle}
+    without_effect = {one.name: one.documentation for one in own if (one.documentation or "").startswith(NO_EFFECT)}
+    return {
+        "topic": name,
+        "partitions": partitions,
+        "settings": {one.name: one.value for one in own},
+        "without_effect": without_effect,
+    }
 
 
-def create(kafka: Kafka, name: str, partitions: int, copies: int, settings: Mapping[str, str]) -> None:
-    """Create a topic. `copies` is the replication factor. Numbers below 1 select the brokers' defaults."""
+def create(kafka: Kafka, name: str, partitions: int, replication_factor: int, settings: Mapping[str, str]) -> None:
+    """Create a topic. `replication_factor` is the replication factor. Numbers below 1 select the brokers' defaults."""
     configs = [{"name": key, "value": value} for key, value in settings.items()]
-    wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(copies, 0) or -1}
+    wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(replication_factor, 0) or -1}
     message = {"topics": [{**wanted, "configs": configs}], "timeout_ms": _TIMEOUT_MS}
     _on_controller(kafka, "CreateTopics", message, "topics", f"cannot create topic {name}")
     _await_partitions(kafka, name, partitions)
@@ -130,12 +135,12 @@ def _on_controller(kafka: Kafka, api: str, message: Mapping[str, Any], answers: 
     raise_for_error(answer.error_code, what, getattr(answer, "error_message", None))
 
 
-def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
+def offsets(kafka: Kafka, partitions: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
     """Return each partition's offset for LATEST, EARLIEST or a timestamp in milliseconds.
 
     Partitions without a leader, and those of deleted topics, are omitted.
     """
-    wanted = set(places)
+    wanted = set(partitions)
     by_leader: dict[int, list[tuple[str, int]]] = {}
     for topic in _metadata(kafka, sorted({name for name, _ in wanted})) if wanted else ():
         if topic.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
@@ -210,8 +215,8 @@ def _group(kafka: Kafka, name: str) -> dict[str, Any]:
         raise KafkaFailure(f"there is no group {name}", Code.GROUP_ID_NOT_FOUND)
     ends = offsets(kafka, committed, LATEST)
     positions = [
-        {"topic": place[0], "partition": place[1], "offset": offset, "end": ends.get(place), "lag": _lag(ends.get(place), offset)}
-        for place, offset in sorted(committed.items())
+        {"topic": key[0], "partition": key[1], "offset": offset, "end": ends.get(key), "lag": _lag(ends.get(key), offset)}
+        for key, offset in sorted(committed.items())
     ]
     members = [{"member": one.member_id, "client": one.client_id, "host": one.client_host} for one in response.members]
     return {"group": name, "state": response.group_state, "members": members, "positions": positions}
@@ -265,13 +270,13 @@ def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
     first = _all_offsets(kafka, keys, EARLIEST)
     last = _all_offsets(kafka, keys, LATEST)
     if to.isdecimal():
-        wanted = {place: min(max(int(to), first[place]), last[place]) for place in last}
+        wanted = {key: min(max(int(to), first[key]), last[key]) for key in last}
     elif to in ("earliest", "latest"):
         wanted = first if to == "earliest" else last
     else:
         at = _all_offsets(kafka, keys, _parse_time_ms(to))
-        wanted = {place: at[place] if at[place] >= 0 else last[place] for place in last}
-    place(kafka, name, wanted)
+        wanted = {key: at[key] if at[key] >= 0 else last[key] for key in last}
+    commit_offsets(kafka, name, wanted)
     return [{"partition": number, "offset": offset} for (_, number), offset in sorted(wanted.items())]
 
 
@@ -290,7 +295,7 @@ def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) 
     return kafka.retry(ask, (Code.LEADER_NOT_AVAILABLE,))
 
 
-def place(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
+def commit_offsets(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
     """Commit these offsets for a group that has no members."""
     kafka.retry(lambda: _commit(kafka, name, positions), _COORDINATOR_NOT_READY)
 

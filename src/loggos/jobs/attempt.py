@@ -59,7 +59,7 @@ class Step(ABC):
     reducers: int | None = None
     lines_per_split = 0  # If not 0, the input is split by lines instead of bytes.
 
-    def bounds(self, reader: formats.InputReader, all: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
+    def bounds(self, reader: formats.InputReader, splits: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
         """Return the keys that separate the reducers' ranges, or () if the step does not partition by range."""
         return ()
 
@@ -92,24 +92,27 @@ class Attempt:
         self.current: Callable[[], tuple[int, Any]] | None = None
         self._stem = f"{task.name}.{secrets.token_hex(6)}"
         self._open = ExitStack()
-        self._sinks: dict[str, OutputWriter] = {}
+        self._writers: dict[str, OutputWriter] = {}
         self._shuffle: OutputWriter | None = None
         self._runs: list[tuple[int, int]] = []
-        self._carried: list[tuple[int, list[bytes]]] = []
-        self._unread = ""
+        self._in_memory_runs: list[tuple[int, list[bytes]]] = []
+        self._unreadable_file = ""
         self._skipped: list[AttemptFailure] = []
 
     def run(self) -> AttemptResult | AttemptFailure:
         """Run the task's pickled step, and return its result or its failure."""
         try:
-            return self.work(pickle.loads(self.task.code))
+            return self.run_step(pickle.loads(self.task.code))
         except (Exception, SystemExit) as error:
-            is_passing = isinstance(error, OSError | LoggosError) and not isinstance(error, JobError | InputError)
+            is_transient = isinstance(error, OSError | LoggosError) and not isinstance(error, JobError | InputError)
             return replace(
-                self.failure(error), is_passing=is_passing, is_death=isinstance(error, FatalRecordError), unread=self._unread
+                self.failure(error),
+                is_transient=is_transient,
+                is_crash=isinstance(error, FatalRecordError),
+                unreadable_file=self._unreadable_file,
             )
 
-    def work(self, step: Step) -> AttemptResult:
+    def run_step(self, step: Step) -> AttemptResult:
         """Run the task with this step and return its result. Exceptions propagate."""
         task = self.task
         self.directory = FsDirectory(task.spec.work)
@@ -117,21 +120,23 @@ class Attempt:
         self.reader = formats.InputReader(format, self.settings.encoding, task.secret, self.warn)
         with self._open:
             if task.kind != MAP or not task.plan.reducers:
-                self.sink()  # The part file is created even if it stays empty.
+                self.writer()  # The part file is created even if it stays empty.
             if task.kind == MAP:
                 step.map(self)
             else:
-                step.reduce(self, [*map(iter, task.carried or ()), *starmap(self._read_run, task.runs)])
-        made = tuple([sink.made for sink in self._sinks.values()])
-        shuffle = self._shuffle.made.file if self._shuffle else ""
+                step.reduce(self, [*map(iter, task.in_memory_runs or ()), *starmap(self._read_run, task.runs)])
+        made = tuple([writer.output_file for writer in self._writers.values()])
+        shuffle = self._shuffle.output_file.file if self._shuffle else ""
         logs = ((task.name, escape_surrogates(self._log)),) if self._log else ()
-        return AttemptResult(self.counters, made, shuffle, tuple(self._runs), tuple(self._skipped), tuple(self._carried), logs)
+        return AttemptResult(
+            self.counters, made, shuffle, tuple(self._runs), tuple(self._skipped), tuple(self._in_memory_runs), logs
+        )
 
     def _read_run(self, file: str, start: int, end: int) -> Run:
         try:
             yield from frames.read_payloads(partial(self.directory.read, file), start, end, file)
         except (OSError, LoggosError) as error:
-            self._unread = file
+            self._unreadable_file = file
             if isinstance(error, FileNotFoundError):
                 raise JobError(
                     f"{self.directory.path_of(file)} is gone: all workers need access to the job's directory"
@@ -140,9 +145,9 @@ class Attempt:
 
     # --- the interface for steps ------------------------------------------------------------------------------------------------
 
-    def heartbeat(self, blame: AttemptFailure | None) -> None:
+    def heartbeat(self, crash_report: AttemptFailure | None) -> None:
         """Report progress, and what to blame if the worker dies."""
-        self._heartbeat(replace(blame or AttemptFailure(""), hot_key=self.hot_key) if self.hot_key else blame)
+        self._heartbeat(replace(crash_report or AttemptFailure(""), hot_key=self.hot_key) if self.hot_key else crash_report)
 
     def log(self, text: str) -> None:
         """Add to the task's log, of which the start and the end are kept for `loggos job show`."""
@@ -154,7 +159,7 @@ class Attempt:
         logging.getLogger("loggos.jobs").warning("task %s: %s", self.task.name, message)
         self.log(f"{message}\n")
 
-    def closing(self, file: IO[bytes]) -> IO[bytes]:
+    def close_at_end(self, file: IO[bytes]) -> IO[bytes]:
         """Close the file when the attempt ends."""
         return self._open.enter_context(file)
 
@@ -182,38 +187,38 @@ class Attempt:
             raise JobError(f"there is no side file {name!r}, only {sorted(self.settings.side_files)}: give it with --side-file")
         return self.directory.read(f"side/{name}")
 
-    def sink(self, output: str = "") -> OutputWriter:
+    def writer(self, output: str = "") -> OutputWriter:
         """Return the writer of a named output, or of the main output by default."""
-        if output not in self._sinks:
-            if output and (not _OUTPUT.fullmatch(output) or len(self._sinks) > OUTPUTS_MAX):
+        if output not in self._writers:
+            if output and (not _OUTPUT.fullmatch(output) or len(self._writers) > OUTPUTS_MAX):
                 raise JobError(f"cannot create the output {output!r:.80}: use up to {OUTPUTS_MAX}, of letters, digits and .=-_")
             task = self.task
             name = f"{output}/part-{task.name}" if output else f"part-{task.number:05}" if task.is_last else ""
-            self._sinks[output] = self._begin(str(len(self._sinks)), name)
-        return self._sinks[output]
+            self._writers[output] = self._create_file(str(len(self._writers)), name)
+        return self._writers[output]
 
-    def _begin(self, ending: str, name: str) -> OutputWriter:
+    def _create_file(self, ending: str, name: str) -> OutputWriter:
         file = f"{self._stem}.{ending}"
         return OutputWriter(self._open.enter_context(self.directory.open_for_write(file, is_intermediate=not name)), file, name)
 
     def spill(self, partition: int, payloads: Iterable[bytes]) -> None:
         """Write one sorted run of map output for a partition."""
-        if self.task.carried is not None:
-            self._carried.append((partition, list(payloads)))
+        if self.task.in_memory_runs is not None:
+            self._in_memory_runs.append((partition, list(payloads)))
             self.heartbeat(None)
             return
-        sink = self._shuffle = self._shuffle or self._begin("runs", "")
-        start = sink.size
+        writer = self._shuffle = self._shuffle or self._create_file("runs", "")
+        start = writer.size
         for payload in payloads:
-            sink.write(frames.header(payload))
-            sink.write(payload)
+            writer.write(frames.header(payload))
+            writer.write(payload)
         self.heartbeat(None)
-        if sink.size > start:
-            self._runs.append((partition, sink.size - start))
+        if writer.size > start:
+            self._runs.append((partition, writer.size - start))
 
     # --- failures ---------------------------------------------------------------------------------------------------------------
 
-    def blame(self, reason: str, trace: str = "") -> AttemptFailure:
+    def failure_at_current_record(self, reason: str, trace: str = "") -> AttemptFailure:
         """Return a failure that identifies the current record, if there is one."""
         if self.current is None:
             return AttemptFailure(reason, self.task.name, trace, file=self.file)
@@ -225,11 +230,11 @@ class Attempt:
     def failure(self, error: BaseException) -> AttemptFailure:
         """Convert an exception into a failure, with a traceback of the user's frames."""
         if isinstance(error, LoggosError):
-            return self.blame(escape_surrogates(str(error))[-TRACE_CHARS:])
+            return self.failure_at_current_record(escape_surrogates(str(error))[-TRACE_CHARS:])
         report = traceback.TracebackException.from_exception(error)
         report.stack[:] = [frame for frame in report.stack if not frame.filename.startswith(_JOBS_PACKAGE)] or report.stack[-1:]
         reason = escape_surrogates(f"{type(error).__name__}: {error}")[:RECORD_CHARS_SHOWN]
-        return self.blame(reason, escape_surrogates("".join(report.format()))[-TRACE_CHARS:])
+        return self.failure_at_current_record(reason, escape_surrogates("".join(report.format()))[-TRACE_CHARS:])
 
     def try_skip(self, failure: AttemptFailure) -> bool:
         """Count the record as skipped and return True, or return False if the job's limit on skipped records is reached."""

@@ -190,7 +190,7 @@ class JobCoordinator:
         for left in reversed(range(self._spec.settings.attempts)):
             if (failure := self._run_phase(instance, MAP) or self._run_phase(instance, REDUCE)) is None:
                 return
-            self.record(MapOutputLost(self._planner.tasks_to_rerun(instance.number, failure.unread)))
+            self.record(MapOutputLost(self._planner.tasks_to_rerun(instance.number, failure.unreadable_file)))
             if not left:
                 raise JobError(f"task {failure.task}: {failure.why}")
 
@@ -211,7 +211,7 @@ class JobCoordinator:
         scheduler = TaskScheduler(tasks, self._spec.settings, self._state.attempts)
         engine = self._engine
         exhausted = list[AttemptFailure]()
-        while scheduler.left and len(exhausted) < FAILED_TASKS_MAX:
+        while scheduler.unfinished and len(exhausted) < FAILED_TASKS_MAX:
             for task, worker in scheduler.assign(engine.free(), engine.now_s()):
                 self.record(AttemptStarted(task.name, engine.start(task, worker)))
             if not (ended := engine.wait(POLL_INTERVAL_S)):
@@ -227,10 +227,10 @@ class JobCoordinator:
                     continue
                 self.record(AttemptFailed(result))
                 will_retry = scheduler.failed(key, result, engine.now_s())
-                whole_step_crashed = kind == WHOLE and result.is_death
+                whole_step_crashed = kind == WHOLE and result.is_crash
                 # A read that failed for a transient reason is retried before the mappers have to run again.
-                may_become_readable = result.is_passing and will_retry
-                map_output_lost = result.unread and not may_become_readable
+                may_become_readable = result.is_transient and will_retry
+                map_output_lost = result.unreadable_file and not may_become_readable
                 if whole_step_crashed or map_output_lost:
                     for other in scheduler.running():
                         engine.stop(other)

@@ -34,7 +34,7 @@ def load_job(code: Sequence[str]) -> Job:
     jobs = {each: value for each, value in _run_file(file).items() if isinstance(value, Job)}
     if (name := name or ("".join(jobs) if len(jobs) == 1 else "")) not in jobs:
         raise JobError(f"{file} has the jobs {', '.join(jobs) or '(none)'}: name one of @loggos.job as FILE.py:NAME")
-    return jobs[name].named(f"{file}:{name}")
+    return jobs[name].with_reference(f"{file}:{name}")
 
 
 def _run_file(file: str) -> dict[str, object]:

@@ -67,7 +67,7 @@ class Job:
         return Job((Stage(self._functions(), times, until),))
 
     @property
-    def whole(self) -> tuple[Stage, ...]:
+    def stages_to_run(self) -> tuple[Stage, ...]:
         """The stages to run. After a stage with `until`, an extra step writes the output, because no round knows that it is the
         last.
         """
@@ -85,9 +85,9 @@ class Job:
         if LOADING:
             raise JobError(f'{LOADING[0]} runs a job when it is imported: do that under `if __name__ == "__main__":`')
         inputs = [os.fspath(each) for each in ([input] if isinstance(input, str | os.PathLike) else input)]
-        return runner.run(self.whole, self.code or self._found(), inputs, os.fspath(output), **options)
+        return runner.run(self.stages_to_run, self.code or self._find_reference(), inputs, os.fspath(output), **options)
 
-    def _found(self) -> tuple[str, ...]:
+    def _find_reference(self) -> tuple[str, ...]:
         """Return the job's reference as FILE:NAME if a module's global variable holds it, or else ()."""
         for module in [sys.modules.get(name) for name in ("__main__", self._functions()[0].kind.__module__)]:
             names = [name for name, value in getattr(module, "__dict__", {}).items() if value is self]
@@ -95,7 +95,7 @@ class Job:
                 return (f"{os.path.abspath(file)}:{names[0]}",)
         return ()
 
-    def named(self, code: str) -> Job:
+    def with_reference(self, code: str) -> Job:
         """Return a copy of the job with this reference."""
         return replace(self, code=(code,))
 

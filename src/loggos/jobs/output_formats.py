@@ -288,6 +288,6 @@ class OutputWriter:
         self.size, self._crc = self.size + len(data), crc32c(data, self._crc)
 
     @property
-    def made(self) -> OutputFile:
+    def output_file(self) -> OutputFile:
         """Return the record of this output file that the task's commit stores."""
         return OutputFile(self._stored_as, self.name, self.size, self._crc)

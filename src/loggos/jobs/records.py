@@ -117,7 +117,7 @@ class OutputFile(msgspec.Struct, frozen=True, array_like=True):
 class AttemptFailure(msgspec.Struct, frozen=True):
     """Why an attempt failed.
 
-    `number` is the position of the responsible record in its task, from 1, or 0 if none is known. `is_death` is true if the
+    `number` is the position of the responsible record in its task, from 1, or 0 if none is known. `is_crash` is true if the
     worker or a command died.
     """
 
@@ -127,9 +127,9 @@ class AttemptFailure(msgspec.Struct, frozen=True):
     number: int = 0
     record: str = ""
     file: str = ""
-    is_death: bool = False
-    is_passing: bool = False  # a transient disk or network error, so the retry is delayed
-    unread: str = ""  # the map output file that a reducer could not read
+    is_crash: bool = msgspec.field(default=False, name="is_death")
+    is_transient: bool = msgspec.field(default=False, name="is_passing")  # a disk or network error, so the retry is delayed
+    unreadable_file: str = msgspec.field(default="", name="unread")  # the map output file that a reducer could not read
     hot_key: str = ""  # describes the largest key that the reducer held
 
 
@@ -151,8 +151,8 @@ class TaskAttempt(msgspec.Struct, frozen=True):
     - `code`: the pickled step.
     - `plan`: the step's plan, reduced to this task's split.
     - `runs`: the file, start and end of each run that a reducer reads.
-    - `is_careful`: the attempt reports each record before processing it, so that a crash identifies the record.
-    - `deadly`: the records to skip because they crashed earlier attempts.
+    - `reports_each_record`: the attempt reports each record before processing it, so that a crash identifies the record.
+    - `fatal_records`: the records to skip because they crashed earlier attempts.
     """
 
     spec: JobSpec
@@ -166,9 +166,9 @@ class TaskAttempt(msgspec.Struct, frozen=True):
     plan: StepPlan
     runs: tuple[tuple[str, int, int], ...] = ()
     attempt: int = 0
-    is_careful: bool = False
-    deadly: tuple[AttemptFailure, ...] = ()
-    carried: tuple[list[bytes], ...] | None = None  # with an engine's own shuffle, a reducer's runs, or () for a mapper
+    reports_each_record: bool = False
+    fatal_records: tuple[AttemptFailure, ...] = ()
+    in_memory_runs: tuple[list[bytes], ...] | None = None  # with an engine's own shuffle, a reducer's runs, or () for a mapper
     run_id: str = ""  # differs between two runs of one job, whose modules may have been edited in between
 
     @property
@@ -187,10 +187,10 @@ def task_name(step: int, kind: str, number: int) -> str:
     return f"{step + 1}-{kind}-{number:05}"
 
 
-def sum_counters(all: list[Counters]) -> Counters:
+def sum_counters(counter_sets: list[Counters]) -> Counters:
     """Add up counters by name, and return them sorted by name."""
     total: Counters = {}
-    for counters in all:
+    for counters in counter_sets:
         for name, count in counters.items():
             total[name] = total.get(name, 0) + count
     return dict(sorted(total.items()))

@@ -13,14 +13,15 @@ from loggos.jobs.records import MAP, REDUCE, AttemptFailure, JobError
 from loggos.jobs.task_planner import TaskPlanner
 
 
-def replay_task(ledger: Ledger, name: str, debugs: bool = False) -> AttemptFailure | None:
-    """Run a task of the job's current step, and return its failure or None. With `debugs`, a failure opens pdb."""
+def replay_task(ledger: Ledger, name: str, use_pdb: bool = False) -> AttemptFailure | None:
+    """Run a task of the job's current step, and return its failure or None. With `use_pdb`, a failure opens pdb."""
     state = ledger.state
     if state.status in (JobStatus.SUCCEEDED, JobStatus.KILLED) or not state.plans:
         raise JobError(f"the job {ledger.job} has no stored tasks: only a failed or running job can be replayed")
     planner = TaskPlanner(ledger, replace(state.spec, settings=replace(state.spec.settings, skip=0)))
     instance = next(
-        (each for each in step_instances(load_job(state.spec.code).whole, ledger) if each.number == max(state.plans)), None
+        (each for each in step_instances(load_job(state.spec.code).stages_to_run, ledger) if each.number == max(state.plans)),
+        None,
     )
     tasks = {task.name: task for kind in (MAP, REDUCE) for task in planner.tasks(instance, kind)} if instance else {}
     if instance is None or name not in tasks:
@@ -29,11 +30,11 @@ def replay_task(ledger: Ledger, name: str, debugs: bool = False) -> AttemptFailu
         raise JobError(
             f"the input of task {name} is not stored, as with Dask's own shuffle: `loggos job retry {ledger.job}` first"
         )
-    attempt = Attempt(replace(tasks[name], is_careful=True))
+    attempt = Attempt(replace(tasks[name], reports_each_record=True))
     try:
-        attempt.work(instance.step)
+        attempt.run_step(instance.step)
     except (Exception, SystemExit) as error:
-        if debugs:
+        if use_pdb:
             import pdb
 
             pdb.post_mortem(error.__traceback__)

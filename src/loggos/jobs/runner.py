@@ -61,8 +61,8 @@ def backend_for(job: str, cluster: str) -> LedgerBackend:
 
 def cluster_of(urls: Sequence[str]) -> str:
     """Return the address of the cluster that a job with these URLs uses, or an empty string if it needs none."""
-    ours = [url.split("/")[2] if url[0] == "l" else "" for url in urls if url.startswith(("loggos://", "topic://"))]
-    return next(filter(None, ours), os.environ.get("LOGGOS_CLUSTER") or (DEFAULT_CLUSTER if ours else ""))
+    clusters = [url.split("/")[2] if url[0] == "l" else "" for url in urls if url.startswith(("loggos://", "topic://"))]
+    return next(filter(None, clusters), os.environ.get("LOGGOS_CLUSTER") or (DEFAULT_CLUSTER if clusters else ""))
 
 
 def _canonical_url(url: str, backend: Any) -> str:
@@ -135,6 +135,6 @@ def run(
                 clean_up(spec)
             backend.delete(job)
             raise JobError(f"the job cannot start: {ledger.state.why}") from None
-    all = ledger.state.all_commits()
-    files = sorted([made.name for done in all for made in done.made if made.name])
-    return JobResult(job, spec.output, files, ledger.state.counters(), [failure for done in all for failure in done.skipped])
+    commits = ledger.state.all_commits()
+    files = sorted([made.name for done in commits for made in done.made if made.name])
+    return JobResult(job, spec.output, files, ledger.state.counters(), [failure for done in commits for failure in done.skipped])

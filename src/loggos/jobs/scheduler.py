@@ -26,21 +26,21 @@ def key_of(task: TaskAttempt) -> AttemptKey:
 
 
 class TaskScheduler:
-    """Schedules one phase. `left` holds the tasks that have neither succeeded nor exhausted their attempts.
+    """Schedules one phase. `unfinished` holds the tasks that have neither succeeded nor exhausted their attempts.
 
-    Attempt numbers start after `before`, so that a late result from an earlier phase is not mistaken for one of this phase.
+    Attempt numbers start after `earlier_attempts`, so that a late result from an earlier phase is not mistaken for one of this phase.
     """
 
-    def __init__(self, tasks: Iterable[TaskAttempt], settings: JobSettings, before: int = 0) -> None:
-        self.left = {task.name: task for task in tasks}
+    def __init__(self, tasks: Iterable[TaskAttempt], settings: JobSettings, earlier_attempts: int = 0) -> None:
+        self.unfinished = {task.name: task for task in tasks}
         self._settings = settings
-        self._before = before
-        self._waiting = dict.fromkeys(self.left, 0.0)  # the earliest start time of each task
-        self._hosts = {name: task.hosts for name, task in self.left.items()}
+        self._earlier_attempts = earlier_attempts
+        self._waiting = dict.fromkeys(self.unfinished, 0.0)  # the earliest start time of each task
+        self._hosts = {name: task.hosts for name, task in self.unfinished.items()}
         self._running: dict[AttemptKey, float] = {}  # the start time of each attempt
         self._tries = Counter[str]()
         self._failures = Counter[str]()
-        self._deaths = Counter[tuple[str, int]]()  # by task and record
+        self._crashes = Counter[tuple[str, int]]()  # by task and record
         self._durations_s: list[float] = []
 
     def assign(self, free: Sequence[FreeSlot], now_s: float) -> Iterator[tuple[TaskAttempt, str]]:
@@ -48,10 +48,10 @@ class TaskScheduler:
 
         Workers with local data choose first, so that no other worker takes a task that a free worker could run locally.
         """
-        left = list(free)
-        while left:
+        unassigned = list(free)
+        while unassigned:
             wanted = {host for name in self._waiting for host in self._hosts[name]}
-            left.remove(slot := next((each for each in left if not wanted.isdisjoint(each[1])), left[0]))
+            unassigned.remove(slot := next((each for each in unassigned if not wanted.isdisjoint(each[1])), unassigned[0]))
             if (task := self.next(slot[1], now_s)) is None:
                 return
             yield task, slot[0]
@@ -64,7 +64,7 @@ class TaskScheduler:
             return None
         self._waiting.pop(name, None)
         self._tries[name] += 1
-        task = replace(self.left[name], attempt=self._before + self._tries[name])
+        task = replace(self.unfinished[name], attempt=self._earlier_attempts + self._tries[name])
         self._running[key_of(task)] = now_s
         return task
 
@@ -85,7 +85,7 @@ class TaskScheduler:
     def done(self, key: AttemptKey, now_s: float) -> list[AttemptKey]:
         """Record a success. Returns the task's other running attempts, which the caller must stop."""
         insort(self._durations_s, now_s - self._running.pop(key))
-        del self.left[key[0]]
+        del self.unfinished[key[0]]
         duplicates = [other for other in self._running if other[0] == key[0]]
         for other in duplicates:
             del self._running[other]
@@ -95,19 +95,19 @@ class TaskScheduler:
         """Record a failure. Returns False if the task has exhausted its attempts, and True if it can still succeed."""
         del self._running[key]
         name = key[0]
-        task = self.left[name]
+        task = self.unfinished[name]
         self._failures[name] += 1
-        record_crashed_mapper = failure.is_death and failure.number and task.kind == MAP
-        if record_crashed_mapper and len(task.deadly) < self._settings.skip:
-            self._deaths[name, failure.number] += 1
-            if self._deaths[name, failure.number] == 2:  # One crash may have had another cause.
-                task = replace(task, deadly=(*task.deadly, failure))
+        record_crashed_mapper = failure.is_crash and failure.number and task.kind == MAP
+        if record_crashed_mapper and len(task.fatal_records) < self._settings.skip:
+            self._crashes[name, failure.number] += 1
+            if self._crashes[name, failure.number] == 2:  # One crash may have had another cause.
+                task = replace(task, fatal_records=(*task.fatal_records, failure))
                 self._failures[name] = 0
-        self.left[name] = replace(task, is_careful=True)
+        self.unfinished[name] = replace(task, reports_each_record=True)
         if any(other == name for other, _ in self._running):
             return True
         if self._failures[name] >= self._settings.attempts:
-            del self.left[name]
+            del self.unfinished[name]
             return False
-        self._waiting[name] = now_s + (RETRY_S * 2 ** self._failures[name] if failure.is_passing else 0)
+        self._waiting[name] = now_s + (RETRY_S * 2 ** self._failures[name] if failure.is_transient else 0)
         return True

@@ -65,17 +65,19 @@ class TaskPlanner:
         settings = self._spec.settings
         step = instance.step
         format = settings.format or step.format
-        all = (
+        step_splits = (
             self._intermediate_splits(instance.number - 1)
             if instance.number
             else self._input_splits(format, step.lines_per_split)
         )
-        size = sum([input_range.end - input_range.start for split in all for input_range in split])
+        size = sum([input_range.end - input_range.start for split in step_splits for input_range in split])
         reducers = 0 if step.reducers == 0 else step.reducers or settings.reducers or min(size // REDUCER_BYTES + 1, REDUCERS_MAX)
-        plan = StepPlan(all, reducers, step.bounds(InputReader(format, settings.encoding, self._secret), all, reducers))
+        plan = StepPlan(
+            step_splits, reducers, step.bounds(InputReader(format, settings.encoding, self._secret), step_splits, reducers)
+        )
         with self._work.open_for_write(name := f"{instance.number + 1}.{secrets.token_hex(6)}.plan") as file:
             file.write(frames.sign(self._secret, msgspec.msgpack.encode(plan)))
-        return StepPlanned(instance.number, step.name, name, len(all), reducers)
+        return StepPlanned(instance.number, step.name, name, len(step_splits), reducers)
 
     def _input_splits(self, format: str, lines_per_split: int) -> tuple[Split, ...]:
         """Return the first step's splits, and create the working directory. Side files are copied there, so all attempts see the
@@ -129,13 +131,13 @@ class TaskPlanner:
         )
         whole = replace(whole, run_id=self._run_id)
         if kind != REDUCE:
-            return maps_of(whole) if kind == MAP else [whole]
+            return map_tasks_of(whole) if kind == MAP else [whole]
         runs: list[list[tuple[str, int, int]]] = [[] for _ in range(plan.reducers)]
         for done in self._state.commits_of(instance.number, MAP):
             at = 0
             for partition, size in done.runs:
                 runs[partition].append((done.shuffle, at, at := at + size))
-        return [replace(reduce_of(whole, number), runs=tuple(own)) for number, own in enumerate(runs)]
+        return [replace(reduce_task_of(whole, number), runs=tuple(own)) for number, own in enumerate(runs)]
 
     def tasks_to_rerun(self, step: int, file: str) -> tuple[str, ...]:
         """Return the tasks that must run again because a map output file is unreadable.
@@ -160,12 +162,12 @@ class TaskPlanner:
         return [made for done in self._state.all_commits() for made in done.made if made.name]
 
 
-def maps_of(whole: TaskAttempt) -> list[TaskAttempt]:
+def map_tasks_of(whole: TaskAttempt) -> list[TaskAttempt]:
     """Return the map tasks of a whole-step task, one for each split."""
     plans = [replace(whole.plan, splits=(split,)) for split in whole.plan.splits]
     return [replace(whole, kind=MAP, number=number, plan=plan) for number, plan in enumerate(plans)]
 
 
-def reduce_of(whole: TaskAttempt, number: int) -> TaskAttempt:
+def reduce_task_of(whole: TaskAttempt, number: int) -> TaskAttempt:
     """Return the reduce task for one partition of a whole-step task."""
     return replace(whole, kind=REDUCE, number=number, plan=replace(whole.plan, splits=()))

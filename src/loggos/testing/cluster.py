@@ -92,7 +92,7 @@ class Cluster:
         self._answers = self._connection.makefile("r", encoding="utf-8")
         self._lock = threading.Lock()
         try:
-            self.nodes: list[dict[str, Any]] = self.order("start", nodes=nodes, services=kafka or files)["nodes"]
+            self.nodes: list[dict[str, Any]] = self.send_command("start", nodes=nodes, services=kafka or files)["nodes"]
         except BaseException:
             self.stop()
             raise
@@ -101,7 +101,7 @@ class Cluster:
         self.webhdfs: Final[list[str]] = [node["webhdfs"] for node in self.nodes if "webhdfs" in node]
         self.faults = Faults(self)
 
-    def order(self, what: str, **details: Any) -> dict[str, Any]:
+    def send_command(self, what: str, **details: Any) -> dict[str, Any]:
         """Send a command to the cluster's supervisor, and return its response. Raises ClusterFailure if it fails."""
         with self._lock:
             try:
@@ -118,6 +118,10 @@ class Cluster:
             raise ClusterFailure(answer["error"])
         return answer
 
+    def order(self, what: str, **details: Any) -> dict[str, Any]:
+        """The former name of `send_command`."""
+        return self.send_command(what, **details)
+
     def connect(self, **options: Any) -> Client:
         """Return a client that is connected to all nodes. `options` are those of `loggos.connect`."""
         from loggos.client import connect
@@ -126,7 +130,7 @@ class Cluster:
 
     def leader(self) -> int:
         """Return the leader's number, once all reachable nodes agree on it. Raises ClusterFailure if there is no quorum."""
-        return int(self.order("leader")["leader"])
+        return int(self.send_command("leader")["leader"])
 
     def stop(self) -> None:
         """Stop the cluster's processes and remove its data. In a forked child, this leaves the parent's cluster running."""
@@ -167,12 +171,12 @@ class Faults:
 
     def heal(self) -> None:
         """Undo all faults, restarting killed nodes on their data, and wait until all nodes agree on a leader."""
-        self._cluster.nodes = self._cluster.order("heal")["nodes"]
+        self._cluster.nodes = self._cluster.send_command("heal")["nodes"]
         self.any = False
 
     def _do(self, what: str, nodes: tuple[int, ...]) -> None:
         self.any = True
-        self._cluster.order(what, nodes=nodes)
+        self._cluster.send_command(what, nodes=nodes)
 
 
 _server: Server | None = None

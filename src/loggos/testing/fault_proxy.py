@@ -44,7 +44,7 @@ class FaultProxy(asyncio.Protocol):
         self._waiting: list[Callable[[], object]] = []
         self.held_bytes = 0  # written by the node during the partition
 
-    def is_passing(self) -> bool:
+    def forwards_immediately(self) -> bool:
         """Return whether events pass immediately: there is no partition and nothing is queued."""
         return not self._waiting and not self._switch.is_cut
 
@@ -62,18 +62,18 @@ class FaultProxy(asyncio.Protocol):
         for event in waiting:
             event()
 
-    def _pass_on(self, event: Callable[..., object], *values: object) -> None:
-        if self.is_passing():
+    def _forward(self, event: Callable[..., object], *values: object) -> None:
+        if self.forwards_immediately():
             event(*values)
         else:
             self.defer(partial(event, *values))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        near = ProxyTransport(self, cast(asyncio.Transport, transport))
-        self._pass_on(self._inner.connection_made, near)
+        wrapped = ProxyTransport(self, cast(asyncio.Transport, transport))
+        self._forward(self._inner.connection_made, wrapped)
 
     def data_received(self, data: bytes) -> None:
-        self._pass_on(self._deliver, data)
+        self._forward(self._deliver, data)
 
     def _deliver(self, data: bytes) -> None:
         """Deliver data as the event loop does, to either a plain or a buffered protocol."""
@@ -88,10 +88,10 @@ class FaultProxy(asyncio.Protocol):
             self._inner.buffer_updated(size)
 
     def eof_received(self) -> None:
-        self._pass_on(self._inner.eof_received)
+        self._forward(self._inner.eof_received)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._pass_on(self._inner.connection_lost, exc)
+        self._forward(self._inner.connection_lost, exc)
 
     def pause_writing(self) -> None:
         self._inner.pause_writing()
@@ -103,26 +103,26 @@ class FaultProxy(asyncio.Protocol):
 class ProxyTransport:
     """The transport that the node sees. Writes go through the proxy, and everything else goes to the real transport."""
 
-    def __init__(self, proxy: FaultProxy, far: asyncio.Transport) -> None:
+    def __init__(self, proxy: FaultProxy, transport: asyncio.Transport) -> None:
         self._proxy = proxy
-        self._far = far
+        self._transport = transport
 
     def write(self, data: bytes) -> None:
         self.writelines([data])
 
     def writelines(self, pieces: Iterable[Any]) -> None:
-        if self._proxy.is_passing():
-            self._far.writelines(pieces)
+        if self._proxy.forwards_immediately():
+            self._transport.writelines(pieces)
             return
         data = b"".join(pieces)
         self._proxy.held_bytes += len(data)
-        self._proxy.defer(partial(self._far.write, data))
+        self._proxy.defer(partial(self._transport.write, data))
 
     def get_write_buffer_size(self) -> int:
-        return self._far.get_write_buffer_size() + self._proxy.held_bytes
+        return self._transport.get_write_buffer_size() + self._proxy.held_bytes
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._far, name)
+        return getattr(self._transport, name)
 
 
 class PartitionableNetwork(HostNetwork):

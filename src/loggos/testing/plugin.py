@@ -62,16 +62,16 @@ def loggos_server() -> Server:
     return preload()
 
 
-def scope_wanted(fixture_name: str, config: pytest.Config) -> Scope:
+def configured_scope(fixture_name: str, config: pytest.Config) -> Scope:
     """Return the fixture scope that the option `loggos_scope` sets."""
     scope: Scope = config.getini("loggos_scope")
     return scope
 
 
-loggos_cluster = cluster_fixture(scope=scope_wanted)
+loggos_cluster = cluster_fixture(scope=configured_scope)
 
 
-@pytest.fixture(scope=scope_wanted)
+@pytest.fixture(scope=configured_scope)
 def zookeeper_hosts(loggos_cluster: Cluster) -> str:
     """The ZooKeeper connection string of `loggos_cluster`: "host:port", separated by commas."""
     return loggos_cluster.hosts

@@ -203,7 +203,7 @@ class ClusterSupervisor:
             )
         deadline = time.monotonic() + TESTING_HEAL_TIMEOUT_MS / 1000
         while time.monotonic() < deadline:
-            found = {status_of(child.config) for child in reachable}
+            found = {leader_and_ballot_of(child.config) for child in reachable}
             leader, _ = found.pop()
             if not found and leader in [child.number for child in reachable]:
                 return {"leader": leader}
@@ -216,7 +216,7 @@ class ClusterSupervisor:
         return bool(child.pid) and child.number not in self._paused and not self._switches[child.number].is_cut
 
 
-def status_of(config: NodeConfig) -> tuple[int, int]:
+def leader_and_ballot_of(config: NodeConfig) -> tuple[int, int]:
     """Return the leader and the ballot as a node reports them, or zeros if it does not respond."""
     import http.client  # slow to import, and few tests need it
 

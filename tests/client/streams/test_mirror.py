@@ -27,12 +27,12 @@ from confluent_kafka.admin import AdminClient  # noqa: E402
 
 from loggos.client import kafka_admin  # noqa: E402
 from loggos.client.mirror import (  # noqa: E402
-    PAIRS,
+    CHECKPOINT_TOPIC,
+    Checkpoint,
     Done,
     Mirror,
-    Pair,
-    counterpart,
     settings,
+    translate_offset,
 )
 from loggos.client.mirror.cluster import MirrorCluster, TopicSnapshot  # noqa: E402
 from loggos.protocols.kafka.client import Kafka, KafkaFailure  # noqa: E402
@@ -40,10 +40,19 @@ from loggos.streams.topics.settings import KNOWN  # noqa: E402
 
 
 def test_a_group_resumes_at_the_same_record_or_before_it() -> None:
-    pairs = [Pair("t", 0, 10, 10), Pair("t", 0, 20, 21), Pair("t", 0, 40, 31), Pair("t", 1, 5, 5)]
-    assert [counterpart(pairs, "t", 0, offset) for offset in (0, 7, 10, 15, 20, 30, 40, 50)] == [0, 7, 10, 16, 21, 21, 31, 31]
-    restarted = [Pair("t", 0, 100, 7, is_first=True), Pair("t", 0, 110, 17)]
-    assert [counterpart(restarted, "t", 0, offset) for offset in (0, 100, 104)] == [7, 7, 11]
+    pairs = [Checkpoint("t", 0, 10, 10), Checkpoint("t", 0, 20, 21), Checkpoint("t", 0, 40, 31), Checkpoint("t", 1, 5, 5)]
+    assert [translate_offset(pairs, "t", 0, offset) for offset in (0, 7, 10, 15, 20, 30, 40, 50)] == [
+        0,
+        7,
+        10,
+        16,
+        21,
+        21,
+        31,
+        31,
+    ]
+    restarted = [Checkpoint("t", 0, 100, 7, is_first=True), Checkpoint("t", 0, 110, 17)]
+    assert [translate_offset(restarted, "t", 0, offset) for offset in (0, 100, 104)] == [7, 7, 11]
 
 
 def described(values: dict[str, str]) -> TopicSnapshot:
@@ -152,18 +161,18 @@ class Link:
     def begin_as_release_0_1(self, records: list[Any]) -> Any:
         """Writes what that release wrote for these records, but for its group offsets. Returns the uncommitted producer."""
         name = self.source.name
-        producer = self.target.transaction(transactional_id=f"{PAIRS}-{name}")
+        producer = self.target.transaction(transactional_id=f"{CHECKPOINT_TOPIC}-{name}")
         for record in records:
             self.target.put(record.value(), producer=producer, timestamp=record.timestamp()[1])
         pair = [name, 0, records[-1].offset() + 1, self.target.describe().ends[0]]
-        Side(self.target.servers, PAIRS).put(json.dumps(pair).encode(), producer=producer)
+        Side(self.target.servers, CHECKPOINT_TOPIC).put(json.dumps(pair).encode(), producer=producer)
         return producer
 
 
 @pytest.fixture(scope="module")
 def clusters() -> Iterator[tuple[str, str]]:
     with start_cluster(1, kafka=True) as source, start_cluster(1, kafka=True) as target:
-        Side(target.kafka, PAIRS).create(1, {"retention.ms": "-1"})
+        Side(target.kafka, CHECKPOINT_TOPIC).create(1, {"retention.ms": "-1"})
         yield source.kafka, target.kafka
 
 
@@ -190,14 +199,14 @@ def test_records_settings_and_group_offsets_are_copied_once(link: Link) -> None:
     link.source.put(b"b", key=b"")
     link.source.put(b"c", timestamp=-1)
     with Kafka(link.source.servers) as here, Kafka(link.target.servers) as there:
-        kafka_admin.place(here, name, {(name, 0): 3})
+        kafka_admin.commit_offsets(here, name, {(name, 0): 3})
         assert link.run() == Done(records=5, topics=1, groups=1, checked=2)
         assert kafka_admin.positions(there, name) == {(name, 0): 3}
         link.source.put(b"d", b"e")
-        kafka_admin.place(here, name, {(name, 0): 6})
+        kafka_admin.commit_offsets(here, name, {(name, 0): 6})
         assert link.run().records == 2
         assert link.target.read(0, kafka_admin.positions(there, name)[name, 0])[0].value() == b"e"
-        kafka_admin.place(there, name, {(name, 0): 8})
+        kafka_admin.commit_offsets(there, name, {(name, 0): 8})
         assert link.run().records == 0
         assert kafka_admin.positions(there, name) == {(name, 0): 8}, "a group that has read further is not moved back"
     assert link.target.contents() == link.source.contents()
@@ -208,7 +217,7 @@ def test_records_settings_and_group_offsets_are_copied_once(link: Link) -> None:
 @pytest.mark.process
 def test_progress_outlives_the_offsets_of_the_mirrors_group(copied: Link) -> None:
     admin = AdminClient({"bootstrap.servers": copied.target.servers, "log_level": 0})
-    for future in admin.delete_consumer_groups([f"{PAIRS}-{copied.source.name}"]).values():
+    for future in admin.delete_consumer_groups([f"{CHECKPOINT_TOPIC}-{copied.source.name}"]).values():
         future.result(60)
     assert copied.run().records == 0
     assert copied.target.values() == [b"a", b"b"]
@@ -403,7 +412,7 @@ def test_records_that_expired_on_both_sides_are_no_difference(copied: Link) -> N
     copied.target.delete_before(confluent_kafka.OFFSET_END)  # with the commit marker, which the source lacks
     copied.source.put(b"c")
     with Kafka(copied.source.servers) as here, Kafka(copied.target.servers) as there:
-        kafka_admin.place(here, name, {(name, 0): 2})
+        kafka_admin.commit_offsets(here, name, {(name, 0): 2})
         assert copied.run().records == 1
         assert kafka_admin.positions(there, name) == {(name, 0): 3}, "offset 2 is out of range"
     assert copied.run().records == 0
@@ -431,12 +440,12 @@ def test_only_committed_records_are_copied_and_none_is_left_behind(link: Link) -
     link.source.transaction(b"aborted").abort_transaction(60)
     link.source.put(b"a")
     producer = link.source.transaction(b"b")
-    assert link.run(patience_s=0.2).records == 1
+    assert link.run(transaction_wait_s=0.2).records == 1
     link.source.put(b"c")
-    link.refuses("an open transaction", patience_s=0.2)
+    link.refuses("an open transaction", transaction_wait_s=0.2)
     producer.commit_transaction(60)
     link.source.read()
-    assert link.run(patience_s=60).records == 2
+    assert link.run(transaction_wait_s=60).records == 2
     link.source.delete_before(confluent_kafka.OFFSET_END)
     assert link.run().records == 0, "a deleted commit marker is no loss"
     assert link.target.values() == [b"a", b"b", b"c"]
@@ -516,7 +525,7 @@ def begun(link: Link) -> Link:
 def test_a_killed_mirror_of_release_0_1_is_resumed(begun: Link) -> None:
     begun.source.put(b"c")
     killed = begun.begin_as_release_0_1(begun.source.read()[2:])
-    assert begun.run(patience_s=0.2).records == 1
+    assert begun.run(transaction_wait_s=0.2).records == 1
     assert begun.target.contents() == begun.source.contents()
     with pytest.raises(confluent_kafka.KafkaException):
         killed.commit_transaction(60)
@@ -528,14 +537,16 @@ def test_checkpoints_behind_an_open_transaction_are_awaited(link: Link) -> None:
     link.source.create()
     link.target.create()
     link.source.put(b"a")
-    other = Side(link.target.servers, PAIRS).transaction(b'["other",0,1,1]')
+    other = Side(link.target.servers, CHECKPOINT_TOPIC).transaction(b'["other",0,1,1]')
     link.begin_as_release_0_1(link.source.read()).commit_transaction(60)
 
     def end_other(line: str) -> None:
         assert line.startswith("waiting")
         other.abort_transaction(60)
 
-    assert Mirror(link.source.servers, link.target.servers, [link.source.name], end_other, patience_s=0.2).run().records == 0
+    assert (
+        Mirror(link.source.servers, link.target.servers, [link.source.name], end_other, transaction_wait_s=0.2).run().records == 0
+    )
 
 
 @pytest.mark.slow

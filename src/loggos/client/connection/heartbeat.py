@@ -23,7 +23,7 @@ class HeldNode(Protocol):
     @property
     def path(self) -> str: ...
 
-    def is_there(self, answer: Any) -> bool:
+    def check_exists_reply(self, reply: Any) -> bool:
         """Return whether kazoo's reply to `exists` shows the node unchanged since its creation."""
         ...
 
@@ -61,7 +61,7 @@ class SessionHeartbeat:
 
         def on_reply(reply: Any) -> None:
             self._sent_s = None
-            if node.is_there(reply) and synced.successful():
+            if node.check_exists_reply(reply) and synced.successful():
                 last, before = self._confirmations
                 self._confirmations = ((connection, time_s), before if last[0] == connection else last)
 

@@ -43,17 +43,17 @@ def atomic_local_file(path: str) -> Iterator[IO[bytes]]:
         with open(path, "wb") as file:
             yield file
         return
-    draft = temporary_path(path := os.path.realpath(path))
+    temporary = temporary_path(path := os.path.realpath(path))
     os.makedirs(os.path.dirname(path), exist_ok=True)
     try:
-        with open(draft, "xb") as file:
+        with open(temporary, "xb") as file:
             with suppress(FileNotFoundError):
-                shutil.copymode(path, draft)
+                shutil.copymode(path, temporary)
             yield file
-        os.replace(draft, path)
+        os.replace(temporary, path)
     finally:
         with suppress(FileNotFoundError):
-            os.remove(draft)
+            os.remove(temporary)
 
 
 def body_of(source: IO[bytes], size: int, on_progress: Callable[[int], object] = lambda _: None) -> RequestBody:

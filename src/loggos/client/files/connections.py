@@ -77,7 +77,7 @@ class ConnectionPool:
             if method != "GET":
                 connection.putheader("Content-Type", "application/octet-stream")
                 connection.putheader("Content-Length", str(body.size if body else 0))
-            is_whole = _send(origin, connection, body)
+            was_sent_completely = _send(origin, connection, body)
             try:
                 response = connection.getresponse()
             except (OSError, HTTPException) as error:
@@ -85,7 +85,7 @@ class ConnectionPool:
         except BaseException:
             connection.close()
             raise
-        response.will_close |= not is_whole
+        response.will_close |= not was_sent_completely
         return Response(origin, response, connection, self)
 
     def _take_idle(self, origin: str) -> HTTPConnection | None:
@@ -122,18 +122,18 @@ def _connect(origin: str, timeout_s: float) -> HTTPConnection:
     return connection
 
 
-def _enable_keepalive(link: socket.socket, is_long: bool) -> None:
+def _enable_keepalive(sock: socket.socket, is_long: bool) -> None:
     """Detect a dead host by TCP keepalive, which the host answers even while its node is slow to respond.
 
     TCP_USER_TIMEOUT also expires when the node is merely not reading a body, so it is disabled for long bodies. See tcp(7).
     """
-    link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     half_s = TCP_TIMEOUT_S // 2
     unconfirmed_ms = 0 if is_long else 1000 * TCP_TIMEOUT_S
     options = {"TCP_KEEPIDLE": half_s, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": half_s, "TCP_USER_TIMEOUT": unconfirmed_ms}
     for name, value in options.items():
         if hasattr(socket, name):
-            link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _send(origin: str, connection: HTTPConnection, body: RequestBody | None) -> bool:

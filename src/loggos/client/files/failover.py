@@ -32,13 +32,13 @@ _SCHEMES: Final = {"": "http", "http": "http", "webhdfs": "http", "https": "http
 
 @dataclass(frozen=True, slots=True)
 class WebHdfsRequest:
-    """One WebHDFS request. `timeouts` is the multiple of the client's timeout that applies to it."""
+    """One WebHDFS request. `timeout_multiple` is the multiple of the client's timeout that applies to it."""
 
     method: str
     path: str
     query: dict[str, str]
     body: RequestBody | None = None
-    timeouts: int = 1
+    timeout_multiple: int = 1
 
     @property
     def target(self) -> str:
@@ -76,8 +76,8 @@ class NodeSelector:
                 self._is_loggos = reply.headers.get("Server", "").startswith("Loggos")
         return self._is_loggos
 
-    def send(self, request: WebHdfsRequest, take: Callable[[Response], T]) -> T:
-        """Send a request with failover, and return the result of `take` for the first successful response.
+    def send(self, request: WebHdfsRequest, read_response: Callable[[Response], T]) -> T:
+        """Send a request with failover, and return the result of `read_response` for the first successful response.
 
         Raises ConnectError if no node carried it out, OutcomeUnknown if a change may have been applied, or the server's error.
         """
@@ -89,7 +89,7 @@ class NodeSelector:
         while True:
             for origin in self._origins:
                 try:
-                    return take(self._send_to(origin, request))
+                    return read_response(self._send_to(origin, request))
                 except (RetriableError, OutcomeUnknown) as error:
                     self.avoid(origin)
                     if isinstance(error, OutcomeUnknown) and request.method != "GET":
@@ -108,15 +108,17 @@ class NodeSelector:
         self._origins = sorted(self._origins, key=lambda other: other == origin)
 
     def _send_to(self, origin: str, request: WebHdfsRequest) -> Response:
-        timeout_s = self._timeout_s * request.timeouts
-        at_once = request.body if "data" in request.query else None
-        reply = self._connections.exchange(origin, request.method, request.target, at_once, timeout_s)
+        timeout_s = self._timeout_s * request.timeout_multiple
+        first_body = request.body if "data" in request.query else None
+        reply = self._connections.exchange(origin, request.method, request.target, first_body, timeout_s)
         self._has_answered = True
         if reply.status == 307:
             read_all(reply)
-            there = urlsplit(reply.headers.get("Location", ""))
-            origin = f"{there.scheme}://{there.netloc}" if there.netloc else origin
-            reply = self._connections.exchange(origin, request.method, f"{there.path}?{there.query}", request.body, timeout_s)
+            location = urlsplit(reply.headers.get("Location", ""))
+            origin = f"{location.scheme}://{location.netloc}" if location.netloc else origin
+            reply = self._connections.exchange(
+                origin, request.method, f"{location.path}?{location.query}", request.body, timeout_s
+            )
         if reply.status >= 300:
             raise error_from_response(reply.status, read_all(reply), request.path)
         return reply

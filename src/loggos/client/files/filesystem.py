@@ -348,11 +348,11 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **options: Any) -> Reader | Writer | Appender:
         path = self._strip_protocol(path)
         if mode == "rb":
-            version = self.api.version(path)
+            version = self.api.versioned_status(path)
             return Reader(self, path, version, file_info(path, version), **options)
         if mode in ("wb", "xb"):
             part_bytes = max(options.get("blocksize") or PART_BYTES, 1)
-            return Writer(path, self._draft(path, mode == "wb", options), part_bytes, autocommit)
+            return Writer(path, self._new_upload(path, mode == "wb", options), part_bytes, autocommit)
         if mode != "ab" or not autocommit:
             raise io.UnsupportedOperation(f"{path} cannot be opened as {mode!r}: use r, w, x, or outside of a transaction a")
         with suppress(FileExistsError):
@@ -361,7 +361,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise os_error(errno.EISDIR, path)
         return Appender(path, self.api, status["length"])
 
-    def _draft(self, path: str, overwrite: bool, options: dict[str, Any]) -> AtomicUpload:
+    def _new_upload(self, path: str, overwrite: bool, options: dict[str, Any]) -> AtomicUpload:
         if not overwrite and self.exists(path):  # Fail early. The rename makes the final check.
             raise os_error(errno.EEXIST, path)
         creation = {
@@ -375,7 +375,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def stream(self, path: str, start: int | None = None, end: int | None = None) -> Iterator[bytes]:
         """Yield `content[start:end]` in pieces from a single request. This is the fastest way to read a large file."""
         path = self._strip_protocol(path)
-        version = self.api.version(path)
+        version = self.api.versioned_status(path)
         if version["type"] == "DIRECTORY":
             raise os_error(errno.EISDIR, path)
         return self.api.read(path, version, *slice(start, end).indices(version["length"])[:2])
@@ -400,9 +400,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             callback.set_size(size := os.fstat(source.fileno()).st_size)
             # The source can be read again for a retry, so it needs no buffering.
             if size > PIECE_BYTES and _open_mode(mode) != "ab" and not self._intrans:
-                draft = self._draft(self._strip_protocol(rpath), mode == "overwrite", options)
-                draft.add(body_of(source, size, callback.absolute_update))
-                draft.publish()
+                upload = self._new_upload(self._strip_protocol(rpath), mode == "overwrite", options)
+                upload.add(body_of(source, size, callback.absolute_update))
+                upload.publish()
                 return
             if size > PIECE_BYTES and mode == "append":  # one request, so that all of it is appended or nothing
                 with self.open(rpath, "ab", **options) as file:

@@ -30,8 +30,8 @@ from loggos.client.files.errors import os_error
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.limits import PIECE_BYTES
 
-_DRAFT = "._MIRRORING_"
-_DRAFT_NAME = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(_DRAFT)}")
+_TEMPORARY_SUFFIX = "._MIRRORING_"
+_TEMPORARY_NAME = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(_TEMPORARY_SUFFIX)}")
 _URL = re.compile(r"(\w+::)*(?P<scheme>[\w+.-]+)://")
 _Inode = tuple[int, int]  # the device and the inode number
 
@@ -81,10 +81,10 @@ class _Root:
             raise ClientError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
         self.top = f"{path.rstrip('/')}/"
 
-    def entries(self, follows: bool) -> dict[str, Any]:
-        """Return all entries by their relative paths. With `follows`, links to directories are followed."""
+    def entries(self, follow_links: bool) -> dict[str, Any]:
+        """Return all entries by their relative paths. With `follow_links`, links to directories are followed."""
         top = {"name": self.top, "type": "directory"}
-        found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follows)
+        found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follow_links)
         return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
 
     def inodes(self, entries: dict[str, Any]) -> dict[str, _Inode]:
@@ -128,7 +128,7 @@ def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
 
 def _sees_writes(source: _Root, target: _Root) -> bool:
     """Return whether a file that is created in the target appears at the same path of the source's file system."""
-    probe = f"{target.top}.{secrets.token_hex(12)}{_DRAFT}"
+    probe = f"{target.top}.{secrets.token_hex(12)}{_TEMPORARY_SUFFIX}"
     target.fs.pipe_file(probe, b"")
     try:
         return bool(source.fs.exists(probe))
@@ -157,8 +157,8 @@ class DirectoryMirror:
         for url, side in ((source, one), (target, other)):
             if (side is one or side.fs.exists(side.top)) and side.fs.info(side.top)["type"] != "directory":
                 raise os_error(errno.ENOTDIR, url, "mirror needs directories")
-        self._entries = one.entries(follows=True)
-        self._target_entries = other.entries(follows=False) if other.fs.exists(other.top) else {}
+        self._entries = one.entries(follow_links=True)
+        self._target_entries = other.entries(follow_links=False) if other.fs.exists(other.top) else {}
         in_source = one.inodes(self._entries)
         in_target = other.inodes(self._target_entries)
         if _share_a_directory(in_source, self._writable_directories(in_target)):
@@ -193,51 +193,53 @@ class DirectoryMirror:
         """Return whether the target has an identical copy of a file. Raises OSError if the file cannot be mirrored."""
         if self._entries[name].get("is_broken"):
             raise os_error(errno.ENOENT, self._source.top + name, "the symbolic link is broken: repair or remove it")
-        there = self._target_entries.get(name, {})
-        if there.get("type") == "directory":
+        in_target = self._target_entries.get(name, {})
+        if in_target.get("type") == "directory":
             raise os_error(
                 errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the directory, or use --delete"
             )
         self._check_not_alias(name)
         # A link is not a copy, because this run may change or delete its file.
-        if there.get("islink") or there.get("type") != "file":
+        if in_target.get("islink") or in_target.get("type") != "file":
             return False
-        return there.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
+        return in_target.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
 
     def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
         """Copy a file, verify the copy, and rename it into place. `on_progress` receives the size of each piece."""
         fs = self._target.fs
         top = self._target.top
         crc = 0
-        draft = posixpath.join(posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_DRAFT}")
+        temporary = posixpath.join(
+            posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_TEMPORARY_SUFFIX}"
+        )
         fs.makedirs(posixpath.dirname(top + name), exist_ok=True)
         try:
-            with fs.open(top + draft, "wb") as file:
+            with fs.open(top + temporary, "wb") as file:
                 for piece in self._source.pieces(name):
                     file.write(piece)
                     crc = crc32c(piece, crc)
                     on_progress(len(piece))
-            if self._target.checksum(draft) != (self.sizes[name], crc):
+            if self._target.checksum(temporary) != (self.sizes[name], crc):
                 raise os_error(errno.EIO, top + name, "its copy differs, and is not kept: was it changed meanwhile? Mirror again")
-            self._publish(top + draft, top + name)
+            self._publish(top + temporary, top + name)
         except OSError as error:
             with suppress(OSError):
-                fs.rm_file(top + draft)
-            if error.filename == top + draft:
+                fs.rm_file(top + temporary)
+            if error.filename == top + temporary:
                 error.filename = top + name
             raise
 
-    def _publish(self, draft: str, path: str) -> None:
+    def _publish(self, temporary: str, path: str) -> None:
         fs = self._target.fs
         if isinstance(fs, LoggosFileSystem):
-            fs.api.overwrite(draft, path)
+            fs.api.overwrite(temporary, path)
             return
         if fs.isdir(path):  # `mv` would move the temporary file into it.
             raise os_error(errno.EISDIR, path)
-        fs.mv(draft, path)
-        if fs.exists(draft):  # HDFS silently declines to rename onto a file.
+        fs.mv(temporary, path)
+        if fs.exists(temporary):  # HDFS silently declines to rename onto a file.
             fs.rm_file(path)
-            fs.mv(draft, path)
+            fs.mv(temporary, path)
 
     def remove_conflicts(self, dry_run: bool) -> int:
         """Delete aliases from the target, and what is a file on one side and a directory on the other. Returns the number of
@@ -247,13 +249,13 @@ class DirectoryMirror:
         conflicts = {name for name, info in self._target_entries.items() if known.get(name, info)["type"] != info["type"]}
         conflicts |= self._aliases
         self._aliases = set()
-        doomed = [
+        to_delete = [
             name
             for name in self._target_entries
             if name in conflicts or conflicts.intersection(map(str, PurePosixPath(name).parents))
         ]
-        count = len([name for name in doomed if self._target_entries[name]["type"] == "file"])
-        for name in reversed(doomed):
+        count = len([name for name in to_delete if self._target_entries[name]["type"] == "file"])
+        for name in reversed(to_delete):
             if not dry_run:
                 self._remove(name)
             del self._target_entries[name]
@@ -289,7 +291,7 @@ class DirectoryMirror:
     def finish(self, deletes: bool) -> None:
         """Remove the temporary files of earlier runs and, with `deletes`, the files and directories that the source lacks."""
         for name in self.surplus:
-            if deletes or _DRAFT_NAME.fullmatch(posixpath.basename(name)):
+            if deletes or _TEMPORARY_NAME.fullmatch(posixpath.basename(name)):
                 self._remove(name)
         for name, info in reversed(self._target_entries.items()):
             if deletes and info["type"] == "directory" and name not in self._entries and not info.get("islink"):

@@ -104,14 +104,14 @@ class Writer(_Output):
 
     mode = "wb"
 
-    def __init__(self, path: str, draft: AtomicUpload, part_bytes: int, autocommit: bool) -> None:
+    def __init__(self, path: str, upload: AtomicUpload, part_bytes: int, autocommit: bool) -> None:
         super().__init__(path)
-        self._draft = draft
+        self._upload = upload
         self._part_bytes = part_bytes
         self._autocommit = autocommit
         self._part = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115  # closed with the writer
         self._is_abandoned = False
-        self._is_decided = False
+        self._is_published_or_discarded = False
 
     def write(self, data: Any) -> int:
         """Buffer the data, uploading each full part, and return its length. An error discards the whole file."""
@@ -123,13 +123,13 @@ class Writer(_Output):
                     self._send()
         except BaseException as error:
             self._error = error
-            self._draft.discard()
+            self._upload.discard()
             raise
         self._position += len(view)
         return len(view)
 
     def _send(self) -> None:
-        self._draft.add(body_of(self._part, self._part.tell()))
+        self._upload.add(body_of(self._part, self._part.tell()))
         self._part.seek(0)
 
     def close(self) -> None:
@@ -167,9 +167,9 @@ class Writer(_Output):
         self._publish()
 
     def _publish(self) -> None:
-        if not self._is_decided:
-            self._is_decided = True
-            self._draft.publish()
+        if not self._is_published_or_discarded:
+            self._is_published_or_discarded = True
+            self._upload.publish()
 
     def _dealloc_warn(self, _: object) -> None:
         """CPython's text and buffered wrappers call this when they are garbage collected, just before they close the file."""
@@ -177,10 +177,10 @@ class Writer(_Output):
 
     def discard(self) -> None:
         """Close the file without publishing it, so that its path stays unchanged."""
-        self._is_decided = True
+        self._is_published_or_discarded = True
         super().close()
         if self._process == os.getpid():
-            self._draft.discard()
+            self._upload.discard()
             self._part.close()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

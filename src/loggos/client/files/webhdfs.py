@@ -73,11 +73,11 @@ class WebHdfs:
         except (FileNotFoundError, NotADirectoryError, UnencodableName):
             return None
 
-    def version(self, path: str) -> FileStatus:
+    def versioned_status(self, path: str) -> FileStatus:
         """Return the status that `read` takes. Loggos adds how often the file was truncated; HDFS ignores the parameter."""
         return self.status(path, truncations=True)
 
-    def _identity(self, path: str) -> int | None:
+    def _file_id(self, path: str) -> int | None:
         return (self.look(path) or {}).get("fileId")
 
     def listing(self, path: str) -> Iterator[tuple[str, FileStatus]]:
@@ -108,7 +108,7 @@ class WebHdfs:
             if not str(error.strerror).startswith(f"Offset={start} out of the range"):
                 raise
             return b""
-        status = self.version(path)
+        status = self.versioned_status(path)
         return b"".join(self.read(path, status, *slice(start, end).indices(status["length"])[:2]))
 
     def read(self, path: str, version: FileStatus, start: int, end: int) -> Iterator[bytes]:
@@ -116,7 +116,7 @@ class WebHdfs:
 
         Raises OSError with ESTALE if it was replaced or truncated.
         """
-        breaks = 0
+        cut_off_responses = 0
         while start < end:
             request = self._request("GET", "OPEN", path, {"offset": start, "length": end - start})
             try:
@@ -124,18 +124,18 @@ class WebHdfs:
                     self._check_same(path, version, end)  # Only at this point has the server chosen which file it sends.
                     while piece := reply.read(PIECE_BYTES):
                         start += len(piece)
-                        breaks = 0
+                        cut_off_responses = 0
                         yield piece
             except OutcomeUnknown:
                 self.nodes.avoid(reply.origin)
             except OSError:
                 self._check_same(path, version, end)
                 raise
-            if (breaks := breaks + 1) > LOST_RESPONSES_MAX:
+            if (cut_off_responses := cut_off_responses + 1) > LOST_RESPONSES_MAX:
                 raise os_error(errno.EIO, path, f"every response is cut off at byte {start:,}: check the file with fsck")
 
     def _check_same(self, path: str, version: FileStatus, length: int) -> None:
-        status = self.version(path)
+        status = self.versioned_status(path)
         was_truncated = status["length"] < length or status.get("truncations", 0) > version.get("truncations", float("inf"))
         if status["fileId"] != version["fileId"] or was_truncated:
             raise os_error(errno.ESTALE, path, "it was replaced or truncated during the read: open it again, or read a snapshot")
@@ -151,9 +151,9 @@ class WebHdfs:
 
     def set(self, op: str, path: str = "/", **options: Any) -> Any:
         """Send an idempotent change, and retry it if its response is lost."""
-        return self.settled(op, path, lambda: False, **options)
+        return self.send_and_verify(op, path, lambda: False, **options)
 
-    def settled(self, op: str, path: str, is_done: Callable[[], bool | None], **options: Any) -> Any:
+    def send_and_verify(self, op: str, path: str, is_done: Callable[[], bool | None], **options: Any) -> Any:
         """Send a change, and after a lost response call `is_done` to decide whether to retry it.
 
         `is_done` returns whether the change took effect, or None if that cannot be determined, which raises OutcomeUnknown.
@@ -161,23 +161,23 @@ class WebHdfs:
         try:
             return self.once(op, path, **options)
         except OutcomeUnknown as error:
-            doubt = error
+            unknown_outcome = error
         try:
             for _ in range(LOST_RESPONSES_MAX):
-                if (verdict := is_done()) is None:
+                if (took_effect := is_done()) is None:
                     break
                 try:
-                    return verdict or self.once(op, path, **options)
+                    return took_effect or self.once(op, path, **options)
                 except OutcomeUnknown:
                     continue
                 except (OSError, LockLost):
-                    if (verdict := is_done()) is False:
+                    if (took_effect := is_done()) is False:
                         raise
-                    if verdict:  # The first request arrived late and succeeded.
+                    if took_effect:  # The first request arrived late and succeeded.
                         return True
         except ConnectError as error:
-            raise doubt from error
-        raise doubt
+            raise unknown_outcome from error
+        raise unknown_outcome
 
     def check_writable(self, path: str) -> None:
         """Raise PermissionError if the path exists and this user may not write it."""
@@ -192,25 +192,27 @@ class WebHdfs:
 
     def rename(self, old: str, new: str, overwrite: bool = False, **options: Any) -> None:
         """Rename to exactly the path `new`. After a lost response, the file id shows whether the rename took effect."""
-        identity = self.status(old)["fileId"]
+        file_id = self.status(old)["fileId"]
 
         def is_done() -> bool | None:
-            return False if self._identity(old) == identity else self._identity(new) == identity or None
+            return False if self._file_id(old) == file_id else self._file_id(new) == file_id or None
 
         try:
-            self.settled("RENAME", old, is_done, destination=new, renameoptions="OVERWRITE" if overwrite else "NONE", **options)
+            self.send_and_verify(
+                "RENAME", old, is_done, destination=new, renameoptions="OVERWRITE" if overwrite else "NONE", **options
+            )
         except OSError as error:
             if not str(error.strerror).endswith("must both be directories"):  # a plain IOException
                 raise
-            unlike = errno.EISDIR if self.status(old)["type"] == "FILE" else errno.ENOTDIR
-            raise os_error(unlike if overwrite else errno.EEXIST, new) from None
+            mismatch = errno.EISDIR if self.status(old)["type"] == "FILE" else errno.ENOTDIR
+            raise os_error(mismatch if overwrite else errno.EEXIST, new) from None
 
     def delete(self, path: str, recursive: bool = False) -> None:
         """Delete a file or directory. Raises FileNotFoundError."""
         if path == "/":
             raise os_error(errno.EINVAL, path, "the root cannot be deleted")
-        identity = self.status(path)["fileId"]
-        self.settled("DELETE", path, lambda: self._identity(path) != identity, recursive=recursive)
+        file_id = self.status(path)["fileId"]
+        self.send_and_verify("DELETE", path, lambda: self._file_id(path) != file_id, recursive=recursive)
 
     def concat(self, path: str, sources: Sequence[str]) -> None:
         """Append the source files to a file, and delete them."""
@@ -221,20 +223,20 @@ class WebHdfs:
         def is_done() -> bool | None:
             return False if self.look(sources[0]) else self.status(path)["length"] == length or None
 
-        self.settled("CONCAT", path, is_done, sources=",".join(sources))
+        self.send_and_verify("CONCAT", path, is_done, sources=",".join(sources))
 
     def create_snapshot(self, path: str, name: str | None) -> str:
         """Take a snapshot and return its path. Without a name, the server chooses one."""
-        made = posixpath.join(path, ".snapshot", name or "")
-        if not name or self.look(made):
+        snapshot = posixpath.join(path, ".snapshot", name or "")
+        if not name or self.look(snapshot):
             return str(self.once("CREATESNAPSHOT", path, snapshotname=name or None))
-        self.settled("CREATESNAPSHOT", path, lambda: self.look(made) is not None, snapshotname=name)
-        return made
+        self.send_and_verify("CREATESNAPSHOT", path, lambda: self.look(snapshot) is not None, snapshotname=name)
+        return snapshot
 
     def delete_snapshot(self, path: str, name: str) -> None:
         """Delete a snapshot."""
-        gone = posixpath.join(path, ".snapshot", name)
-        self.settled("DELETESNAPSHOT", path, lambda: self.look(gone) is None, snapshotname=name)
+        snapshot = posixpath.join(path, ".snapshot", name)
+        self.send_and_verify("DELETESNAPSHOT", path, lambda: self.look(snapshot) is None, snapshotname=name)
 
 
 def _text(value: object) -> str:

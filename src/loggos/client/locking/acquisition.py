@@ -39,7 +39,7 @@ class Contender(NamedTuple):
 class LockQueue:
     """The queue of contenders at one path. It is stateless, so any number of threads and tasks may share it."""
 
-    failure = "the lock at {} was not acquired"  # the start of timeout messages
+    timeout_prefix = "the lock at {} was not acquired"  # the start of timeout messages
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming) -> None:
         self.path = path
@@ -50,16 +50,16 @@ class LockQueue:
         self._naming = naming
 
     async def acquire(
-        self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H], began_s: float | None = None
+        self, seconds: float | None, make_held: Callable[[RecipeContext, LockNode], H], began_s: float | None = None
     ) -> H:
-        """Wait until this caller's node is first, and return `make_hold(context, node)`.
+        """Wait until this caller's node is first, and return `make_held(context, node)`.
 
         Raises LockTimeout after `seconds`, counted from `began_s` or else from now. None means no limit.
         """
         deadline_s = None if seconds is None else (now_s() if began_s is None else began_s) + seconds
         while True:
             try:
-                held = await self._attempt(deadline_s, seconds, make_hold)
+                held = await self._attempt(deadline_s, seconds, make_held)
             except KazooException as error:
                 raise await explain_lock_error(self._driver, self.path, error) from error.__cause__
             if held is not None:
@@ -97,7 +97,7 @@ class LockQueue:
     # --- one attempt, within one session ----------------------------------------------------------------------------------------
 
     async def _attempt(
-        self, deadline_s: float | None, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H]
+        self, deadline_s: float | None, seconds: float | None, make_held: Callable[[RecipeContext, LockNode], H]
     ) -> H | None:
         """Return the hold, or None if the node or its session was lost. Raises LockTimeout at the deadline."""
         creator = NodeCreator(self._driver, self.path, self._identifier, self._naming)
@@ -105,7 +105,7 @@ class LockQueue:
         try:
             node = await self._create_node(creator, deadline_s, seconds)
             if node is not None and await self._wait_until_first(node, deadline_s, seconds) and self._is_current(node):
-                return make_hold(self._context, node)
+                return make_held(self._context, node)
         except Exception:
             await self._remove_node(creator, node)
             raise
@@ -173,7 +173,9 @@ class LockQueue:
     def _check_deadline(self, deadline_s: float | None, seconds: float | None) -> None:
         """Raise Unreachable if the deadline has passed. Called after a connection loss or while disconnected."""
         if deadline_s is not None and now_s() >= deadline_s:
-            raise Unreachable(f"{self.failure.format(self.path)} within {seconds:g} s: no server responded; check the cluster")
+            raise Unreachable(
+                f"{self.timeout_prefix.format(self.path)} within {seconds:g} s: no server responded; check the cluster"
+            )
 
     async def timeout_error(self, seconds: float | None) -> LockTimeout:
         """Return the exception for a timeout. It names the current holder if that can be read."""
@@ -185,4 +187,4 @@ class LockQueue:
         except (OutcomeUnknown, KazooException):
             first = []
         holder = f"held by {first[0].identifier!r} (token {first[0].token})" if first else "the holder could not be read"
-        return LockTimeout(f"{self.failure.format(self.path)} within {seconds:g} s: {holder}; {advice}")
+        return LockTimeout(f"{self.timeout_prefix.format(self.path)} within {seconds:g} s: {holder}; {advice}")

@@ -115,7 +115,7 @@ class BaseHeld:
                 return
         self._context.call_soon(callback)
 
-    def let_go(self) -> Any:
+    def start_release(self) -> Any:
         """For recipes: start releasing the lock, without raising if it was lost. Return kazoo's pending result or None."""
         return self._remove() if self._set_released() else None
 
@@ -198,7 +198,7 @@ class BaseHeld:
 
     # --- confirmation -----------------------------------------------------------------------------------------------------------
 
-    def look_after(self, time_s: float) -> float | None:
+    def run_due_checks(self, time_s: float) -> float | None:
         """For the watchdog: detect a loss, and renew watches and the heartbeat. Return when to check next, or None to stop."""
         if self._released or self._update_lost_reason(time_s) is not None:
             return None
@@ -215,7 +215,7 @@ class BaseHeld:
         self._watched_on = connection = self._session.disconnects
 
         def on_reply(reply: Any) -> None:
-            if self.is_there(reply):
+            if self.check_exists_reply(reply):
                 self._refresh_confirmed_time()
                 self._seen_on = connection
 
@@ -248,14 +248,14 @@ class BaseHeld:
     def _on_foreign_node(self, conflict: ForeignNode) -> None:
         self._mark_lost(f"its queue was joined by {conflict.name}, a node {conflict.origin}; {conflict.advice}")
 
-    def is_there(self, answer: Any) -> bool:
+    def check_exists_reply(self, reply: Any) -> bool:
         """For the heartbeat: return whether a reply to `exists` shows the lock node unchanged. If it does not, the lock is lost.
 
         A failed request returns False without losing the lock.
         """
-        if not answer.successful():
+        if not reply.successful():
             return False
-        stat = answer.value
+        stat = reply.value
         if stat is None or int(stat.czxid) != self.token or int(stat.version) != GUARD_VERSION:
             self._mark_lost("its znode was deleted or modified")
             return False
@@ -266,6 +266,20 @@ class BaseHeld:
         """Handle the lock node's watch, which also fires when the connection is lost."""
         if event.type == EventType.DELETED:
             self._mark_lost("its znode was deleted")
+
+    # --- former names, which released programs may call -------------------------------------------------------------------------
+
+    def let_go(self) -> Any:
+        """The former name of `start_release`."""
+        return self.start_release()
+
+    def look_after(self, time_s: float) -> float | None:
+        """The former name of `run_due_checks`."""
+        return self.run_due_checks(time_s)
+
+    def is_there(self, answer: Any) -> bool:
+        """The former name of `check_exists_reply`."""
+        return self.check_exists_reply(answer)
 
 
 class Held(BaseHeld):

@@ -38,7 +38,7 @@ class Monitored(Protocol):
     @property
     def path(self) -> str: ...
 
-    def look_after(self, time_s: float) -> float | None:
+    def run_due_checks(self, time_s: float) -> float | None:
         """Do the work that is due at `time_s`. Return the time of the next check, or None to end monitoring."""
         ...
 
@@ -131,7 +131,7 @@ class LockWatchdog:
 
     def _check_due(self) -> None:
         for _, number, monitored in self._due():
-            again_s = monitored.look_after(now_s())
+            again_s = monitored.run_due_checks(now_s())
             if again_s is not None:
                 with self.session.changed:
                     heapq.heappush(self._monitored, (again_s, number, monitored))

@@ -39,14 +39,14 @@ class BlockTracker:
 
     def _reenter(self) -> BaseHeld | None:
         """Return the hold to reuse if the caller is already inside a block, or None to acquire. Raises LockError by default."""
-        if self._open_holds():
+        if self._held_by_open_blocks():
             raise LockError(
                 f"this thread or task is already inside a `with` block of the lock at {self.path} and would deadlock: "
                 "leave that block first, or use `rlock` for both"
             )
         return None
 
-    def _open_holds(self) -> list[BaseHeld]:
+    def _held_by_open_blocks(self) -> list[BaseHeld]:
         return [held for _, held in self._context.open_blocks.get((self._context.driver.caller(), self.path), [])]
 
     def _push_block(self, held: H) -> H:

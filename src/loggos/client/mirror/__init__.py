@@ -11,7 +11,7 @@ from loggos.base.errors import ClientError
 if find_spec("confluent_kafka") is None:
     raise ClientError("loggos topic mirror needs a Kafka client: pip install 'loggos[streams]'")
 
-from loggos.client.mirror.checkpoints import PAIRS, Pair, counterpart
-from loggos.client.mirror.runner import Done, Mirror
+from loggos.client.mirror.checkpoints import CHECKPOINT_TOPIC, Checkpoint, translate_offset
+from loggos.client.mirror.runner import Mirror, MirrorResult
 
-__all__ = ["PAIRS", "Done", "Mirror", "Pair", "counterpart"]
+__all__ = ["CHECKPOINT_TOPIC", "Checkpoint", "Mirror", "MirrorResult", "translate_offset"]

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from loggos.client import kafka_admin
-from loggos.client.mirror.checkpoints import Pair, counterpart
+from loggos.client.mirror.checkpoints import Checkpoint, translate_offset
 from loggos.client.mirror.cluster import MirrorCluster, TopicSnapshot
 from loggos.protocols.kafka.topic_config import COMPACT, DELETE
 
@@ -33,34 +33,40 @@ class TopicAudit:
     source: TopicSnapshot
     target: TopicSnapshot
     now_ms: int
-    differs: DifferenceHandler
+    on_difference: DifferenceHandler
 
-    def resume_point(self, number: int, history: Sequence[Pair], is_added: bool) -> Pair:
+    def resume_point(self, number: int, history: Sequence[Checkpoint], is_added: bool) -> Checkpoint:
         """Return the checkpoint from which to copy. `is_added` means that the partition was added since the mirror last ran."""
         name = self.source.name
         start = self.source.starts[number]
-        fresh = Pair(name, number, start, self.target.ends[number], self.source.id, self.target.id, is_first=True)
+        fresh = Checkpoint(name, number, start, self.target.ends[number], self.source.id, self.target.id, is_first=True)
         if not history or self._is_target_new(history[-1]):
             if self._target_has_record(number, 0):
-                self.differs(f"{name}/{number} at the target has records without a checkpoint, which the copy might duplicate")
+                self.on_difference(
+                    f"{name}/{number} at the target has records without a checkpoint, which the copy might duplicate"
+                )
             if is_added and start > 0:
-                self.differs(f"offsets 0 to {start - 1} of {name}/{number} were deleted at the source before they were copied")
+                self.on_difference(
+                    f"offsets 0 to {start - 1} of {name}/{number} were deleted at the source before they were copied"
+                )
             return fresh
         last = history[-1]
         if last.source_id not in ("", self.source.id):
-            self.differs(f"{name} at the source is not the topic that was copied: it was re-created, or is on another cluster")
+            self.on_difference(
+                f"{name} at the source is not the topic that was copied: it was re-created, or is on another cluster"
+            )
             return fresh
         if self.source.ends[number] < last.source:
-            self.differs(f"{name}/{number} at the source ends before offset {last.source}, to which it was copied")
+            self.on_difference(f"{name}/{number} at the source ends before offset {last.source}, to which it was copied")
             return fresh
         if self.target.ends[number] < last.target:
-            self.differs(f"{name}/{number} at the target ends before offset {last.target}, to which it was written")
+            self.on_difference(f"{name}/{number} at the target ends before offset {last.target}, to which it was written")
             return fresh
         if not (last.source_id and last.target_id) and not self._matches_without_ids(history):
             return fresh
         return self._verify_checkpoint(history)
 
-    def _is_target_new(self, last: Pair) -> bool:
+    def _is_target_new(self, last: Checkpoint) -> bool:
         if last.target_id:
             return last.target_id != self.target.id
         return self.target.ends[last.partition] == 0 < last.target
@@ -70,22 +76,24 @@ class TopicAudit:
         start = max(offset, self.target.starts[number])
         return self.target_cluster.first_record(self.target.name, number, start, self.target.ends[number]) is not None
 
-    def _verify_checkpoint(self, history: Sequence[Pair]) -> Pair:
+    def _verify_checkpoint(self, history: Sequence[Checkpoint]) -> Checkpoint:
         last = history[-1]
         where = f"{last.topic}/{last.partition}"
-        point = replace(last, source_id=self.source.id, target_id=self.target.id)
+        checkpoint = replace(last, source_id=self.source.id, target_id=self.target.id)
         start = self.source.starts[last.partition]
         if start > last.source:
-            self.differs(f"offsets {last.source} to {start - 1} of {where} were deleted at the source before they were copied")
-            point = replace(point, source=start, is_first=False)
+            self.on_difference(
+                f"offsets {last.source} to {start - 1} of {where} were deleted at the source before they were copied"
+            )
+            checkpoint = replace(checkpoint, source=start, is_first=False)
         if self._target_has_record(last.partition, last.target):
-            self.differs(f"{where} at the target has records from another producer, after offset {last.target}")
-            point = replace(point, target=self.target.ends[last.partition], is_first=False)
+            self.on_difference(f"{where} at the target has records from another producer, after offset {last.target}")
+            checkpoint = replace(checkpoint, target=self.target.ends[last.partition], is_first=False)
         self._check_target_start(history)
         self._check_tombstones(history)
-        return point
+        return checkpoint
 
-    def _matches_without_ids(self, history: Sequence[Pair]) -> bool:
+    def _matches_without_ids(self, history: Sequence[Checkpoint]) -> bool:
         """Verify checkpoints that lack topic ids by comparing records. Return whether the copy can resume from the last one."""
         last = history[-1]
         name = last.topic
@@ -96,7 +104,9 @@ class TopicAudit:
             if after.target - before.target > span + 1:  # more than the records and one marker: aborted records, or duplicates
                 records = self.target_cluster.records(name, number, max(before.target, target_start), after.target)
                 if sum(1 for _ in records) > span:
-                    self.differs(f"{name}/{number} at the target has duplicate or foreign records before offset {after.target}")
+                    self.on_difference(
+                        f"{name}/{number} at the target has duplicate or foreign records before offset {after.target}"
+                    )
         if last.source <= self.source.starts[number] or last.target <= target_start:
             return True
         original = self.source_cluster.first_record(name, number, last.source - 1, last.source)
@@ -104,13 +114,15 @@ class TopicAudit:
         if original is None or copy is None:  # compacted, or a transaction marker
             return True
         if (original.key(), original.value(), original.headers()) != (copy.key(), copy.value(), copy.headers()):
-            self.differs(f"the last copied record of {name}/{number} differs from its original: one of the topics was re-created")
+            self.on_difference(
+                f"the last copied record of {name}/{number} differs from its original: one of the topics was re-created"
+            )
             return False
         if original.timestamp()[1] != copy.timestamp()[1]:
-            self.differs(f"{name}/{number} at the target has other timestamps than at the source")
+            self.on_difference(f"{name}/{number} at the target has other timestamps than at the source")
         return True
 
-    def _check_target_start(self, history: Sequence[Pair]) -> None:
+    def _check_target_start(self, history: Sequence[Checkpoint]) -> None:
         """Find records that the target has deleted, although the source's retention still covers them."""
         last = history[-1]
         topic_partition = (last.topic, last.partition)
@@ -132,14 +144,14 @@ class TopicAudit:
             return
         kept = self.source_cluster.first_record(*topic_partition, start, last.source)
         if kept is not None and self._was_copied_before(history, kept.offset(), target_start):
-            self.differs(
+            self.on_difference(
                 f"{last.topic}/{last.partition} at the target starts at offset {target_start}, and lacks records of the source"
             )
 
-    def _was_copied_before(self, history: Sequence[Pair], offset: int, target_offset: int) -> bool:
+    def _was_copied_before(self, history: Sequence[Checkpoint], offset: int, target_offset: int) -> bool:
         """Return whether the copy of the source's record at `offset` was written before `target_offset`."""
-        after = next(pair for pair in history if pair.source > offset)
-        if counterpart(history, after.topic, after.partition, offset) >= target_offset:
+        after = next(checkpoint for checkpoint in history if checkpoint.source > offset)
+        if translate_offset(history, after.topic, after.partition, offset) >= target_offset:
             return False
         # The translation errs towards earlier offsets, by commit markers and by gaps in the source. Counting does not.
         copied = self.source_cluster.records(after.topic, after.partition, offset, after.source)
@@ -160,9 +172,9 @@ class TopicAudit:
         if not is_source_full or target_record_bytes > source_record_bytes * _GROWTH_TOLERATED:
             sizes = f"{target_bytes:,} bytes at the target and {source_bytes:,} at the source"
             what = f"{target.name}/{number} has {sizes}: retention.bytes={limit_bytes} may delete records that the source keeps"
-            self.differs(what, "Raise retention.bytes at the target at once, or continue with --accept-differences")
+            self.on_difference(what, "Raise retention.bytes at the target at once, or continue with --accept-differences")
 
-    def _check_tombstones(self, history: Sequence[Pair]) -> None:
+    def _check_tombstones(self, history: Sequence[Checkpoint]) -> None:
         """Find keys whose tombstone was written and compacted away at the source since the last complete copy."""
         last = history[-1]
         topic_partition = (last.topic, last.partition)
@@ -174,7 +186,7 @@ class TopicAudit:
         first = 0
         if DELETE in self.source.policies and start > 0:
             # A key may also have left the source by retention, so only transactions that were copied from `start` on count.
-            first = next((pair.target for pair in history if pair.source >= start), last.target)
+            first = next((checkpoint.target for checkpoint in history if checkpoint.source >= start), last.target)
         live: set[bytes | None] = set()
         for record in self.target_cluster.records(*topic_partition, max(first, self.target.starts[last.partition]), last.target):
             if record.value() is None:
@@ -186,4 +198,6 @@ class TopicAudit:
         if live:
             example = min(repr(key)[:80] for key in live)
             what = f"has keys that the source has deleted ({len(live):,}, such as {example})"
-            self.differs(f"{last.topic}/{last.partition} at the target {what}: their tombstones expired before they were copied")
+            self.on_difference(
+                f"{last.topic}/{last.partition} at the target {what}: their tombstones expired before they were copied"
+            )

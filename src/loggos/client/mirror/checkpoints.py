@@ -13,11 +13,11 @@ from loggos.client.mirror.cluster import MirrorCluster, TopicSnapshot
 from loggos.protocols.kafka.client import KafkaFailure
 from loggos.protocols.kafka.errors import Code
 
-PAIRS: Final = "loggos-mirror"  # the checkpoint topic, and the prefix of the mirror's transactional ids and groups
+CHECKPOINT_TOPIC: Final = "loggos-mirror"  # the checkpoint topic, and the prefix of the mirror's transactional ids and groups
 _KEEP_FOREVER: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 
 
-class Pair(msgspec.Struct, frozen=True, array_like=True):
+class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
     """A checkpoint: the records before offset `source` were copied to before offset `target`.
 
     Release 0.1 writes only the first four fields, and ignores the others. `is_first` voids the partition's earlier checkpoints.
@@ -40,56 +40,56 @@ class Checkpoints:
     def __init__(self, target: MirrorCluster, topics: Collection[str]) -> None:
         self._target = target
         self._topics = set(topics)
-        self._histories: dict[tuple[str, int], list[Pair]] = {}
+        self._histories: dict[tuple[str, int], list[Checkpoint]] = {}
         self._position = {0: 0}
 
     def create_topic(self, replication_factor: int) -> Collection[str]:
         """Create the checkpoint topic, or correct its retention. Return the names of the target's topic settings."""
         try:
-            kafka_admin.create(self._target.admin, PAIRS, 1, replication_factor, _KEEP_FOREVER)
+            kafka_admin.create(self._target.admin, CHECKPOINT_TOPIC, 1, replication_factor, _KEEP_FOREVER)
         except KafkaFailure as failure:
             if failure.code != Code.TOPIC_ALREADY_EXISTS:
                 raise
-        topic = self._target.await_topic(PAIRS)
+        topic = self._target.await_topic(CHECKPOINT_TOPIC)
         if not _KEEP_FOREVER.items() <= topic.overrides.items():
-            kafka_admin.alter(self._target.admin, PAIRS, 0, _KEEP_FOREVER, ())
+            kafka_admin.alter(self._target.admin, CHECKPOINT_TOPIC, 0, _KEEP_FOREVER, ())
         self._position[0] = topic.starts[0]
         return topic.settings.keys()
 
-    def catch_up(self, patience_s: float) -> bool:
+    def catch_up(self, transaction_wait_s: float) -> bool:
         """Read to the high watermark. Return False if an open transaction is in the way: it may hide committed checkpoints."""
-        end = self._target.topic(PAIRS).ends[0]
-        for record in chain.from_iterable(self._target.read(PAIRS, self._position, {0: end}, patience_s)):
+        end = self._target.topic(CHECKPOINT_TOPIC).ends[0]
+        for record in chain.from_iterable(self._target.read(CHECKPOINT_TOPIC, self._position, {0: end}, transaction_wait_s)):
             try:
-                pair = msgspec.json.decode(record.value() or b"", type=Pair)
+                checkpoint = msgspec.json.decode(record.value() or b"", type=Checkpoint)
             except msgspec.DecodeError:
                 continue  # not the mirror's; were it a damaged checkpoint, the check for unknown records would stop the copy
-            if pair.topic in self._topics:
-                self._add(pair)
+            if checkpoint.topic in self._topics:
+                self._add(checkpoint)
         return self._position[0] >= end
 
-    def _add(self, pair: Pair) -> None:
-        history = self._histories.setdefault((pair.topic, pair.partition), [])
+    def _add(self, checkpoint: Checkpoint) -> None:
+        history = self._histories.setdefault((checkpoint.topic, checkpoint.partition), [])
         # Release 0.1 marks no first checkpoint. Target offsets go back only if the target topic was re-created.
-        if pair.is_first or (history and pair.target < history[-1].target):
+        if checkpoint.is_first or (history and checkpoint.target < history[-1].target):
             history.clear()
-        history.append(pair)
+        history.append(checkpoint)
 
-    def history(self, topic: str, partition: int) -> Sequence[Pair]:
+    def history(self, topic: str, partition: int) -> Sequence[Checkpoint]:
         """Return a partition's checkpoints, oldest first."""
         return self._histories.get((topic, partition), ())
 
-    def links(self, source: TopicSnapshot, target: TopicSnapshot) -> bool:
+    def has_checkpoint_for(self, source: TopicSnapshot, target: TopicSnapshot) -> bool:
         """Return whether a checkpoint may describe a copy between these two topics."""
         histories = [self.history(source.name, number) for number in range(len(target.ends))]
         lasts = [history[-1] for history in histories if history]
         return any(last.source_id in ("", source.id) and last.target_id in ("", target.id) for last in lasts)
 
 
-def counterpart(pairs: Sequence[Pair], topic: str, partition: int, offset: int) -> int:
+def translate_offset(checkpoints: Sequence[Checkpoint], topic: str, partition: int, offset: int) -> int:
     """Translate a source offset to the target offset of the same record, or of an earlier one where the source has gaps."""
-    mine = [pair for pair in pairs if (pair.topic, pair.partition) == (topic, partition)]
-    position = next((index for index, pair in enumerate(mine) if pair.source >= offset), None)
+    mine = [checkpoint for checkpoint in checkpoints if (checkpoint.topic, checkpoint.partition) == (topic, partition)]
+    position = next((index for index, checkpoint in enumerate(mine) if checkpoint.source >= offset), None)
     if position is None:
         return mine[-1].target if mine else 0
     after = mine[position]

@@ -119,7 +119,7 @@ class MirrorCluster:
 
     def commit_offsets(self, group: str, offsets: Mapping[tuple[str, int], int]) -> None:
         """Commit offsets for a group without members."""
-        self._retry(lambda: kafka_admin.place(self.admin, group, offsets))
+        self._retry(lambda: kafka_admin.commit_offsets(self.admin, group, offsets))
 
     def _metadata(self, name: str) -> Any:
         (found,) = self.admin.any().ask("Metadata", {"topics": [{"name": name}], "allow_auto_topic_creation": False}).topics
@@ -183,10 +183,10 @@ class MirrorCluster:
             sleep(POLL_S)
         raise KafkaFailure(f"{name} at {self.servers} lacks a leader or its new settings after {TIMEOUT_S:.0f} s: try again")
 
-    def read(self, name: str, positions: dict[int, int], ends: Mapping[int, int], patience_s: float = 0) -> Chunks:
+    def read(self, name: str, positions: dict[int, int], ends: Mapping[int, int], transaction_wait_s: float = 0) -> Chunks:
         """Yield chunks of the committed records from `positions` to `ends`, by partition, and advance `positions`.
 
-        An empty chunk stands for a pause. A position stays short of its end if an open transaction blocks it for `patience_s`.
+        An empty chunk stands for a pause. A position stays short of its end if an open transaction blocks it for `transaction_wait_s`.
         Only one read may run at a time.
         """
         left = {number: ends[number] for number in positions if positions[number] < ends[number]}
@@ -197,8 +197,8 @@ class MirrorCluster:
         self._consumer.assign([TopicPartition(name, number, positions[number]) for number in left])
         progress_s = monotonic()
         try:
-            while left and not (left.keys() <= blocked and monotonic() - progress_s >= patience_s):
-                if monotonic() - progress_s > STALLED_S + patience_s:
+            while left and not (left.keys() <= blocked and monotonic() - progress_s >= transaction_wait_s):
+                if monotonic() - progress_s > STALLED_S + transaction_wait_s:
                     raise KafkaFailure(f"{name}/{min(left)} at {self.servers} cannot be read: check its leader, and try again")
                 first = self._consumer.poll(POLL_S)
                 if first is None:

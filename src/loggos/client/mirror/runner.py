@@ -13,20 +13,20 @@ from confluent_kafka import KafkaError, KafkaException
 from loggos.client import kafka_admin
 from loggos.client.mirror import settings
 from loggos.client.mirror.audit import COPY_AGAIN, TopicAudit
-from loggos.client.mirror.checkpoints import PAIRS, Checkpoints, counterpart
+from loggos.client.mirror.checkpoints import CHECKPOINT_TOPIC, Checkpoints, translate_offset
 from loggos.client.mirror.cluster import STALLED_S, MirrorCluster, TopicSnapshot
 from loggos.client.mirror.topic_copy import TopicCopy
 from loggos.client.mirror.writer import MirrorWriter
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from loggos.protocols.kafka.errors import Code
 
-PATIENCE_S: Final = 5.0  # how long to wait for an open transaction
+TRANSACTION_WAIT_S: Final = 5.0  # how long to wait for an open transaction
 # A record may fit its topic's limit only when compressed. Uncompressed comes first, because every consumer can read it.
 _CODECS: Final = ("none", "gzip", "zstd")
-Say = Callable[[str], None]
+Report = Callable[[str], None]
 
 
-class Done(NamedTuple):
+class MirrorResult(NamedTuple):
     """The result of a run. `checked` counts the partitions whose copy was verified."""
 
     records: int
@@ -36,7 +36,7 @@ class Done(NamedTuple):
 
 
 class Mirror:
-    """Copies `topics` (all but internal ones, if empty) between two lists of brokers. `say` receives progress and warnings.
+    """Copies `topics` (all but internal ones, if empty) between two lists of brokers. `report` receives progress and warnings.
 
     With `accept_differences`, a copy that differs from its source continues with a warning.
     """
@@ -46,28 +46,32 @@ class Mirror:
         source: str,
         target: str,
         topics: Sequence[str],
-        say: Say,
+        report: Report,
         *,
         accept_differences: bool = False,
-        patience_s: float = PATIENCE_S,
+        transaction_wait_s: float = TRANSACTION_WAIT_S,
     ) -> None:
         self._source = source
         self._target = target
-        self._report = say
+        self._report = report
         self._accepts_differences = accept_differences
-        self._patience_s = patience_s
+        self._transaction_wait_s = transaction_wait_s
         self._copied: Counter[str] = Counter()
         with Kafka(source) as kafka:
             known = [str(row["topic"]) for row in kafka_admin.topics(kafka)]
         missing = [name for name in topics if name not in known]
         if missing:
             raise KafkaFailure(f"there is no topic {missing[0]} at {source}", Code.UNKNOWN_TOPIC_OR_PARTITION)
-        if PAIRS in topics:
-            raise KafkaFailure(f"{PAIRS} holds the checkpoints of its own cluster and cannot be mirrored: leave it out")
-        self.topics = list(dict.fromkeys(topics)) or [name for name in known if not name.startswith("__") and name != PAIRS]
+        if CHECKPOINT_TOPIC in topics:
+            raise KafkaFailure(
+                f"{CHECKPOINT_TOPIC} holds the checkpoints of its own cluster and cannot be mirrored: leave it out"
+            )
+        self.topics = list(dict.fromkeys(topics)) or [
+            name for name in known if not name.startswith("__") and name != CHECKPOINT_TOPIC
+        ]
 
-    def run(self, copies: int = 0) -> Done:
-        """Copy the records that the source has at this moment. `copies` is the replication factor of new topics; 0 is the
+    def run(self, replication_factor: int = 0) -> MirrorResult:
+        """Copy the records that the source has at this moment. `replication_factor` is the replication factor of new topics; 0 is the
         target's default.
 
         Raises KafkaFailure, after copying the other topics and moving their groups, if a topic could not be copied faithfully.
@@ -75,14 +79,14 @@ class Mirror:
         self._copied.clear()
         audits: dict[str, TopicAudit] = {}
         failures = []
-        with MirrorCluster(self._source, PAIRS) as source, MirrorCluster(self._target, PAIRS) as target:
+        with MirrorCluster(self._source, CHECKPOINT_TOPIC) as source, MirrorCluster(self._target, CHECKPOINT_TOPIC) as target:
             checkpoints = Checkpoints(target, self.topics)
-            supported = checkpoints.create_topic(copies)
+            supported = checkpoints.create_topic(replication_factor)
             self._catch_up(target, checkpoints)
             for name in self.topics:
                 try:
                     original = source.topic(name)
-                    self._create(original, target, copies, supported)
+                    self._create(original, target, replication_factor, supported)
                     prepared = self._adjust(original, target, checkpoints)
                     audits[name] = self._copy(source, target, prepared, checkpoints)
                 except KafkaFailure as failure:
@@ -94,11 +98,13 @@ class Mirror:
             self._catch_up(target, checkpoints)
             source.reconnect()  # a broker may have restarted during the copy
             target.reconnect()
-            groups, unmoved = self._move_groups(source, target, audits, checkpoints)
-            failures += unmoved
+            groups, group_failures = self._copy_group_offsets(source, target, audits, checkpoints)
+            failures += group_failures
         if failures:
             raise KafkaFailure("\n".join(map(str, failures)), failures[0].code)
-        return Done(self._copied.total(), len(self.topics), groups, sum(len(audit.source.ends) for audit in audits.values()))
+        return MirrorResult(
+            self._copied.total(), len(self.topics), groups, sum(len(audit.source.ends) for audit in audits.values())
+        )
 
     def _on_difference(self, what: str, remedy: str = COPY_AGAIN) -> None:
         if not self._accepts_differences:
@@ -107,21 +113,21 @@ class Mirror:
 
     def _catch_up(self, target: MirrorCluster, checkpoints: Checkpoints) -> None:
         try:
-            if checkpoints.catch_up(self._patience_s):
+            if checkpoints.catch_up(self._transaction_wait_s):
                 return
             for name in self.topics:  # a killed run may have left the transaction open
                 MirrorWriter(target, name).close()
-            if checkpoints.catch_up(self._patience_s):
+            if checkpoints.catch_up(self._transaction_wait_s):
                 return
-            self._report(f"waiting for another mirror's transaction on {PAIRS} to end")
+            self._report(f"waiting for another mirror's transaction on {CHECKPOINT_TOPIC} to end")
             if checkpoints.catch_up(STALLED_S):
                 return
             reason = "another mirror's transaction is still open"
         except KafkaException as error:
             reason = error.args[0].str()
-        raise KafkaFailure(f"cannot read the checkpoints in {PAIRS} at {self._target}: {reason}. Run the mirror again")
+        raise KafkaFailure(f"cannot read the checkpoints in {CHECKPOINT_TOPIC} at {self._target}: {reason}. Run the mirror again")
 
-    def _create(self, source: TopicSnapshot, cluster: MirrorCluster, copies: int, supported: Collection[str]) -> None:
+    def _create(self, source: TopicSnapshot, cluster: MirrorCluster, replication_factor: int, supported: Collection[str]) -> None:
         """Create the target topic if it is missing."""
         name = source.name
         try:
@@ -130,7 +136,7 @@ class Mirror:
             if failure.code != Code.UNKNOWN_TOPIC_OR_PARTITION:
                 raise
             overrides = settings.copied_overrides(source, supported)
-            kafka_admin.create(cluster.admin, name, len(source.ends), copies, overrides)
+            kafka_admin.create(cluster.admin, name, len(source.ends), replication_factor, overrides)
             for key in sorted(source.overrides.keys() - overrides.keys()):
                 self._report(f"{name}: the setting {key}={source.overrides[key]} is not copied")
 
@@ -149,7 +155,9 @@ class Mirror:
         changes = {key: value for key, value in needed.items() if key not in target.overrides}
         if not changes and len(target.ends) >= count:
             return target
-        if not checkpoints.links(source, target) and cluster.has_records(target):  # before an unrelated topic is changed
+        if not checkpoints.has_checkpoint_for(source, target) and cluster.has_records(
+            target
+        ):  # before an unrelated topic is changed
             self._on_difference(f"{name} at the target has records that no checkpoint attributes to this source topic")
         kafka_admin.alter(cluster.admin, name, count if len(target.ends) < count else 0, changes, ())
         for key, value in changes.items():
@@ -175,7 +183,7 @@ class Mirror:
                     if audit.target.id != prepared.id or len(audit.source.ends) > len(audit.target.ends):
                         raise KafkaFailure(f"{name} was re-created or extended during the copy: run the mirror again")
                     copy = TopicCopy(audit, writer, checkpoints)
-                    copy.run(self._patience_s, on_commit)
+                    copy.run(self._transaction_wait_s, on_commit)
                     if copy.overdue:
                         self._report(f"warning: {copy.overdue:,} records of {name} are older than its retention.ms at the target")
                     return audit
@@ -184,7 +192,7 @@ class Mirror:
                     raise
         raise KafkaFailure(f"a record of {name} is too large for the target: raise max.message.bytes there, and run again")
 
-    def _move_groups(
+    def _copy_group_offsets(
         self, source: MirrorCluster, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints
     ) -> tuple[int, list[KafkaFailure]]:
         """Commit each group's translated offsets, unless it has read further at the target. Return a count and the failures."""
@@ -192,7 +200,7 @@ class Mirror:
         failures = []
         for row in kafka_admin.groups(source.admin):
             group = str(row["group"])
-            if group.startswith(PAIRS):
+            if group.startswith(CHECKPOINT_TOPIC):
                 continue
             try:
                 positions = {
@@ -206,7 +214,7 @@ class Mirror:
                 further = {
                     topic_partition: max(offset, reached.get(topic_partition, 0)) for topic_partition, offset in positions.items()
                 }
-                kafka_admin.place(target.admin, group, further)
+                kafka_admin.commit_offsets(target.admin, group, further)
                 moved += 1
             except KafkaFailure as failure:
                 if failure.code == Code.UNKNOWN_MEMBER_ID:  # the group already consumes from the target
@@ -219,4 +227,4 @@ class Mirror:
 def _translated(audit: TopicAudit, checkpoints: Checkpoints, partition: int, offset: int) -> int:
     """Translate a group's offset. One before the target's start would make a consumer reset, by default to the end."""
     name = audit.target.name
-    return max(counterpart(checkpoints.history(name, partition), name, partition, offset), audit.target.starts[partition])
+    return max(translate_offset(checkpoints.history(name, partition), name, partition, offset), audit.target.starts[partition])

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from loggos.base.limits import MIRROR_TRANSACTION_RECORDS
 from loggos.client.mirror.audit import TopicAudit
-from loggos.client.mirror.checkpoints import Checkpoints, Pair
+from loggos.client.mirror.checkpoints import Checkpoint, Checkpoints
 from loggos.client.mirror.cluster import CHUNK_RECORDS
 from loggos.client.mirror.writer import MirrorWriter
 from loggos.protocols.kafka.client import KafkaFailure
@@ -31,9 +31,11 @@ class TopicCopy:
         # The first transaction of a copy has a checkpoint for every partition, so one without was added since.
         ids = (audit.source.id, audit.target.id)
         is_begun = any(history and (history[-1].source_id, history[-1].target_id) == ids for history in histories)
-        self._points = [audit.resume_point(number, history, is_begun) for number, history in enumerate(histories)]
+        self._checkpoints = [audit.resume_point(number, history, is_begun) for number, history in enumerate(histories)]
         self._unsaved = [
-            point for point, history in zip(self._points, histories, strict=True) if not history or point != history[-1]
+            checkpoint
+            for checkpoint, history in zip(self._checkpoints, histories, strict=True)
+            if not history or checkpoint != history[-1]
         ]
         self._next_offsets = list(audit.target.ends)  # where each partition's next record lands if nothing else writes
         retention_ms = int(audit.target.settings["retention.ms"])
@@ -41,16 +43,16 @@ class TopicCopy:
         self._due_before_ms = audit.now_ms - retention_ms if expires else 0
         self.overdue = 0  # copied records that the target's retention may delete at once
 
-    def run(self, patience_s: float, on_commit: Callable[[int], None]) -> None:
-        """Copy the records, and report the size of each transaction. Wait up to `patience_s` for open source transactions."""
+    def run(self, transaction_wait_s: float, on_commit: Callable[[int], None]) -> None:
+        """Copy the records, and report the size of each transaction. Wait up to `transaction_wait_s` for open source transactions."""
         audit = self._audit
         if self._unsaved:
             self._writer.begin((), ())
             self._commit(self._unsaved)
         ends = dict(enumerate(audit.source.ends))
-        positions = {point.partition: point.source for point in self._points}
+        positions = {checkpoint.partition: checkpoint.source for checkpoint in self._checkpoints}
         behind = [number for number in ends if positions[number] < ends[number]]
-        with closing(audit.source_cluster.read(self._name, positions, ends, patience_s)) as chunks:
+        with closing(audit.source_cluster.read(self._name, positions, ends, transaction_wait_s)) as chunks:
             for batch in _batches(chunks):
                 self._write(batch)
                 on_commit(len(batch))
@@ -69,14 +71,14 @@ class TopicCopy:
             raise KafkaFailure(f"an open transaction at {where} of the source hides later records: run again when it has ended")
         self._check_target()
 
-    def _final(self, number: int, position: int, is_complete: bool) -> Pair:
+    def _final(self, number: int, position: int, is_complete: bool) -> Checkpoint:
         complete_ms = self._audit.now_ms if is_complete else 0
-        return replace(self._points[number], source=position, is_first=False, complete_ms=complete_ms)
+        return replace(self._checkpoints[number], source=position, is_first=False, complete_ms=complete_ms)
 
     def _write(self, records: Sequence[Any]) -> None:
         written = self._writer.begin(records, self._timestamps(records))
         lasts = dict(zip(map(Message.partition, records), records, strict=True))
-        pairs = []
+        checkpoints = []
         for number, offsets in written.items():
             first = min(offsets)
             end = max(offsets) + 1
@@ -85,8 +87,8 @@ class TopicCopy:
                 raise KafkaFailure(f"another producer writes to {self._name}/{number} at the target: stop it, and run again")
             self._next_offsets[number] = end + 1  # after the commit marker
             source_end = lasts[number].offset() + 1
-            pairs.append(replace(self._points[number], source=source_end, target=end, is_first=False, complete_ms=0))
-        self._commit(pairs)
+            checkpoints.append(replace(self._checkpoints[number], source=source_end, target=end, is_first=False, complete_ms=0))
+        self._commit(checkpoints)
 
     def _timestamps(self, records: Sequence[Any]) -> list[int]:
         """Return the timestamps with which to write these records, and count the overdue ones."""
@@ -94,7 +96,7 @@ class TopicCopy:
         if 0 in timestamps:  # librdkafka would replace it with the current time
             record = records[timestamps.index(0)]
             where = f"offset {record.offset()} of {self._name}/{record.partition()}"
-            self._audit.differs(f"{where} has the timestamp 0, which can only be copied as 1 ms")
+            self._audit.on_difference(f"{where} has the timestamp 0, which can only be copied as 1 ms")
             timestamps = [timestamp or 1 for timestamp in timestamps]
         if min(timestamps) < self._due_before_ms:
             self.overdue += sum(0 <= timestamp < self._due_before_ms for timestamp in timestamps)
@@ -104,15 +106,17 @@ class TopicCopy:
         """Look for foreign records between the mirror's last write and this offset."""
         if end <= self._next_offsets[number]:
             return
-        start = max(self._points[number].target, self._audit.target.ends[number])
+        start = max(self._checkpoints[number].target, self._audit.target.ends[number])
         if self._audit.target_cluster.first_record(self._name, number, start, end) is not None:
-            self._audit.differs(f"{self._name}/{number} at the target has records from another producer, after offset {start}")
+            self._audit.on_difference(
+                f"{self._name}/{number} at the target has records from another producer, after offset {start}"
+            )
 
-    def _commit(self, pairs: Sequence[Pair]) -> None:
+    def _commit(self, checkpoints: Sequence[Checkpoint]) -> None:
         self._check_ids()
-        self._writer.commit(pairs)
-        for pair in pairs:
-            self._points[pair.partition] = pair
+        self._writer.commit(checkpoints)
+        for checkpoint in checkpoints:
+            self._checkpoints[checkpoint.partition] = checkpoint
 
     def _check_ids(self) -> None:
         """Check that neither topic was re-created. Clients follow a topic's name, so they would continue without an error."""
@@ -124,12 +128,12 @@ class TopicCopy:
     def _check_target(self) -> None:
         self._check_ids()
         target = self._audit.target_cluster.await_topic(self._name)
-        for point in self._points:
-            if target.ends[point.partition] < point.target:
-                where = f"{self._name}/{point.partition}"
+        for checkpoint in self._checkpoints:
+            if target.ends[checkpoint.partition] < checkpoint.target:
+                where = f"{self._name}/{checkpoint.partition}"
                 raise KafkaFailure(f"{where} at the target lost records during the copy: delete the topic there, and run again")
-            self._check_gap(point.partition, target.ends[point.partition])
-            self._audit.check_size(target, point.partition)
+            self._check_gap(checkpoint.partition, target.ends[checkpoint.partition])
+            self._audit.check_size(target, checkpoint.partition)
 
 
 def _batches(chunks: Iterable[list[Any]]) -> Iterator[list[Any]]:

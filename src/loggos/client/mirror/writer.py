@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 from confluent_kafka import KafkaError, KafkaException, Producer
 
-from loggos.client.mirror.checkpoints import PAIRS, Pair
+from loggos.client.mirror.checkpoints import CHECKPOINT_TOPIC, Checkpoint
 from loggos.client.mirror.cluster import RECORD_BYTES, TIMEOUT_S, MirrorCluster
 
 BATCH_BYTES: Final = 1_000_000  # librdkafka's default
@@ -27,7 +27,7 @@ class MirrorWriter:
         self._producer: Any = Producer(
             {
                 "bootstrap.servers": target.servers,
-                "transactional.id": f"{PAIRS}-{name}",
+                "transactional.id": f"{CHECKPOINT_TOPIC}-{name}",
                 "batch.size": max(min(batch_bytes, BATCH_BYTES), 1),
                 "message.max.bytes": RECORD_BYTES,
                 "compression.type": codec,
@@ -77,12 +77,13 @@ class MirrorWriter:
             raise KafkaException((causes or errors or [KafkaError(KafkaError._TIMED_OUT)])[0])
         return offsets
 
-    def commit(self, pairs: Sequence[Pair]) -> None:
+    def commit(self, checkpoints: Sequence[Checkpoint]) -> None:
         """Commit the transaction with these checkpoints."""
-        for pair in pairs:
-            self._producer.produce(PAIRS, msgspec.json.encode(pair), partition=0)
+        for checkpoint in checkpoints:
+            self._producer.produce(CHECKPOINT_TOPIC, msgspec.json.encode(checkpoint), partition=0)
         self._producer.commit_transaction(TIMEOUT_S)
         self._is_open = False
         # Release 0.1 resumes from these group offsets. They stay out of the transaction, because send_offsets_to_transaction
         # can hang for ever after a broker's restart (librdkafka issues 5456 and 5511).
-        self._target.commit_offsets(f"{PAIRS}-{self._name}", {(pair.topic, pair.partition): pair.source for pair in pairs})
+        offsets = {(checkpoint.topic, checkpoint.partition): checkpoint.source for checkpoint in checkpoints}
+        self._target.commit_offsets(f"{CHECKPOINT_TOPIC}-{self._name}", offsets)

@@ -40,7 +40,7 @@ def _decode_parties(data: bytes) -> list[str]:
 class _PartyQueue(LockQueue):
     """The parties that wait at the barrier, as a `LockQueue`."""
 
-    failure = "not all parties entered the barrier at {}"
+    timeout_prefix = "not all parties entered the barrier at {}"
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, parties: int) -> None:
         super().__init__(context, path, identifier, _PARTY)
@@ -54,11 +54,12 @@ class _PartyQueue(LockQueue):
 
     async def timeout_error(self, seconds: float | None) -> BarrierTimeout:
         try:
-            there = str(len(await self.contenders()))
+            present = str(len(await self.contenders()))
         except OutcomeUnknown:
-            there = "an unknown number"
+            present = "an unknown number"
         return BarrierTimeout(
-            f"{self.failure.format(self.path)} within {seconds:g} s: {there} of {self._parties} entered; this party has withdrawn"
+            f"{self.timeout_prefix.format(self.path)} within {seconds:g} s: "
+            f"{present} of {self._parties} entered; this party has withdrawn"
         )
 
 
@@ -84,11 +85,11 @@ class _RoundWaiter(QueueWaiter):
             return True
         self._version = int(stat.version)
         self.ahead = next((name for name in parties if name in names), None)  # a party of the previous round is still there
-        here = [name for name in names if _PARTY.marker in name]
-        if self.ahead is not None or len(here) < self._parties:
+        present = [name for name in names if _PARTY.marker in name]
+        if self.ahead is not None or len(present) < self._parties:
             return False
         try:
-            await self.driver.call(self.client.set_async, parent, msgspec.json.encode(here), self._version)
+            await self.driver.call(self.client.set_async, parent, msgspec.json.encode(present), self._version)
         except (BadVersionError, NoNodeError):
             pass  # another party started the round, which `wait` notices immediately
         else:
@@ -128,13 +129,13 @@ class BaseDoubleBarrier:
     async def _arrive(self, timeout_s: float | None) -> BaseHeld:
         return await self._queue.acquire(self.timeout if timeout_s is None else parse_timeout(timeout_s), BaseHeld)
 
-    async def _depart(self, hold: BaseHeld, timeout_s: float | None) -> None:
+    async def _depart(self, held: BaseHeld, timeout_s: float | None) -> None:
         """Leave the barrier, and wait until all other parties of the round have left."""
         seconds = self.timeout if timeout_s is None else parse_timeout(timeout_s)
         deadline_s = None if seconds is None else now_s() + seconds
         parties = await with_retry(self._driver, self.path, self._read_round, f"the barrier at {self.path} could not be read")
-        await self._remove_own_node(hold)
-        mine = hold.path.rpartition("/")[2]
+        await self._remove_own_node(held)
+        mine = held.path.rpartition("/")[2]
         start = parties.index(mine) + 1 if mine in parties else 0
         others = parties[start:] + parties[:start]  # each party watches the next one, to avoid a herd effect
         while (
@@ -145,13 +146,13 @@ class BaseDoubleBarrier:
             if not await self._wait_for_change(other, deadline_s):
                 raise BarrierTimeout(f"other parties are still in the barrier at {self.path} after {seconds:g} s; this one left")
 
-    async def _remove_own_node(self, hold: BaseHeld) -> None:
+    async def _remove_own_node(self, held: BaseHeld) -> None:
         """Delete this party's node. Raises LockLost if it was already gone; a merely overdue heartbeat does not matter here."""
-        ended = hold.session_ended
-        gone = hold.let_go()
+        ended = held.session_ended
+        removal = held.start_release()
         try:
-            if gone is not None:
-                await self._driver.wait_for_reply(gone)
+            if removal is not None:
+                await self._driver.wait_for_reply(removal)
         except NoNodeError:
             ended = True
         except OutcomeUnknown:
@@ -168,10 +169,10 @@ class BaseDoubleBarrier:
     async def _first_present(self, names: list[str]) -> str | None:
         """Return the first of `names` whose node still exists, or None."""
         try:
-            there = set(await self._driver.call(self._client.get_children_async, self.path))
+            present = set(await self._driver.call(self._client.get_children_async, self.path))
         except NoNodeError:
             return None
-        return next((name for name in names if name in there), None)
+        return next((name for name in names if name in present), None)
 
     async def _wait_for_change(self, name: str, deadline_s: float | None) -> bool:
         """Wait until this party's node or the connection changes. Return False if the deadline passes first."""
@@ -222,7 +223,7 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
         if error is None:
             self.leave()
         else:
-            self._pop_block()[0].let_go()
+            self._pop_block()[0].start_release()
 
 
 class AsyncDoubleBarrier(BaseDoubleBarrier, BlockTracker):
@@ -248,4 +249,4 @@ class AsyncDoubleBarrier(BaseDoubleBarrier, BlockTracker):
         if error is None:
             await self.leave()
         else:
-            self._pop_block()[0].let_go()
+            self._pop_block()[0].start_release()

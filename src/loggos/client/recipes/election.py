@@ -75,7 +75,7 @@ class Election:
             except NotReadOnlyCallError as error:
                 run_sync(wait_for_free_space(self._lock, error))
                 continue
-            disconnects = self._lock.breaks
+            disconnects = self._lock.disconnect_count
             try:
                 with leadership:
                     task(leadership)
@@ -131,7 +131,7 @@ class AsyncElection:
             except NotReadOnlyCallError as error:
                 await wait_for_free_space(self._lock, error)
                 continue
-            disconnects = self._lock.breaks
+            disconnects = self._lock.disconnect_count
             try:
                 async with leadership:
                     await task(leadership)
@@ -151,7 +151,7 @@ class AsyncElection:
 
 def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> None:
     """Log why an interrupted leader becomes a candidate again, or raise `error` if it came from another connection."""
-    if not isinstance(error, LockLost | OutcomeUnknown) and lock.breaks == disconnects:
+    if not isinstance(error, LockLost | OutcomeUnknown) and lock.disconnect_count == disconnects:
         raise error
     _LOGGER.info("the leader at %s was interrupted and is a candidate again: %s", lock.path, error)
 
@@ -159,4 +159,4 @@ def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> Non
 async def wait_for_free_space(lock: BaseLock, error: NotReadOnlyCallError) -> None:
     """Pause before the next candidacy. Servers with full disks reject new candidates until space is freed."""
     _LOGGER.warning("cannot join the election at %s, retrying: %s", lock.path, error)
-    await lock.pause(now_s() + FOLLOW_RETRY_S)
+    await lock.wait_for_state_change(now_s() + FOLLOW_RETRY_S)

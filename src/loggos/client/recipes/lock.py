@@ -30,13 +30,22 @@ class BaseLock:
         self._queue = LockQueue(ground, path, identifier, naming)
 
     @property
-    def breaks(self) -> int:
+    def disconnect_count(self) -> int:
         """The number of times that the session has lost its connection."""
         return self._context.session.disconnects
 
-    async def pause(self, deadline_s: float) -> None:
+    async def wait_for_state_change(self, deadline_s: float) -> None:
         """For elections: wait until `deadline_s` on the client's clock, or until the session changes its state."""
         await self._context.driver.new_wakeup().wait(deadline_s)
+
+    @property
+    def breaks(self) -> int:
+        """The former name of `disconnect_count`."""
+        return self.disconnect_count
+
+    async def pause(self, deadline_s: float) -> None:
+        """The former name of `wait_for_state_change`."""
+        await self.wait_for_state_change(deadline_s)
 
     async def _contenders(self) -> list[Contender]:
         return await read_with_retry(self._context.driver, self._queue.contenders, self.path)

@@ -45,7 +45,7 @@ from loggos.client.value_codec import ValueCodec
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
-_PRIORITY: Final = 3  # the number of priority digits at the start of an entry's name
+_PRIORITY_DIGITS: Final = 3  # the number of priority digits at the start of an entry's name
 _TAKEN: Final = NodeNaming("a consumer of a queue", "", (), is_lock_queue=False)
 
 
@@ -135,7 +135,7 @@ class BaseQueue(Generic[T]):
         if item is not None:
             return item
         try:
-            first = await self._idle.acquire(seconds, BaseHeld)
+            idle_lock = await self._idle.acquire(seconds, BaseHeld)
         except Unreachable:
             raise
         except LockTimeout as error:
@@ -148,7 +148,7 @@ class BaseQueue(Generic[T]):
                     if not await wakeup.wait(deadline_s):
                         raise self._empty(seconds)
         finally:
-            first.let_go()
+            idle_lock.start_release()
         return item
 
     def _empty(self, seconds: float | None) -> QueueEmpty:
@@ -179,9 +179,9 @@ class BaseQueue(Generic[T]):
     def _choose(self) -> str | None:
         """Remove and return one of the first candidates of the most urgent priority, or return None."""
         first = self._candidates[: self._spread]
-        alike = [name for name in first if name[:_PRIORITY] == first[0][:_PRIORITY]]
+        same_priority = [name for name in first if name[:_PRIORITY_DIGITS] == first[0][:_PRIORITY_DIGITS]]
         try:
-            return self._candidates.pop(random.randrange(len(alike)))
+            return self._candidates.pop(random.randrange(len(same_priority)))
         except (IndexError, ValueError):  # there is none left, or another thread took it
             return None
 
@@ -203,13 +203,13 @@ class BaseQueue(Generic[T]):
     async def _take(self, name: str, make_item: ItemFactory) -> Any:
         """Claim the entry `name` and return its item, or return None if it is taken, gone or cannot be decoded."""
         entry = f"{self._entries}/{name}"
-        mine = f"{name}.{uuid.uuid4().hex}"
+        claim = f"{name}.{uuid.uuid4().hex}"
         # in this order, so that a claim after the listing also changes the version that was read
         read = self._client.get_async(entry)
-        others = self._client.get_children_async(self._taken)
+        claims_reply = self._client.get_children_async(self._taken)
         try:
             data, stat = await self._driver.wait_for_reply(read)
-            if await self._is_taken(name, others):
+            if await self._is_taken(name, claims_reply):
                 return None
             value = self._codec.decode(data)
         except NoNodeError:
@@ -221,41 +221,41 @@ class BaseQueue(Generic[T]):
         sent_s = now_s()
         epoch = self._driver.session.epoch
         try:
-            made = await self._claim(entry, data, int(stat.version), f"{self._taken}/{mine}")
+            claim_stat = await self._claim(entry, data, int(stat.version), f"{self._taken}/{claim}")
         except BaseException:
-            self._context.watchdog.remove_node(self._taken, mine, f"{self._taken}/{mine}")
+            self._context.watchdog.remove_node(self._taken, claim, f"{self._taken}/{claim}")
             raise
-        if made is None or epoch != self._driver.session.epoch:
+        if claim_stat is None or epoch != self._driver.session.epoch:
             return None
-        node = LockNode(self._taken, mine, mine, int(made.czxid), int(made.ephemeralOwner), epoch, sent_s, _TAKEN)
+        node = LockNode(self._taken, claim, claim, int(claim_stat.czxid), int(claim_stat.ephemeralOwner), epoch, sent_s, _TAKEN)
         return make_item(self._context, node, entry, value, int(stat.version) + 1)
 
-    async def _is_taken(self, name: str, others: Any) -> bool:
-        """Return whether the entry is claimed. `others` is kazoo's pending list of all claims."""
+    async def _is_taken(self, name: str, claims_reply: Any) -> bool:
+        """Return whether the entry is claimed. `claims_reply` is kazoo's pending list of all claims."""
         try:
-            return any(other.startswith(f"{name}.") for other in await self._driver.wait_for_reply(others))
+            return any(other.startswith(f"{name}.") for other in await self._driver.wait_for_reply(claims_reply))
         except NoNodeError:  # the empty container was deleted
             await ensure_container(self._driver, self._taken)
             return False
 
-    async def _claim(self, entry: str, data: bytes, version: int, mine: str) -> Any:
+    async def _claim(self, entry: str, data: bytes, version: int, claim: str) -> Any:
         """Create the claim node and return its Stat, or return None if another consumer was first."""
         request = self._client.transaction()
         request.set_data(entry, data, version)
-        request.create(mine, self._identifier, ephemeral=True)
+        request.create(claim, self._identifier, ephemeral=True)
         committed = request.commit_async()
-        seen = self._client.exists_async(mine)
+        seen = self._client.exists_async(claim)
         try:
             failed = first_failure(await self._driver.wait_for_reply(committed))
             if failed is not None and failed[0] == 1 and isinstance(failed[1], NoNodeError):
                 await ensure_container(self._driver, self._taken)
-                return await self._claim(entry, data, version, mine)
+                return await self._claim(entry, data, version, claim)
             if failed is not None and not isinstance(failed[1], BadVersionError | NoNodeError):
                 raise await explain_write_error(self._driver, self._taken, failed[1]) from failed[1]
             return await self._driver.wait_for_reply(seen)
         except OutcomeUnknown:
             return await with_retry(
-                self._driver, mine, lambda: self._synced_stat(mine), f"it is not known whether {entry} was taken"
+                self._driver, claim, lambda: self._synced_stat(claim), f"it is not known whether {entry} was taken"
             )
 
     async def _synced_stat(self, path: str) -> Any:

@@ -45,7 +45,7 @@ class BaseItem(BaseHeld, Generic[T]):
         except WriteRefused as error:
             if not isinstance(error.__cause__, NoNodeError):
                 raise
-            self.let_go()  # the entry was deleted from outside the queue
+            self.start_release()  # the entry was deleted from outside the queue
         except OutcomeUnknown:
             if await with_retry(
                 self._context.driver, self._entry, self._entry_exists, f"it is not known whether {self._entry} was finished"
@@ -70,9 +70,9 @@ class BaseItem(BaseHeld, Generic[T]):
 class _BaseFinishTransaction(BaseGuardedTransaction):
     """A guarded transaction that also deletes the queue entry and its claim."""
 
-    def __init__(self, driver: Driver, hold: BaseHeld, entry: str, on_finished: Callable[[], object]) -> None:
-        super().__init__(driver, hold)
-        self._last = (entry, hold.path)
+    def __init__(self, driver: Driver, held: BaseHeld, entry: str, on_finished: Callable[[], object]) -> None:
+        super().__init__(driver, held)
+        self._last = (entry, held.path)
         self._on_finished = on_finished
 
     async def _commit(self) -> list[Any]:

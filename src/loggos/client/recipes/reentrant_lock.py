@@ -40,17 +40,17 @@ class ReentrantLock(Lock):
         return self.acquire()
 
     def _reenter(self) -> BaseHeld | None:
-        return innermost_hold(self._open_holds())
+        return innermost_held(self._held_by_open_blocks())
 
 
 class AsyncReentrantLock(AsyncLock):
     """An `AsyncLock` whose `async with` blocks may be nested within one task. `AsyncCluster.rlock` returns one."""
 
     def _reenter(self) -> BaseHeld | None:
-        return innermost_hold(self._open_holds())
+        return innermost_held(self._held_by_open_blocks())
 
 
-def innermost_hold(blocks: list[BaseHeld]) -> BaseHeld | None:
+def innermost_held(blocks: list[BaseHeld]) -> BaseHeld | None:
     """Return the hold of the innermost open block, or None if there is no block. Raises LockLost if the lock was lost."""
     if not blocks:
         return None

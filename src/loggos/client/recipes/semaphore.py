@@ -61,7 +61,7 @@ def _sequence_number(name: str) -> int | None:
 class _LeaseQueue(LockQueue):
     """The leases as a `LockQueue` in which the first `max_leases` nodes are all holders."""
 
-    failure = "no lease of the semaphore at {} was free"
+    timeout_prefix = "no lease of the semaphore at {} was free"
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming, max_leases: int) -> None:
         super().__init__(context, path, identifier, naming)
@@ -126,7 +126,7 @@ class BaseSemaphore:
         self._gate = LockQueue(ground, path + layout.gate, identifier, layout.gate_naming)
         self._lease_queue = _LeaseQueue(ground, path + layout.leases, identifier, layout.lease_naming, leases)
 
-    async def _acquire(self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H]) -> H:
+    async def _acquire(self, seconds: float | None, make_held: Callable[[RecipeContext, LockNode], H]) -> H:
         began_s = now_s()
         try:
             gate = await self._gate.acquire(seconds, BaseHeld)
@@ -135,9 +135,9 @@ class BaseSemaphore:
         except LockTimeout as error:
             raise await self._lease_queue.timeout_error(seconds) from error
         try:
-            return await self._lease_queue.acquire(seconds, make_hold, began_s)
+            return await self._lease_queue.acquire(seconds, make_held, began_s)
         finally:
-            gate.let_go()
+            gate.start_release()
 
 
 class Semaphore(BaseSemaphore, SyncAcquirable):

@@ -89,7 +89,7 @@ class TopicReader(Generic[T]):
         self._old_partitions = 0  # how many existed when reading began
         self._checked_at = 0.0
         self._assigned_at = 0.0
-        self._joining_until = 0.0
+        self._first_fetch_deadline = 0.0
         self._unfetched: set[int] | None = None  # partitions that have not answered yet; None until they are assigned
         self._end_offsets: dict[int, int] = {}  # by partition: where the consumer last reached the end
         self._has_warned = False  # whether unreachable brokers have been logged
@@ -124,17 +124,17 @@ class TopicReader(Generic[T]):
     def _next(self, deadline: float, is_last_wait: bool) -> Record[T] | None:
         has_backlog = False
         while not self._closed.is_set():
-            left_s = WAIT_S if self._is_joining() else deadline - time.monotonic()
+            left_s = WAIT_S if self._is_awaiting_first_fetch() else deadline - time.monotonic()
             consumer = self._consumer
             message = consumer.poll(WAIT_S if has_backlog else max(min(WAIT_S, left_s), 0.0))
             is_record = message is not None and self._is_record(message)
-            is_over = message is None and left_s <= 0
-            self._check_topic(RECORD_CHECK_S if is_record or is_over else IDLE_CHECK_S)
+            has_timed_out = message is None and left_s <= 0
+            self._check_topic(RECORD_CHECK_S if is_record or has_timed_out else IDLE_CHECK_S)
             if is_record and consumer is self._consumer:
                 record = self._record(message)
                 self._last = message
                 return record
-            if is_over and not self._is_joining():
+            if has_timed_out and not self._is_awaiting_first_fetch():
                 has_backlog = is_last_wait and self._has_backlog()
                 if not has_backlog:
                     break
@@ -157,15 +157,15 @@ class TopicReader(Generic[T]):
                     return True
         return False
 
-    def _is_joining(self) -> bool:
+    def _is_awaiting_first_fetch(self) -> bool:
         """Return whether records may be waiting in a partition from which nothing was fetched yet."""
         is_waiting = self._unfetched is None or bool(self._unfetched)
-        return is_waiting and time.monotonic() < self._joining_until
+        return is_waiting and time.monotonic() < self._first_fetch_deadline
 
-    def _expect(self, partitions: set[int] | None) -> None:
+    def _await_first_fetch(self, partitions: set[int] | None) -> None:
         """Hold off the time-out until these partitions have answered. None stands for those that the group will assign."""
         self._unfetched = partitions
-        self._joining_until = time.monotonic() + JOIN_S
+        self._first_fetch_deadline = time.monotonic() + JOIN_S
 
     def _is_record(self, message: Any) -> bool:
         """Return False for an error that the consumer recovers from. Raises KafkaException for any other."""
@@ -179,7 +179,7 @@ class TopicReader(Generic[T]):
         elif error.code() == KafkaError._MAX_POLL_EXCEEDED:
             hint = "process records faster, or raise the setting max.poll.interval.ms"
             _logger.warning("a reader of %s rejoins group %s, and records may be redelivered: %s", self._topic, self._group, hint)
-            self._expect(None)
+            self._await_first_fetch(None)
         elif not error.retriable() and error.code() not in _TRANSIENT:
             raise KafkaException(error)
         return False
@@ -244,7 +244,7 @@ class TopicReader(Generic[T]):
         self._checked_at = time.monotonic()
         if self._group is not None:
             self._consumer.subscribe([self._topic], on_assign=self._on_assign)
-            self._expect(set() if state is None else None)
+            self._await_first_fetch(set() if state is None else None)
         elif state is not None:
             self._assign(range(state.partitions))
 
@@ -252,7 +252,7 @@ class TopicReader(Generic[T]):
         starts = [STARTS[self._start] if number < self._old_partitions else OFFSET_BEGINNING for number in numbers]
         assignment = [TopicPartition(self._topic, number, start) for number, start in zip(numbers, starts, strict=True)]
         self._consumer.incremental_assign(assignment)
-        self._expect(set(numbers))
+        self._await_first_fetch(set(numbers))
 
     def _on_assign(self, consumer: Any, assignment: list[Any]) -> None:
         """Commit where the group starts. Otherwise "latest" would skip the records that arrive during each later rebalance."""
@@ -291,7 +291,7 @@ class TopicReader(Generic[T]):
             return  # the answer of a broker that lags
         self._state = state
         if self._group is not None:
-            self._expect(self._unfetched if has_rebalanced else None)
+            self._await_first_fetch(self._unfetched if has_rebalanced else None)
             return
         assert known is not None
         self._consumer.list_topics(self._topic, timeout=METADATA_S)

@@ -29,7 +29,7 @@ POLL_S: Final = 0.1
 CHECK_S: Final = 2.0  # how often the id of a topic with unacknowledged records is checked
 FLUSH_S: Final = 30.0  # how long closing or replacing a producer waits for its records
 GRACE_S: Final = 3.0  # the same for records whose topic was deleted
-WANTED_S: Final = 1.0  # a route is prepared only while a sender has asked for it this recently
+REQUEST_AGE_MAX_S: Final = 1.0  # a route is prepared only while a sender has asked for it this recently
 BATCH_OVERHEAD_BYTES: Final = 100  # the headers of a batch with one record, rounded up
 _DEFAULTS: Final = {
     "acks": "all",
@@ -103,12 +103,12 @@ class TopicRoute:
         self.produced = 0  # written under the sender's lock
         self.reported = 0  # written by the producer's thread
         self.order_lock = asyncio.Lock()  # held by the task whose record waits, so that tasks keep the order of their calls
-        self.wanted_at = 0.0
+        self.requested_at = 0.0
         self.failure: LoggosError | None = None  # why preparing failed
         self.delay_reason = ""  # why preparing takes long
         self.is_topic_deleted = False
         self.is_limit_outdated = False
-        self.displaced: list[tuple[Delivery, bytes | None, bytes | None]] = []  # to be sent again
+        self.to_resend: list[tuple[Delivery, bytes | None, bytes | None]] = []  # to be sent again
 
     @property
     def in_flight(self) -> int:
@@ -173,17 +173,19 @@ class RecordSender:
                 return
             self._is_accepting = False
             routes = list(self._routes.values())
-        self._drain(lambda: any(route.in_flight or route.displaced for route in routes), timeout_s)
+        self._drain(lambda: any(route.in_flight or route.to_resend for route in routes), timeout_s)
         self._closed.set()
         self._work.set()
         self._thread.join()
         for route in routes:
-            if left := route.in_flight + len(route.displaced):
+            if left := route.in_flight + len(route.to_resend):
                 _logger.warning("closing with %d unacknowledged records for %s: they may be lost", left, route.topic)
         for producer in self._producers.values():
             producer.stop()
         for route in routes:
-            _fail_displaced(route, NotSent(f"a record for {route.topic} was not acknowledged before the cluster was closed"))
+            _fail_records_to_resend(
+                route, NotSent(f"a record for {route.topic} was not acknowledged before the cluster was closed")
+            )
         for lookup in self._lookups.values():
             lookup.close()
 
@@ -192,9 +194,11 @@ class RecordSender:
     def _request_route(self, route: TopicRoute) -> None:
         failure = route.failure
         route.failure = None
-        if failure is not None and time.monotonic() - route.wanted_at < WANTED_S:  # else it was meant for a sender that gave up
+        if (
+            failure is not None and time.monotonic() - route.requested_at < REQUEST_AGE_MAX_S
+        ):  # else it was meant for a sender that gave up
             raise failure
-        route.wanted_at = time.monotonic()
+        route.requested_at = time.monotonic()
         self._work.set()
 
     def _produce(
@@ -239,8 +243,8 @@ class RecordSender:
             for key in [key for key, producer in self._producers.items() if producer.is_broken]:
                 self._retire(self._producers.pop(key), routes)
             for route in routes:
-                is_wanted = route.displaced or time.monotonic() - route.wanted_at < WANTED_S
-                if route.producer is None and route.failure is None and is_wanted and not self._closed.is_set():
+                is_needed = route.to_resend or time.monotonic() - route.requested_at < REQUEST_AGE_MAX_S
+                if route.producer is None and route.failure is None and is_needed and not self._closed.is_set():
                     self._prepare(route)
 
     def _lookup(self, route: TopicRoute) -> TopicLookup:
@@ -284,14 +288,14 @@ class RecordSender:
             self._closed.wait(POLL_S)
             return
         except LoggosError as error:
-            _fail_displaced(route, error)
+            _fail_records_to_resend(route, error)
             route.failure = error
             return
         with self._lock:
             route.delay_reason = ""
             route.is_topic_deleted = False
             route.is_limit_outdated = False
-            self._send_displaced(route, producer)
+            self._resend_records(route, producer)
             route.producer = producer
 
     def _producer_for(self, route: TopicRoute) -> PolledProducer:
@@ -308,15 +312,15 @@ class RecordSender:
             self._producers[key] = PolledProducer(new_client(self._producer_class, lookup.servers, settings), self._work.set)
         return self._producers[key]
 
-    def _send_displaced(self, route: TopicRoute, producer: PolledProducer) -> None:
-        count = len(route.displaced)
-        for delivery, key, value in route.displaced[:count]:
+    def _resend_records(self, route: TopicRoute, producer: PolledProducer) -> None:
+        count = len(route.to_resend)
+        for delivery, key, value in route.to_resend[:count]:
             try:
                 if not self._produce(route, producer, delivery, key, value):
                     delivery.fail(TopicError(f"a record for {route.topic} was not written: the topic was deleted"))
             except TopicError as error:
                 delivery.fail(error)
-        del route.displaced[:count]
+        del route.to_resend[:count]
 
 
 def _producer_settings(route: TopicRoute) -> dict[str, Any]:
@@ -328,10 +332,10 @@ def _producer_settings(route: TopicRoute) -> dict[str, Any]:
     return {**defaults, **route.settings, "allow.auto.create.topics": False}
 
 
-def _fail_displaced(route: TopicRoute, error: LoggosError) -> None:
-    for delivery, _, _ in route.displaced:
+def _fail_records_to_resend(route: TopicRoute, error: LoggosError) -> None:
+    for delivery, _, _ in route.to_resend:
         delivery.fail(error)
-    route.displaced.clear()
+    route.to_resend.clear()
 
 
 def _report(route: TopicRoute, producer: PolledProducer, delivery: Delivery, error: Any, message: Any) -> None:
@@ -343,7 +347,7 @@ def _report(route: TopicRoute, producer: PolledProducer, delivery: Delivery, err
     is_gone = error.code() in _TOPIC_GONE and route.topic_id is not None
     # A purged request that was in flight may have reached the topic's successor, so sending it again could duplicate it.
     if is_gone or (route.is_topic_deleted and error.code() == KafkaError._PURGE_QUEUE):
-        route.displaced.append((delivery, message.key(), message.value()))
+        route.to_resend.append((delivery, message.key(), message.value()))
         route.is_topic_deleted = True
         producer.mark_broken(f"the producer was replaced because topic {route.topic} was deleted")
         route.reported += 1

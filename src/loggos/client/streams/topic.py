@@ -92,7 +92,7 @@ class _Outcomes:
         delivery.fail(error)
         self.add(delivery)
 
-    def blocker(self, pending_max: int) -> Delivery | None:
+    def next_to_wait_for(self, pending_max: int) -> Delivery | None:
         """Collect the known outcomes. Return the delivery to wait for if more than `pending_max` remain."""
         while self.pending and self.pending[0].is_done:
             error = self.pending.popleft().error
@@ -225,12 +225,12 @@ class Topic(_BaseTopic[T]):
             except TopicError as error:
                 outcomes.add_failure(error)
                 break
-            while blocker := outcomes.blocker(self._pending_max(*record)):
-                blocker.finished().result()
+            while oldest := outcomes.next_to_wait_for(self._pending_max(*record)):
+                oldest.finished().result()
             if outcomes.failure is not None:
                 break
-        while blocker := outcomes.blocker(0):
-            blocker.finished().result()
+        while oldest := outcomes.next_to_wait_for(0):
+            oldest.finished().result()
         return outcomes.result()
 
     @accepts_timeout_s
@@ -360,5 +360,5 @@ class AsyncTopic(_BaseTopic[T]):
 
     @staticmethod
     async def _collect(outcomes: _Outcomes, pending_max: int) -> None:
-        while blocker := outcomes.blocker(pending_max):
-            await asyncio.wrap_future(blocker.finished())
+        while oldest := outcomes.next_to_wait_for(pending_max):
+            await asyncio.wrap_future(oldest.finished())

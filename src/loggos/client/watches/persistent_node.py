@@ -36,11 +36,11 @@ class PersistentNode:
         self._context.background.spawn(self._reconcile_loop())
         deadline_s = now_s() + self._context.session.operation_timeout_s
         try:
-            there = await self._notifier.wait_for(self._is_applied, deadline_s)
+            is_created = await self._notifier.wait_for(self._is_applied, deadline_s)
         except BaseException:
             self._set_desired(None)
             raise
-        if not there:
+        if not is_created:
             self._set_desired(None)
             raise ConnectError(f"{self.path} was not created: no server responded; check the cluster, then try again")
 

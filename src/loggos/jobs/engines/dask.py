@@ -27,7 +27,7 @@ from loggos.jobs.engines.isolation import run_in_subprocess
 from loggos.jobs.limits import CONNECT_S, LOGS_KEPT, SKIPPED_KEPT
 from loggos.jobs.records import WHOLE, AttemptFailure, AttemptResult, JobError, TaskAttempt, sum_counters
 from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
-from loggos.jobs.task_planner import maps_of, reduce_of
+from loggos.jobs.task_planner import map_tasks_of, reduce_task_of
 
 _RESULT: Final = -1  # in place of a run's number, marks the row that holds the map task's result
 # A client without a scheduler raises AttributeError.
@@ -49,7 +49,7 @@ def _attempt(task: bytes) -> AttemptResult | AttemptFailure:
 
 
 def _run_or_raise(task: TaskAttempt, runs: Iterable[list[bytes]] = ()) -> AttemptResult:
-    if isinstance(result := _supervised(replace(task, carried=tuple(runs))), AttemptFailure):
+    if isinstance(result := _supervised(replace(task, in_memory_runs=tuple(runs))), AttemptFailure):
         raise _Failed(result)
     return result
 
@@ -78,18 +78,18 @@ def _reduce(frame: Any, task: bytes) -> list[AttemptResult]:
 
 
 def _merge_results(*parts: list[AttemptResult]) -> AttemptResult:
-    all = [done for part in parts for done in part]
-    skipped = tuple([failure for done in all for failure in done.skipped][:SKIPPED_KEPT])
-    logs = tuple([log for done in all for log in done.logs][:LOGS_KEPT])
-    made = tuple([made for done in all for made in done.made])
-    return AttemptResult(sum_counters([done.counters for done in all]), made, skipped=skipped, logs=logs)
+    results = [done for part in parts for done in part]
+    skipped = tuple([failure for done in results for failure in done.skipped][:SKIPPED_KEPT])
+    logs = tuple([log for done in results for log in done.logs][:LOGS_KEPT])
+    made = tuple([made for done in results for made in done.made])
+    return AttemptResult(sum_counters([done.counters for done in results]), made, skipped=skipped, logs=logs)
 
 
 def _preferring(workers: list[str]) -> dict[str, Any]:
     return {"workers": workers, "allow_other_workers": True} if workers else {}
 
 
-def _holders(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
+def _preferred_workers(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
     """Return the workers on the hosts of the task's block. `hosts` maps each worker to its host.
 
     If all workers qualify, none is returned, because Dask holds back a task until a worker is free only if it has no preference.
@@ -105,7 +105,10 @@ def _submit_step(client: Any, whole: TaskAttempt) -> Any:
     holds the only references to them, so each mapper's output is shuffled and freed before many more mappers run.
     """
     hosts = {worker: get_address_host(worker) for worker in client.nthreads()}
-    maps = [client.submit(_map, pickle.dumps(task), pure=False, **_preferring(_holders(task, hosts))) for task in maps_of(whole)]
+    maps = [
+        client.submit(_map, pickle.dumps(task), pure=False, **_preferring(_preferred_workers(task, hosts)))
+        for task in map_tasks_of(whole)
+    ]
     try:
         return client.compute(_graph(whole, maps), priority=1)
     finally:
@@ -120,7 +123,7 @@ def _graph(whole: TaskAttempt, maps: list[Any]) -> Any:
         mapped = dask.dataframe.from_delayed(maps, meta=_frame([]), verify_meta=False)
         parts = mapped.set_index("part", divisions=list(range(whole.plan.reducers + 1)), shuffle_method="p2p").to_delayed()
     assert len(parts) == whole.plan.reducers
-    reduced = [dask.delayed(_reduce)(part, pickle.dumps(reduce_of(whole, number))) for number, part in enumerate(parts)]
+    reduced = [dask.delayed(_reduce)(part, pickle.dumps(reduce_task_of(whole, number))) for number, part in enumerate(parts)]
     return dask.delayed(_merge_results)(*reduced)
 
 
@@ -181,13 +184,13 @@ class DaskEngine(Engine):
             time.sleep(0.01)
 
     def _result(self, key: AttemptKey, future: Any, is_lost: bool) -> AttemptResult | AttemptFailure:
-        result: AttemptResult | AttemptFailure = AttemptFailure("the Dask scheduler was lost", key[0], is_passing=True)
+        result: AttemptResult | AttemptFailure = AttemptFailure("the Dask scheduler was lost", key[0], is_transient=True)
         try:
             result = result if is_lost or future is None else future.result(CONNECT_S)
         except _Failed as failed:
             result = failed.args[0]
         except Exception as error:
-            result = AttemptFailure(f"Dask raised {type(error).__name__}: {error}", key[0], is_passing=True)
+            result = AttemptFailure(f"Dask raised {type(error).__name__}: {error}", key[0], is_transient=True)
         return result
 
     def stop(self, key: AttemptKey) -> None:

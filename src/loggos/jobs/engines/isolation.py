@@ -20,12 +20,12 @@ def _retire(ticket: tuple[str, object]) -> None:
         engine.close()
 
 
-def run_in_subprocess(task: TaskAttempt, share_bytes: int) -> AttemptResult | AttemptFailure:
+def run_in_subprocess(task: TaskAttempt, memory_limit_bytes: int) -> AttemptResult | AttemptFailure:
     """Run an attempt in a child process with a memory limit, and return its result. This is thread-safe."""
     # A process keeps the modules that it has imported, so it serves one run of one job.
     idle = (_IDLE.pop(ticket, None) for ticket in list(_IDLE) if ticket[0] == task.run_id)
     if (engine := next(filter(None, idle), None)) is None:
-        engine = LocalEngine(1, share_bytes)
+        engine = LocalEngine(1, memory_limit_bytes)
     engine.start(task, "")
     while not (ended := engine.wait(POLL_INTERVAL_S)):
         pass

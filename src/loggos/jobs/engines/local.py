@@ -61,7 +61,7 @@ class _Worker:
         with suppress(ConnectionError):  # The next poll detects a dead worker.
             self.connection.send((sys.path, task))
 
-    def limit_violation(self, task: TaskAttempt, share_bytes: int) -> str:
+    def limit_violation(self, task: TaskAttempt, memory_limit_bytes: int) -> str:
         """Return why the worker must be stopped, for a timeout or for its memory use, or "" if it is within its limits."""
         import psutil
 
@@ -73,7 +73,7 @@ class _Worker:
             return f"it made no progress for {settings.timeout_s:g} s (--timeout)"
         with suppress(psutil.Error):
             process = psutil.Process(self.process.pid)
-            most = settings.memory_bytes or share_bytes
+            most = settings.memory_bytes or memory_limit_bytes
             if sum([each.memory_info().rss for each in (process, *process.children(recursive=True))]) > most:
                 return f"it took more than {most >> 20} MiB of memory (--memory-mb)"
         return ""
@@ -87,20 +87,20 @@ class _Worker:
             self.process.send_signal(signal.SIGUSR1)
         with suppress(subprocess.TimeoutExpired):
             self.process.wait(5)
-        pulse = os.pread(self._heartbeat_file, worker.HEARTBEAT_BYTES, 0)
+        heartbeat = os.pread(self._heartbeat_file, worker.HEARTBEAT_BYTES, 0)
         stack = os.pread(self._stack, TRACE_CHARS, 0)
         self.end()
-        blame = AttemptFailure("", task.name)
+        crash_report = AttemptFailure("", task.name)
         status = self.process.returncode
         with suppress(msgspec.MsgspecError, ValueError):
-            blame = msgspec.msgpack.decode(
-                pulse[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(pulse)[1]], type=AttemptFailure
+            crash_report = msgspec.msgpack.decode(
+                heartbeat[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(heartbeat)[1]], type=AttemptFailure
             )
         how = f"was ended by a signal: {signal.strsignal(-status)}" if status < 0 else f"exited with the status {status}"
         trace = stack.decode(errors="replace").partition(f'  File "{_SOURCE}/loggos/jobs')[0]
         trace = trace if '  File "' in trace else ""  # Without any of the user's frames, only a heading remains.
-        reason = "; ".join(filter(None, [reason or f"its worker {how}", blame.hot_key]))
-        return replace(blame, why=reason, task=task.name, trace=trace, is_death=True)
+        reason = "; ".join(filter(None, [reason or f"its worker {how}", crash_report.hot_key]))
+        return replace(crash_report, why=reason, task=task.name, trace=trace, is_crash=True)
 
     def end(self) -> None:
         with suppress(ProcessLookupError, PermissionError):
@@ -110,11 +110,13 @@ class _Worker:
 
 
 class LocalEngine(Engine):
-    """Runs attempts in worker processes. `workers` defaults to one per core, and `share_bytes` is each one's memory limit."""
+    """Runs attempts in worker processes. `workers` defaults to one per core, and `memory_limit_bytes` is each one's memory limit."""
 
-    def __init__(self, workers: int = 0, share_bytes: int = 0) -> None:
+    def __init__(self, workers: int = 0, memory_limit_bytes: int = 0) -> None:
         self._workers_max = workers or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
-        self._share_bytes = share_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (self._workers_max + 1)
+        self._memory_limit_bytes = memory_limit_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (
+            self._workers_max + 1
+        )
         self._hosts = "127.0.0.1", "localhost", socket.gethostname()
         self._workers = [_Worker()]  # The first worker starts while the job is being planned.
         self._polled_s = time.monotonic() + POLL_INTERVAL_S
@@ -135,7 +137,7 @@ class LocalEngine(Engine):
         if time.monotonic() - self._polled_s >= POLL_INTERVAL_S:
             self._polled_s = time.monotonic()
             for each, task in busy:
-                if each.connection not in ready and (reason := each.limit_violation(task, self._share_bytes)):
+                if each.connection not in ready and (reason := each.limit_violation(task, self._memory_limit_bytes)):
                     self._workers.remove(each)
                     ended.append((key_of(task), each.collect_failure(task, reason)))
         return ended

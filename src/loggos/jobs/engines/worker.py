@@ -42,7 +42,7 @@ def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
         parent.register(lifeline, selectors.EVENT_READ)
         while not parent.select(POLL_INTERVAL_S):
             for attempt in running[:]:
-                if not attempt.task.is_careful and (current := attempt.current) and last != (last := current()[0]):
+                if not attempt.task.reports_each_record and (current := attempt.current) and last != (last := current()[0]):
                     attempt.heartbeat(None)
     shutil.rmtree(scratch, ignore_errors=True)
     os.killpg(0, signal.SIGKILL)  # The group includes the commands that this worker runs.
@@ -65,8 +65,8 @@ def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scrat
     count = itertools.count(1)
     connection = Connection(socket)
 
-    def heartbeat(blame: AttemptFailure | None) -> None:
-        encoded = msgspec.msgpack.encode(blame) if blame else b""
+    def heartbeat(crash_report: AttemptFailure | None) -> None:
+        encoded = msgspec.msgpack.encode(crash_report) if crash_report else b""
         shared[: HEARTBEAT.size + len(encoded)] = HEARTBEAT.pack(next(count), len(encoded)) + encoded
 
     try:

@@ -99,7 +99,7 @@ class InputReader:
         self.record_bytes = int(size or 0)
         self._last_valid_block: list[str] = []  # the last block that decoded without errors
 
-    def has_bad(self, records: list[Any]) -> bool:
+    def has_bad_record(self, records: list[Any]) -> bool:
         """Return whether a block of records contains a BadRecord."""
         return records is not self._last_valid_block and BadRecord in map(type, records)
 

@@ -124,23 +124,23 @@ def _host_aliases(host: str) -> tuple[str, ...]:
         return (host,)
 
 
-def _ranges(file: _File, format: str, encoding: str, step: int) -> Iterator[InputRange]:
-    """Divide a file into ranges of `step` bytes, if it is splittable. CSV is not, because a quoted field may contain a line
+def _ranges(file: _File, format: str, encoding: str, range_bytes: int) -> Iterator[InputRange]:
+    """Divide a file into ranges of `range_bytes` bytes, if it is splittable. CSV is not, because a quoted field may contain a line
     break.
     """
     fs = resolve_url(file.url)[0]
     path = file.info["name"]
     size = file.info["size"]
-    if size > step and format != "parquet":
+    if size > range_bytes and format != "parquet":
         head = fs.cat_file(path, start=0, end=min(HEAD_BYTES, size))
         is_recoded = format in formats.LINES and not text.layout_of(head, encoding).is_splittable
         if formats.csv_options(format) or text.compression_of(head) or is_recoded:
-            step = size
+            range_bytes = size
     blocks = fs.block_locations(path) if size > FILE_COST_BYTES and hasattr(fs, "block_locations") else []
-    for start in range(0, size, step):
+    for start in range(0, size, range_bytes):
         hosts = next((block.hosts for block in blocks if start < block.offset + block.length), ())
-        spelled = tuple([each for host in hosts for each in _host_aliases(host)])
-        yield InputRange(file.url, path, start, min(start + step, size), size, _version(file.info), spelled)
+        aliases = tuple([each for host in hosts for each in _host_aliases(host)])
+        yield InputRange(file.url, path, start, min(start + range_bytes, size), size, _version(file.info), aliases)
 
 
 def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Split]:
@@ -197,11 +197,11 @@ def compute_splits(spec: JobSpec, format: str, work: FsDirectory, lines_per_spli
             raise JobError("NLineInputFormat reads files, not topics: leave it out")
         return _by_lines(files, lines_per_split)
     partitions = _partitions(spec, [file for _, file in found]) if format == "parquet" else [()] * len(files)
-    step = max(settings.split_bytes, sum([file.info["size"] for file in files]) // MAPS_MAX)
+    range_bytes = max(settings.split_bytes, sum([file.info["size"] for file in files]) // MAPS_MAX)
     ranges = (
         replace(each, partition=partition)
         for file, partition in zip(files, partitions, strict=True)
-        for each in _ranges(file, format, settings.encoding, step)
+        for each in _ranges(file, format, settings.encoding, range_bytes)
     )
-    splits = group_into_splits(ranges, step)
-    return (*splits, *[(each,) for url in filter(topics.is_topic, spec.inputs) for each in topics.ranges(url, step)])
+    splits = group_into_splits(ranges, range_bytes)
+    return (*splits, *[(each,) for url in filter(topics.is_topic, spec.inputs) for each in topics.ranges(url, range_bytes)])

@@ -39,24 +39,24 @@ def compression_of(head: bytes) -> str:
 class TextLayout(NamedTuple):
     """How a text file is stored.
 
-    `encoding` is "" unless the file needs transcoding. `mark` is the size of its byte-order mark.
+    `encoding` is "" unless the file needs transcoding. `bom_bytes` is the size of its byte-order mark.
     """
 
     encoding: str
-    mark: int
-    ends_by_return: bool
+    bom_bytes: int
+    has_cr_line_ends: bool
     is_binary: bool
 
     @property
     def is_splittable(self) -> bool:
         """Whether a reader can start in the middle of the file."""
-        return not self.encoding and not self.ends_by_return
+        return not self.encoding and not self.has_cr_line_ends
 
 
 def layout_of(head: bytes, configured: str) -> TextLayout:
     """Detect the layout of a file from its first bytes. `configured` is the encoding that the user named, or ""."""
-    encoding, mark = encoding_of(head, configured)
-    return TextLayout("" if encoding == "utf-8" else encoding, mark, has_cr_line_ends(head, encoding), not encoding)
+    encoding, bom_bytes = encoding_of(head, configured)
+    return TextLayout("" if encoding == "utf-8" else encoding, bom_bytes, has_cr_line_ends(head, encoding), not encoding)
 
 
 @contextmanager
@@ -97,20 +97,20 @@ def _whole(file: IO[bytes], head: bytes) -> Iterator[bytes]:
         yield block
 
 
-def _cut(file: IO[bytes], input_range: InputRange, mark: int) -> Iterator[bytes]:
+def _read_range(file: IO[bytes], input_range: InputRange, bom_bytes: int) -> Iterator[bytes]:
     """Yield the bytes of the lines that begin in the range. The last line may extend beyond the range's end."""
-    at = max(input_range.start - 1, mark)
-    is_behind = input_range.start > 0
+    at = max(input_range.start - 1, bom_bytes)
+    is_skipping_first_line = input_range.start > 0
     file.seek(at)
     while block := file.read(min(BLOCK_BYTES, max(input_range.end - at, 0) + HEAD_BYTES)):
         last = block.find(b"\n", max(input_range.end - 1 - at, 0))
         at += len(block)
         block = block if last < 0 else block[: last + 1]
-        if is_behind:
+        if is_skipping_first_line:
             _, end, block = block.partition(b"\n")
-            is_behind = not end
+            is_skipping_first_line = not end
         yield block
-        if last >= 0 or (is_behind and at >= input_range.end):
+        if last >= 0 or (is_skipping_first_line and at >= input_range.end):
             return
 
 
@@ -129,9 +129,9 @@ def _utf8_blocks(
         advice = "name its --format (parquet, records:SIZE, bytes) or its --encoding, or leave it out"
         raise InputError(f"{input_range.path} is not text: {advice}")
     blocks = (
-        _whole(file, head[layout.mark :])
+        _whole(file, head[layout.bom_bytes :])
         if input_range.end - input_range.start == input_range.size
-        else _cut(file, input_range, layout.mark)
+        else _read_range(file, input_range, layout.bom_bytes)
     )
     return _recoded(blocks, layout.encoding, input_range.path) if layout.encoding else blocks
 
@@ -163,7 +163,7 @@ def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> It
         layout = layout_of(head, encoding)
         rest = b""
         for block in _utf8_blocks(file, head, input_range, layout, is_text=is_text):
-            block = block.replace(b"\r", b"\n") if layout.ends_by_return else block
+            block = block.replace(b"\r", b"\n") if layout.has_cr_line_ends else block
             if end := block.rfind(b"\n") + 1:
                 whole = b"".join((rest, memoryview(block)[:end]))
                 rest = block[end:]

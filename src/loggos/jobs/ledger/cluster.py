@@ -71,8 +71,8 @@ class ClusterBackend:
             while True:
                 paths = [f"{ROOT}/{job}/{first + len(found) + more}" for more in range(min(len(found) + 1, _READ_BATCH_MAX))]
                 for path, pending in [(path, self._client.get_async(path)) for path in paths]:
-                    is_there = pending.wait(POLL_INTERVAL_S) and pending.successful()
-                    found.append((pending.value if is_there else self._call(self._client.get_async, path))[0])
+                    has_arrived = pending.wait(POLL_INTERVAL_S) and pending.successful()
+                    found.append((pending.value if has_arrived else self._call(self._client.get_async, path))[0])
         return found
 
     def write(self, job: str, position: int, data: bytes) -> bool:

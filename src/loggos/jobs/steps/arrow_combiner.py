@@ -40,8 +40,8 @@ def _numbers(column: Any) -> Any:
     return np.from_dlpack(column)
 
 
-def fold(tables: list[Any], combine: Callable[..., Any], step: int) -> Iterator[tuple[list[Any], list[Any]]]:
-    """Combine non-empty tables of one schema. Yields the distinct keys in order with their results, `step` at a time."""
+def fold(tables: list[Any], combine: Callable[..., Any], chunk_keys: int) -> Iterator[tuple[list[Any], list[Any]]]:
+    """Combine non-empty tables of one schema. Yields the distinct keys in order with their results, `chunk_keys` at a time."""
     import numpy as np
     import pyarrow.compute as pc
 
@@ -58,5 +58,5 @@ def fold(tables: list[Any], combine: Callable[..., Any], step: int) -> Iterator[
         results[places] = values
     getattr(np, FOLDS[combine]).at(results, places, values)
     order = pc.sort_indices(encoded.dictionary)
-    for some in (order[at : at + step] for at in range(0, len(order), step)):
+    for some in (order[at : at + chunk_keys] for at in range(0, len(order), chunk_keys)):
         yield encoded.dictionary.take(some).to_pylist(), results[_numbers(some)].tolist()

@@ -67,29 +67,29 @@ class CommandStep(Step):
         programs = {shlex.split(command)[0].removeprefix("./") for command in commands}
         return name in programs or name.endswith(_SCRIPT_SUFFIXES) or head.startswith(b"#!")
 
-    def _keyed(self, side: str) -> KeyFields:
+    def _key_fields(self, side: str) -> KeyFields:
         separator = self.conf.get(f"stream.{side}.output.field.separator") or "\t"
         return KeyFields(separator.encode(), int(self.conf.get(f"stream.num.{side}.output.key.fields", 1)))
 
-    def _by(self, options: str) -> Callable[[bytes], list[Any]]:
+    def _key_function(self, options: str) -> Callable[[bytes], list[Any]]:
         fields = field_key_function(options, (self.conf.get("mapreduce.map.output.key.field.separator") or "\t").encode())
-        key = self._keyed("map").key
+        key = self._key_fields("map").key
         return lambda line: fields(key(line))
 
     def _order(self) -> RecordOrder:
         """Return the sort order. Lines with equal keys are ordered by their bytes, which makes the output deterministic."""
-        by = self._by(self.comparing)
+        by = self._key_function(self.comparing)
         return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
     def map(self, attempt: Attempt) -> None:
-        keyed = self._keyed("map")
+        keyed = self._key_fields("map")
         order = self._order()
         with self._runner(attempt) as runner:
             given = (block for input_range in attempt.ranges() for block in runner.run_mapper(self._input(attempt, input_range)))
             if not attempt.task.plan.reducers:
                 self._emit(attempt, map(keyed.with_tab, given))
             for data in concatenate_blocks(map(keyed.with_tab, given), attempt.settings.spill_bytes // 16):
-                for partition, part in enumerate(map(order.sorted, self._parts(data, attempt.task.plan.reducers))):
+                for partition, part in enumerate(map(order.sorted, self._partition(data, attempt.task.plan.reducers))):
                     if part and self.combiner:
                         part = order.sorted(b"".join(map(keyed.with_tab, runner.pipe(self.combiner, [part]))))
                     attempt.spill(partition, order.frames(part, 0, len(part)))
@@ -124,12 +124,12 @@ class CommandStep(Step):
                 f"cannot read {input_range.path}, whose format is {match.lastgroup}: {reason}; convert the file to text"
             )
 
-    def _parts(self, data: bytes, count: int) -> list[bytes]:
+    def _partition(self, data: bytes, count: int) -> list[bytes]:
         if count == 1:
             return [data]
         parts = [list[bytes]() for _ in range(count)]
-        by = self._by(self.partitioning)
-        key = self._keyed("map").key
+        by = self._key_function(self.partitioning)
+        key = self._key_fields("map").key
         for line in data.split(b"\n")[:-1]:
             parts[crc32(repr(by(line)).encode() if self.partitioning else key(line)) % count].append(line)
         return [b"\n".join([*lines, b""]) for lines in parts]
@@ -137,17 +137,17 @@ class CommandStep(Step):
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
         lines = self._order().merged(runs, attempt, attempt.settings.spill_bytes // 32)
         with self._runner(attempt) as runner:
-            self._emit(attempt, map(self._keyed("reduce").with_tab, runner.pipe(self.reducer, lines)))
+            self._emit(attempt, map(self._key_fields("reduce").with_tab, runner.pipe(self.reducer, lines)))
 
     def _emit(self, attempt: Attempt, blocks: Iterable[bytes]) -> None:
-        sink = attempt.sink()
-        packs = self.conf.get(COMPRESS, "").lower() == "true"
+        writer = attempt.writer()
+        is_compressed = self.conf.get(COMPRESS, "").lower() == "true"
         for block in blocks:
             attempt.count("loggos:output records", block.count(b"\n"))
-            sink.write(gzip.compress(block, 6, mtime=0) if packs else block)
-        if packs:
-            sink.write(gzip.compress(b"", mtime=0))  # so that an empty part is a gzip file, too
-            sink.name += ".gz"
+            writer.write(gzip.compress(block, 6, mtime=0) if is_compressed else block)
+        if is_compressed:
+            writer.write(gzip.compress(b"", mtime=0))  # so that an empty part is a gzip file, too
+            writer.name += ".gz"
 
     @contextmanager
     def _runner(self, attempt: Attempt) -> Iterator[_CommandRunner]:
@@ -211,7 +211,9 @@ class _CommandRunner:
         """
         fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
         try:
-            yield from self.pipe(self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.is_careful else blocks)
+            yield from self.pipe(
+                self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.reports_each_record else blocks
+            )
         except _CommandFailed as ended:
             if not (suspects := [each for block in fed for each in block]) or self._fails_at([]):
                 raise
@@ -225,11 +227,11 @@ class _CommandRunner:
     def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
         """Yield the blocks without the lines that must be skipped, and keep their numbered lines in `fed`."""
         attempt = self._attempt
-        deadly = {failure.number: failure for failure in self._attempt.task.deadly}
+        fatal_records = {failure.number: failure for failure in self._attempt.task.fatal_records}
         for block in blocks:
             lines = list(enumerate(block.split(b"\n")[:-1], self._lines + 1))
             self._lines += len(lines)
-            fed.append([each for each in lines if each[0] not in deadly or not attempt.try_skip(deadly[each[0]])])
+            fed.append([each for each in lines if each[0] not in fatal_records or not attempt.try_skip(fatal_records[each[0]])])
             yield b"".join([line + b"\n" for _, line in fed[-1]])
 
     def _fails_at(self, lines: list[tuple[int, bytes]]) -> bool:

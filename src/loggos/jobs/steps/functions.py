@@ -95,7 +95,7 @@ class _FunctionTask:
         self._job = step.kind()
         self._written: list[tuple[str, Any]] = []  # records for named outputs that are not yet in their files
         self._seen = 0
-        self._deadly = {failure.number: failure for failure in attempt.task.deadly}
+        self._fatal_records = {failure.number: failure for failure in attempt.task.fatal_records}
         self._flush_at = 4  # the length of _written
         self._may_roll_back = False
         encoder = ENCODERS[step.output]
@@ -112,15 +112,17 @@ class _FunctionTask:
         mapper = self._step.mapper
         function = getattr(self._job, mapper) if mapper else lambda record: [record]
         collector = MapOutputCollector(attempt, self._combine, getattr(self._job, "partition", None))
-        take = self._emit if self._step.reducers == 0 else collector.take_keys if mapper == "map_keys" else collector.take
+        collect = (
+            self._emit if self._step.reducers == 0 else collector.collect_keys if mapper == "map_keys" else collector.collect
+        )
         for records in self._blocks():
             if mapper in ("map_block", "map_batch"):
                 tables: list[Any] = []
-                take(self._separate_tables(self._call_on_each(function, records), tables))
+                collect(self._separate_tables(self._call_on_each(function, records), tables))
                 for table in tables:
-                    collector.take_table(table)
+                    collector.collect_table(table)
             else:
-                take(self._call_on_each(function, records))
+                collect(self._call_on_each(function, records))
             self._flush()
         collector.spill()
         attempt.count("loggos:map calls", self._seen)
@@ -168,11 +170,11 @@ class _FunctionTask:
             attempt.count("loggos:keys", len(keys))
             if is_text and (text := plain_lines(keys, values)):
                 attempt.count("loggos:output records", len(keys))
-                attempt.sink().write(text)
+                attempt.writer().write(text)
             else:
                 groups = list(zip(keys, values, strict=True))
                 self._emit([groups] if combine and not reduce else self._call_on_each(function, groups))
-            hot.passed(keys[-1])
+            hot.mark_reduced(keys[-1])
             self._flush()
 
     def _call_on_each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
@@ -190,15 +192,15 @@ class _FunctionTask:
             return self._seen - behind, records[-1 - behind] if is_map else records[-1 - behind][0]
 
         attempt.current = current if records else None
-        if attempt.task.is_careful or (is_map and (attempt.settings.skip or attempt.reader.has_bad(records))):
+        if attempt.task.reports_each_record or (is_map and (attempt.settings.skip or attempt.reader.has_bad_record(records))):
             given: Iterator[Any] = (self._call_guarded(function, record, current()[0]) for record in left)
         elif isgeneratorfunction(function):
             given = map(function, left)
         else:  # The built-in `map` would mistake a StopIteration from the function for the end of the input.
             given = (each if type(each := function(record)) is list else _items(each) for record in left)
-        return chain(given, self._blame_none())
+        return chain(given, self._clear_current_record())
 
-    def _blame_none(self) -> Iterator[Any]:
+    def _clear_current_record(self) -> Iterator[Any]:
         self._attempt.current = None
         self._attempt.heartbeat(None)
         yield from ()
@@ -206,10 +208,10 @@ class _FunctionTask:
     def _call_guarded(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
         """Process one record atomically. If it fails and may be skipped, its output, counters and named writes are discarded."""
         attempt = self._attempt
-        if number in self._deadly and attempt.try_skip(self._deadly[number]):
+        if number in self._fatal_records and attempt.try_skip(self._fatal_records[number]):
             return ()
-        if attempt.task.is_careful:
-            attempt.heartbeat(attempt.blame(""))
+        if attempt.task.reports_each_record:
+            attempt.heartbeat(attempt.failure_at_current_record(""))
         counters = dict(attempt.counters)
         written = len(self._written)
         self._may_roll_back = True
@@ -266,7 +268,7 @@ class _FunctionTask:
         if not attempt.task.is_last:
             for some in batches(items, FRAME_VALUES):
                 payload = frames.dumps(attempt.task.secret, some)
-                attempt.sink().write(frames.header(payload) + payload)
+                attempt.writer().write(frames.header(payload) + payload)
             return
         count = 4
         while some := list(islice(items, count)):
@@ -275,7 +277,7 @@ class _FunctionTask:
             data = self._encoders[""](some)
             attempt.current = current
             attempt.count("loggos:output records", len(some))
-            attempt.sink().write(data)
+            attempt.writer().write(data)
             count = next_count(count, len(data), _WRITTEN_MAX)
 
     def _write(self, output: str, item: Any) -> None:
@@ -291,7 +293,7 @@ class _FunctionTask:
         self._written.clear()
         for output, items in by_output.items():
             data = self._encoders[output](items)
-            self._attempt.sink(output or "?").write(data)
+            self._attempt.writer(output or "?").write(data)
             size += len(data)
         if size:
             self._flush_at = next_count(sum(map(len, by_output.values())), size, _WRITTEN_MAX)

@@ -55,8 +55,10 @@ class RecordOrder:
     def sorted(self, data: bytes) -> bytes:
         """Return the data with its records in order."""
         width = self._width or data.find(b"\n") + 1
-        is_worth = self._has_numpy and self._key is None and len(data) > FRAME_BYTES and width > _WORD and not len(data) % width
-        found = _sorted_rows(data, width, not self._width) if is_worth else None
+        can_use_numpy = (
+            self._has_numpy and self._key is None and len(data) > FRAME_BYTES and width > _WORD and not len(data) % width
+        )
+        found = _sorted_rows(data, width, not self._width) if can_use_numpy else None
         return found or self.joined(sorted(self.records(data), key=self._key))
 
     def _record_at(self, data: bytes, at: int) -> tuple[int, int, Any]:

@@ -34,7 +34,7 @@ def reduce_run_count(runs: list[Run], attempt: Attempt, merge: Merge, memory_of:
     size = 0
     for run in runs:
         if size > limit and len(group) >= _FAN_IN_MIN:
-            file = file or attempt.closing(tempfile.TemporaryFile())  # noqa: SIM115 -- closed with the attempt
+            file = file or attempt.close_at_end(tempfile.TemporaryFile())  # noqa: SIM115 -- closed with the attempt
             longer.append(_append_run(merge(group), file, attempt))
             group = []
             size = 0

@@ -23,7 +23,7 @@ from loggos.jobs import frames
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.frames import Run
 from loggos.jobs.inputs.formats import slices as table_slices
-from loggos.jobs.limits import BLOCK_BYTES, FRAME_VALUES, HOT_KEYS, SLOT_BYTES, TEXT_BYTES
+from loggos.jobs.limits import BLOCK_BYTES, COMBINER_KEYS_MAX, FRAME_VALUES, SLOT_BYTES, TEXT_BYTES
 from loggos.jobs.memory_estimates import next_count, size_of
 from loggos.jobs.records import JobError
 from loggos.jobs.steps import arrow_combiner
@@ -102,19 +102,19 @@ def _split_by_partition(numbers: list[int], keys: list[Any], values: list[Any]) 
         masks = {number: packed.translate(bytes(number) + b"\1" + bytes(255 - number)) for number in parts}
         return {number: (list(compress(keys, mask)), list(compress(values, mask))) for number, mask in masks.items()}
     for number, key, value in zip(numbers, keys, values, strict=True):
-        own, theirs = parts[number]
-        own.append(key)
-        theirs.append(value)
+        part_keys, part_values = parts[number]
+        part_keys.append(key)
+        part_values.append(value)
     return parts
 
 
-def _in_order(held: dict[Any, Any], step: int) -> Iterator[Columns]:
-    """Empty the dict, and yield its keys and values in key order, `step` at a time."""
+def _in_order(held: dict[Any, Any], chunk_keys: int) -> Iterator[Columns]:
+    """Empty the dict, and yield its keys and values in key order, `chunk_keys` at a time."""
     keys = list(held)
     values = list(held.values())
     held.clear()
     order = _ordered(range(len(keys)), keys.__getitem__)
-    for some in (order[at : at + step] for at in range(0, len(order), step)):
+    for some in (order[at : at + chunk_keys] for at in range(0, len(order), chunk_keys)):
         yield list(map(keys.__getitem__, some)), list(map(values.__getitem__, some))
 
 
@@ -154,11 +154,11 @@ class MapOutputCollector:
         self._chunk = 4  # pairs until the next check of memory
         self._is_exhausted = False
 
-    def take(self, given: Iterable[Iterable[tuple[Any, Any]]]) -> None:
+    def collect(self, given: Iterable[Iterable[tuple[Any, Any]]]) -> None:
         """Collect the pairs that the mapper produced for each record of a block."""
         self._gather(_first_checked(iter(given)), self._sum_up if self._combine is sum else self._group, dict)
 
-    def take_keys(self, given: Iterable[Iterable[Any]]) -> None:
+    def collect_keys(self, given: Iterable[Iterable[Any]]) -> None:
         """Collect keys, each with the value 1."""
         self._gather(given, self._count, Counter)
 
@@ -212,11 +212,11 @@ class MapOutputCollector:
                     break
         return size_of(objects) + SLOT_BYTES * (len(objects) if self._is_exhausted else self._chunk)
 
-    def take_table(self, table: Any) -> None:
+    def collect_table(self, table: Any) -> None:
         """Collect an Arrow table of keys and values."""
         is_fold = self._combine in arrow_combiner.FOLDS
         if not is_fold or not arrow_combiner.can_be_folded(table := arrow_combiner.normalize(table)):
-            self.take(zip(part[0].to_pylist(), part[1].to_pylist(), strict=True) for part in table_slices(table))
+            self.collect(zip(part[0].to_pylist(), part[1].to_pylist(), strict=True) for part in table_slices(table))
         elif len(table):
             self._tables.setdefault(tuple(table.schema.types), []).append(table)
             self._bytes += 3 * table.nbytes
@@ -224,7 +224,7 @@ class MapOutputCollector:
 
     def _keep(self, block: dict[Any, Any], key_bytes: int, value_bytes: int) -> None:
         before = len(self._held)
-        do_recur = 3 * sum(map(block.__contains__, self._sample)) >= len(self._sample)
+        keys_recur = 3 * sum(map(block.__contains__, self._sample)) >= len(self._sample)
         self._sample = list(block)[:: len(block) // _SAMPLED + 1]
         if self._held:
             _merge_into(self._held, block, block.values(), self._combine)
@@ -236,7 +236,7 @@ class MapOutputCollector:
             # So far every combined value was assumed to grow, as a set does. A maximum does not.
             measured = size_of(self._held) + size_of(self._held.values()) + SLOT_BYTES * len(self._held)
             self._held_bytes = measured if 2 * measured < self._held_bytes else self._held_bytes
-        if self._combine is not None and len(self._held) > HOT_KEYS and not do_recur:
+        if self._combine is not None and len(self._held) > COMBINER_KEYS_MAX and not keys_recur:
             self._flush_to_run()
         if self._bytes + self._held_bytes > limit:
             self.spill()
@@ -265,12 +265,12 @@ class MapOutputCollector:
         runs = defaultdict[int, list[bytes]](list)
         waiting = dict[int, Columns]()
         for keys, values in slices:
-            for number, (own, theirs) in _split_by_partition(self._partitions(keys), keys, values).items():
+            for number, (part_keys, part_values) in _split_by_partition(self._partitions(keys), keys, values).items():
                 if number not in range(count):
-                    raise JobError(f"partition gave {number!r:.80} for {own[0]!r:.80}: give a number from 0 to {count - 1}")
+                    raise JobError(f"partition gave {number!r:.80} for {part_keys[0]!r:.80}: give a number from 0 to {count - 1}")
                 part = waiting.setdefault(number, ([], []))
-                part[0].extend(own)
-                part[1].extend(theirs)
+                part[0].extend(part_keys)
+                part[1].extend(part_values)
                 if len(part[0]) >= FRAME_VALUES // 4:
                     runs[number] += self._frames(*waiting.pop(number))
         for number, part in waiting.items():
@@ -302,10 +302,10 @@ def _payloads(secret: bytes, keys: list[Any], values: list[Any]) -> Iterator[byt
     if len(payload) <= BLOCK_BYTES or len(keys) == 1:
         yield payload
         return
-    step = max(len(keys) * BLOCK_BYTES // (2 * len(payload)), 1)
+    chunk_keys = max(len(keys) * BLOCK_BYTES // (2 * len(payload)), 1)
     del payload
-    for at in range(0, len(keys), step):
-        yield from _payloads(secret, keys[at : at + step], values[at : at + step])
+    for at in range(0, len(keys), chunk_keys):
+        yield from _payloads(secret, keys[at : at + chunk_keys], values[at : at + chunk_keys])
 
 
 class HotKeys:
@@ -329,7 +329,7 @@ class HotKeys:
             self._attempt.hot_key = f"the hot key {key!r:.80} has about {self._most >> 20} MiB of values or more, {advice}"
             self._attempt.heartbeat(None)
 
-    def passed(self, last: Any) -> None:
+    def mark_reduced(self, last: Any) -> None:
         """Note that all keys up to `last` are reduced, and warn if the hot key was among them and exceeded the spill limit."""
         self._bytes = Counter({key: size for key, size in self._bytes.items() if key != last and key > last})
         if max(self._bytes.values(), default=0) < self._most:
@@ -351,12 +351,12 @@ class HotKeys:
 def merge_in_passes(runs: list[Run], attempt: Attempt, combine: Combine | None, hot: HotKeys) -> Iterator[Columns]:
     """Like `merge_runs`, but stays within the spill limit however many runs there are."""
     secret = attempt.task.secret
-    step = FRAME_VALUES // 4
+    chunk_keys = FRAME_VALUES // 4
 
     def as_one_run(group: list[Run]) -> Iterator[bytes]:
         for keys, values in merge_runs(group, secret, combine, hot):
-            for at in range(0, len(keys), step):
-                yield from _payloads(secret, keys[at : at + step], values[at : at + step])
+            for at in range(0, len(keys), chunk_keys):
+                yield from _payloads(secret, keys[at : at + chunk_keys], values[at : at + chunk_keys])
         hot.forget()
 
     return merge_runs(reduce_run_count(runs, attempt, as_one_run, _unpickled_bytes), secret, combine, hot)

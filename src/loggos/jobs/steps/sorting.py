@@ -22,8 +22,8 @@ class SortStep(Step):
 
     name, format = "sort", "bytes"
 
-    def bounds(self, reader: InputReader, all: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
-        ranges = [input_range for split in all for input_range in split]
+    def bounds(self, reader: InputReader, splits: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
+        ranges = [input_range for split in splits for input_range in split]
         order = RecordOrder(reader.record_bytes)
         sample = list[bytes]()
         for input_range in ranges[:: len(ranges) // SORT_SAMPLES + 1] if reducers > 1 else ():
@@ -43,6 +43,6 @@ class SortStep(Step):
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
         for data in RecordOrder(attempt.reader.record_bytes).merged(runs, attempt, attempt.settings.spill_bytes // 8):
-            attempt.sink().write(data)
+            attempt.writer().write(data)
             attempt.count("loggos:output bytes", len(data))
             attempt.heartbeat(None)
