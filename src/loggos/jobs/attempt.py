@@ -193,7 +193,10 @@ class Attempt:
             if output and (not _OUTPUT.fullmatch(output) or len(self._writers) > OUTPUTS_MAX):
                 raise JobError(f"cannot create the output {output!r:.80}: use up to {OUTPUTS_MAX}, of letters, digits and .=-_")
             task = self.task
-            name = f"{output}/part-{task.name}" if output else f"part-{task.number:05}" if task.is_last else ""
+            if output:
+                name = f"{output}/part-{task.name}"
+            else:
+                name = f"part-{task.number:05}" if task.is_last else ""  # Input for the next step has no name in the output.
             self._writers[output] = self._create_file(str(len(self._writers)), name)
         return self._writers[output]
 
@@ -241,7 +244,8 @@ class Attempt:
         if self.counters.get(SKIPPED, 0) >= self.settings.skip:
             return False
         self.count(SKIPPED)
-        self._skipped += [failure][: SKIPPED_KEPT - len(self._skipped)]
+        if len(self._skipped) < SKIPPED_KEPT:
+            self._skipped.append(failure)
         return True
 
 

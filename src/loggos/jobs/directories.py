@@ -54,7 +54,8 @@ class FsDirectory:
     """
 
     def __init__(self, url: str) -> None:
-        self.url, (self.fs, self.path) = url, resolve_url(url)
+        self.url = url
+        self.fs, self.path = resolve_url(url)
         self._is_local = has_protocol(self.fs, "file")
         self._is_loggos = has_protocol(self.fs, "loggos")
         self.renames_atomically = self._is_local or self._is_loggos

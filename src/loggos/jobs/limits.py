@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-BLOCK_BYTES: Final = 1 << 20  # input that is mapped at a time; its words fit the CPU cache
+BLOCK_BYTES: Final = 1 << 20  # input that a mapper processes at a time; small enough for the CPU cache
 BLOCK_ROWS: Final = 8_192  # the same in rows, for tables and topics
 HEAD_BYTES: Final = 64 << 10  # read to detect a file's compression, encoding and dialect
 RECORD_BYTES_MAX: Final = 64 << 20
@@ -25,7 +25,7 @@ NAME_CHARS_MAX: Final = 200  # per counter name
 RECORD_CHARS_SHOWN: Final = 500  # shown of a failed record
 TRACE_CHARS: Final = 4_000  # kept from the end of a traceback
 LOG_CHARS: Final = 4_000  # kept of the start and of the end of a task's log: it is stored in the task's commit
-LOGS_KEPT: Final = 20  # task logs of a step that is committed whole, which must fit one entry
+LOGS_KEPT: Final = 20  # task logs kept of a step that Dask runs as one task; they must fit one ledger entry
 SKIPPED_KEPT: Final = 10  # skipped records per task that are kept with their tracebacks; the others are only counted
 ENTRY_BYTES_MAX: Final = 900_000  # ZooKeeper limits a znode to 1 MB.
 STRAGGLER_FACTOR: Final = 2  # A task gets a speculative attempt after this multiple of its phase's median duration.

@@ -32,7 +32,9 @@ def load_job(code: Sequence[str]) -> Job:
         raise JobError(f"there is no file {file or code[0]}: name a job as FILE.py:NAME")
     file = os.path.abspath(file)
     jobs = {each: value for each, value in _run_file(file).items() if isinstance(value, Job)}
-    if (name := name or ("".join(jobs) if len(jobs) == 1 else "")) not in jobs:
+    if not name and len(jobs) == 1:
+        (name,) = jobs
+    if name not in jobs:
         raise JobError(f"{file} has the jobs {', '.join(jobs) or '(none)'}: name one of @loggos.job as FILE.py:NAME")
     return jobs[name].with_reference(f"{file}:{name}")
 

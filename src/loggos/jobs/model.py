@@ -53,7 +53,8 @@ class Job:
 
     def then(self, other: Job) -> Job:
         """Return a job that runs this job, and then runs `other` on its output records."""
-        (both := Job(self.stages + other.stages))._functions()
+        both = Job(self.stages + other.stages)
+        both._functions()  # raises JobError if a step cannot be chained
         return both
 
     def repeat(self, times: int, until: Callable[[Counters], bool] | None = None) -> Job:

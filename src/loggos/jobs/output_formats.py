@@ -203,7 +203,8 @@ _PLAIN: Final = {str, int, float}
 def plain_lines(keys: Sequence[Any], values: Sequence[Any]) -> bytes:
     """Encode pairs of strings and numbers as tab-separated lines in one call. Returns b"" if any field has another type."""
     fields = [None] * (2 * len(keys))
-    fields[::2], fields[1::2] = keys, values
+    fields[::2] = keys
+    fields[1::2] = values
     return ("%s\t%s\n" * len(keys) % tuple(fields)).encode(errors="surrogateescape") if {*map(type, fields)} <= _PLAIN else b""
 
 
@@ -285,7 +286,8 @@ class OutputWriter:
     def write(self, data: bytes) -> None:
         """Append bytes to the file."""
         self._file.write(data)
-        self.size, self._crc = self.size + len(data), crc32c(data, self._crc)
+        self.size += len(data)
+        self._crc = crc32c(data, self._crc)
 
     @property
     def output_file(self) -> OutputFile:

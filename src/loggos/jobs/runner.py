@@ -61,7 +61,9 @@ def backend_for(job: str, cluster: str) -> LedgerBackend:
 
 def cluster_of(urls: Sequence[str]) -> str:
     """Return the address of the cluster that a job with these URLs uses, or an empty string if it needs none."""
-    clusters = [url.split("/")[2] if url[0] == "l" else "" for url in urls if url.startswith(("loggos://", "topic://"))]
+    clusters = [
+        url.split("/")[2] if url.startswith("loggos://") else "" for url in urls if url.startswith(("loggos://", "topic://"))
+    ]
     return next(filter(None, clusters), os.environ.get("LOGGOS_CLUSTER") or (DEFAULT_CLUSTER if clusters else ""))
 
 

@@ -71,7 +71,8 @@ class TaskPlanner:
             else self._input_splits(format, step.lines_per_split)
         )
         size = sum([input_range.end - input_range.start for split in step_splits for input_range in split])
-        reducers = 0 if step.reducers == 0 else step.reducers or settings.reducers or min(size // REDUCER_BYTES + 1, REDUCERS_MAX)
+        reducers_by_size = min(size // REDUCER_BYTES + 1, REDUCERS_MAX)
+        reducers = 0 if step.reducers == 0 else step.reducers or settings.reducers or reducers_by_size
         plan = StepPlan(
             step_splits, reducers, step.bounds(InputReader(format, settings.encoding, self._secret), step_splits, reducers)
         )
@@ -136,7 +137,8 @@ class TaskPlanner:
         for done in self._state.commits_of(instance.number, MAP):
             at = 0
             for partition, size in done.runs:
-                runs[partition].append((done.shuffle, at, at := at + size))
+                runs[partition].append((done.shuffle, at, at + size))
+                at += size
         return [replace(reduce_task_of(whole, number), runs=tuple(own)) for number, own in enumerate(runs)]
 
     def tasks_to_rerun(self, step: int, file: str) -> tuple[str, ...]:

@@ -58,7 +58,9 @@ class FaultProxy(asyncio.Protocol):
         if self._switch.is_cut:
             asyncio.get_running_loop().call_later(POLL_S, self._poll)
             return
-        waiting, self._waiting, self.held_bytes = self._waiting, [], 0
+        waiting = self._waiting
+        self._waiting = []
+        self.held_bytes = 0
         for event in waiting:
             event()
 

@@ -57,9 +57,8 @@ class ClientSession:
 
     def __init__(self, client: KazooClient, requested_s: float, operation_timeout_s: float, logger: SessionLogger) -> None:
         self.client = client
-        self._handler: FailoverHandler | None = (
-            client.handler if isinstance(client.handler, FailoverHandler) else None
-        )  # None if the user passed a handler
+        # None if the user passed another handler, in which case hung servers are not detected.
+        self._handler: FailoverHandler | None = client.handler if isinstance(client.handler, FailoverHandler) else None
         self.operation_timeout_s = operation_timeout_s
         self.changed = threading.Condition()
         self.epoch = 0  # the number of sessions that have ended

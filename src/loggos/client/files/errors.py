@@ -64,7 +64,8 @@ def error_from_response(status: int, body: bytes, path: str) -> Exception:
     """Return the exception for an error response."""
     try:
         remote = json.loads(body)["RemoteException"]
-        name, reason = str(remote["exception"]), printable(str(remote["message"]).partition("\n")[0])
+        name = str(remote["exception"])
+        reason = printable(str(remote["message"]).partition("\n")[0])
     except (ValueError, LookupError, TypeError):
         if status in (502, 503, 504):  # from a proxy
             return OutcomeUnknown(f"HTTP status {status}")

@@ -186,7 +186,9 @@ def _webhdfs_address(member: str, connect_s: float) -> str | None:
         with connection.makefile("rb") as answer:
             text = answer.read(CONF_BYTES_MAX).decode(errors="replace")
     addresses = [line.removeprefix("webhdfs=") for line in text.splitlines() if line.startswith("webhdfs=")]
-    return addresses[0] if addresses else "" if "not currently serving" in text else None
+    if addresses:
+        return addresses[0]
+    return "" if "not currently serving" in text else None
 
 
 def _origins(addresses: str, usual_port: int) -> list[str]:

@@ -150,17 +150,19 @@ class DirectoryMirror:
     """
 
     def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
-        self._source, self._target = one, other = _Root(source), _Root(target)
+        self._source = _Root(source)
+        self._target = _Root(target)
         overlap = f"one of {source} and {target} is inside the other"
-        if _overlap(one, other, dry_run):
+        if _overlap(self._source, self._target, dry_run):
             raise ClientError(f"{overlap}: choose directories that do not overlap")
-        for url, side in ((source, one), (target, other)):
-            if (side is one or side.fs.exists(side.top)) and side.fs.info(side.top)["type"] != "directory":
+        for url, side in ((source, self._source), (target, self._target)):
+            must_be_directory = side is self._source or side.fs.exists(side.top)
+            if must_be_directory and side.fs.info(side.top)["type"] != "directory":
                 raise os_error(errno.ENOTDIR, url, "mirror needs directories")
-        self._entries = one.entries(follow_links=True)
-        self._target_entries = other.entries(follow_links=False) if other.fs.exists(other.top) else {}
-        in_source = one.inodes(self._entries)
-        in_target = other.inodes(self._target_entries)
+        self._entries = self._source.entries(follow_links=True)
+        self._target_entries = self._target.entries(follow_links=False) if self._target.fs.exists(self._target.top) else {}
+        in_source = self._source.inodes(self._entries)
+        in_target = self._target.inodes(self._target_entries)
         if _share_a_directory(in_source, self._writable_directories(in_target)):
             raise ClientError(f"{overlap}, through a mount or a symbolic link: choose directories that do not overlap")
         self._aliases = self._find_aliases(in_source, in_target)

@@ -195,7 +195,9 @@ class WebHdfs:
         file_id = self.status(old)["fileId"]
 
         def is_done() -> bool | None:
-            return False if self._file_id(old) == file_id else self._file_id(new) == file_id or None
+            if self._file_id(old) == file_id:
+                return False
+            return True if self._file_id(new) == file_id else None
 
         try:
             self.send_and_verify(
@@ -221,7 +223,9 @@ class WebHdfs:
         length = sum([self.status(one)["length"] for one in (path, *sources)])
 
         def is_done() -> bool | None:
-            return False if self.look(sources[0]) else self.status(path)["length"] == length or None
+            if self.look(sources[0]):
+                return False
+            return True if self.status(path)["length"] == length else None
 
         self.send_and_verify("CONCAT", path, is_done, sources=",".join(sources))
 

@@ -210,10 +210,8 @@ class QueueWaiter:
         """Raise QueueMixed if a contender would not wait for this node, or belongs to an unknown lock implementation."""
         for conflict in incompatible_nodes(children, self.node.naming):
             raise await self._mixed_error(conflict)
-        unchecked = [suspect for suspect in suspect_nodes(children) if suspect.name not in self._harmless][
-            :FOREIGN_NODES_CHECKED_MAX
-        ]
-        for suspect in unchecked:
+        unchecked = [suspect for suspect in suspect_nodes(children) if suspect.name not in self._harmless]
+        for suspect in unchecked[:FOREIGN_NODES_CHECKED_MAX]:
             found = await self.driver.call(self.client.exists_async, self.node.parent + suspect.proof)
             if suspect.is_proven_by(found):
                 raise await self._mixed_error(suspect)

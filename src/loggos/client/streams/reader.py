@@ -41,10 +41,10 @@ WAIT_S: Final = 0.2  # how soon a waiting reader notices that it is closed
 METADATA_S: Final = 30.0  # how long the brokers may take to answer at the start
 JOIN_S: Final = 15.0  # a read does not time out before it has fetched from each of its partitions, or this time has passed
 BACKLOG_S: Final = 15.0  # how long after its time-out a read still waits for records that are known to be stored
-RECORD_CHECK_S: Final = 0.4  # below librdkafka's pause after a failed fetch (0.5 s), so a new topic's first record is checked
+RECORD_CHECK_S: Final = 0.4  # between id checks while records arrive; librdkafka pauses 0.5 s when a topic is re-created
 IDLE_CHECK_S: Final = 2.0
 CHECK_TIMEOUT_S: Final = 2.0
-CHECK_BACKOFF_S: Final = 10.0  # after a check without an answer, so that checks do not hold up records that still arrive
+CHECK_BACKOFF_S: Final = 10.0  # the pause after an id check timed out, so that checks do not delay arriving records
 _TIMESTAMP_MS_MAX: Final = 253_402_300_799_999  # the end of the year 9999, where datetime ends
 _TRANSIENT: Final = (
     KafkaError.UNKNOWN_TOPIC_OR_PART,
@@ -149,9 +149,9 @@ class TopicReader(Generic[T]):
         Silence does not mean the end: librdkafka pauses fetching for a second whenever its queue is full.
         """
         for position in self._consumer.position(self._consumer.assignment()):
-            if position.offset > self._end_offsets.get(
-                position.partition, -1
-            ):  # an open transaction ends below the high watermark
+            # With an open transaction, the readable records end below the high watermark.
+            has_reached_end = position.offset <= self._end_offsets.get(position.partition, -1)
+            if not has_reached_end:
                 _, high_watermark = self._consumer.get_watermark_offsets(position, cached=True)
                 if position.offset < high_watermark:
                     return True

@@ -108,7 +108,7 @@ class TopicRoute:
         self.delay_reason = ""  # why preparing takes long
         self.is_topic_deleted = False
         self.is_limit_outdated = False
-        self.to_resend: list[tuple[Delivery, bytes | None, bytes | None]] = []  # to be sent again
+        self.to_resend: list[tuple[Delivery, bytes | None, bytes | None]] = []  # (delivery, key, value) after a deletion
 
     @property
     def in_flight(self) -> int:
@@ -194,9 +194,7 @@ class RecordSender:
     def _request_route(self, route: TopicRoute) -> None:
         failure = route.failure
         route.failure = None
-        if (
-            failure is not None and time.monotonic() - route.requested_at < REQUEST_AGE_MAX_S
-        ):  # else it was meant for a sender that gave up
+        if failure is not None and time.monotonic() - route.requested_at < REQUEST_AGE_MAX_S:  # else its caller gave up
             raise failure
         route.requested_at = time.monotonic()
         self._work.set()

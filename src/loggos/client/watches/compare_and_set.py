@@ -44,10 +44,9 @@ async def _compare_and_set(driver: Driver, path: str, change: Callable[[bytes | 
             raise _connection_error(path, unconfirmed_version)
         is_conflict = version not in (None, found)
         new = change(data)
-        if new == data and (
-            not is_conflict or unconfirmed_version is not None
-        ):  # either nothing changes, or the write whose reply was lost did it
-            return
+        has_lost_reply = unconfirmed_version is not None
+        if new == data and (not is_conflict or has_lost_reply):
+            return  # either there is nothing to change, or the write whose reply was lost made the change
         if is_conflict:
             raise VersionChanged(f"nothing was written to {path}: its version is {found}, not {version}; read it and retry")
         try:

@@ -63,7 +63,9 @@ def _frame(rows: list[Row]) -> Any:
 
 
 def _map(pickled: bytes) -> Any:
-    done, rows = _run_or_raise(task := pickle.loads(pickled)), list[Row]()
+    task = pickle.loads(pickled)
+    done = _run_or_raise(task)
+    rows: list[Row] = []
     for run, (partition, payloads) in enumerate(done.carried):
         rows += [(partition, task.number, run, number, payload) for number, payload in enumerate(payloads)]
     return _frame([*rows, (0, task.number, _RESULT, 0, pickle.dumps(replace(done, carried=())))])

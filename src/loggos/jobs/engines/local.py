@@ -57,7 +57,8 @@ class _Worker:
         self._progress_s = 0.0
 
     def assign(self, task: TaskAttempt) -> None:
-        self.task, self._progress_s = task, time.monotonic()
+        self.task = task
+        self._progress_s = time.monotonic()
         with suppress(ConnectionError):  # The next poll detects a dead worker.
             self.connection.send((sys.path, task))
 
@@ -68,8 +69,10 @@ class _Worker:
         settings = task.spec.settings
         count = worker.HEARTBEAT.unpack(os.pread(self._heartbeat_file, worker.HEARTBEAT.size, 0))[0]
         if count != self._count:
-            self._count, self._progress_s = count, time.monotonic()
-        if settings.timeout_s and time.monotonic() - self._progress_s > settings.timeout_s + (0 if count else CONNECT_S):
+            self._count = count
+            self._progress_s = time.monotonic()
+        startup_s = 0 if count else CONNECT_S  # A worker that has sent no heartbeat yet is still importing its modules.
+        if settings.timeout_s and time.monotonic() - self._progress_s > settings.timeout_s + startup_s:
             return f"it made no progress for {settings.timeout_s:g} s (--timeout)"
         with suppress(psutil.Error):
             process = psutil.Process(self.process.pid)

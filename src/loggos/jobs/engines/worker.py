@@ -42,7 +42,12 @@ def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
         parent.register(lifeline, selectors.EVENT_READ)
         while not parent.select(POLL_INTERVAL_S):
             for attempt in running[:]:
-                if not attempt.task.reports_each_record and (current := attempt.current) and last != (last := current()[0]):
+                current = attempt.current
+                if attempt.task.reports_each_record or current is None:
+                    continue
+                record_number = current()[0]
+                if record_number != last:
+                    last = record_number
                     attempt.heartbeat(None)
     shutil.rmtree(scratch, ignore_errors=True)
     os.killpg(0, signal.SIGKILL)  # The group includes the commands that this worker runs.

@@ -61,10 +61,12 @@ def _pin_snapshot(fs: Any, path: str, job: str) -> str:
         raise JobError(
             f"{path} is not on loggos://, and has no snapshots: omit --snapshot, and do not change the input while the job runs"
         )
-    own = fixed if fs.info(fixed := _fixed_part(fs, path))["type"] == "directory" else posixpath.dirname(fixed)
+    fixed = _fixed_part(fs, path)
+    own = fixed if fs.info(fixed)["type"] == "directory" else posixpath.dirname(fixed)
     top = next((directory for directory in _ancestors(own) if fs.exists(posixpath.join(directory, ".snapshot"))), None)
     if top is None:
-        fs.allow_snapshots(top := own)
+        top = own
+        fs.allow_snapshots(top)
     if not fs.exists(snapshot := posixpath.join(top, ".snapshot", job)):
         fs.create_snapshot(top, job)
     return snapshot + path.removeprefix(top.rstrip("/")).rstrip("/")

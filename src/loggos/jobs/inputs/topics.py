@@ -57,7 +57,8 @@ def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
 
 def values(input_range: InputRange) -> Iterator[list[bytes]]:
     """Yield the record values of an offset range, in blocks whose boundaries do not depend on how they were fetched."""
-    (topic, _, partition), block = input_range.path.rpartition("/"), list[bytes]()
+    topic, _, partition = input_range.path.rpartition("/")
+    block: list[bytes] = []
     size = 0
     with _consumer(input_range.url) as (consumer, kafka):
         consumer.assign([kafka.TopicPartition(topic, int(partition), input_range.start)])

@@ -28,7 +28,8 @@ def normalize(table: Any) -> Any:
 
 def can_be_folded(table: Any) -> bool:
     """Return whether `fold` supports the table's column types, and numpy is installed."""
-    types, (keys, values) = arrow().types, table.columns
+    types = arrow().types
+    keys, values = table.columns
     has_keys = not keys.null_count and any(getattr(types, f"is_{kind}")(keys.type) for kind in _KEYS)
     return has_keys and (types.is_integer(values.type) or types.is_floating(values.type)) and find_spec("numpy") is not None
 
@@ -51,7 +52,8 @@ def fold(tables: list[Any], combine: Callable[..., Any], chunk_keys: int) -> Ite
     if values.dtype.kind == "f":
         values = values.astype(np.float64)
     else:
-        values = values.astype(np.int64 if max(int(values.max()), -int(values.min())) * len(values) < 1 << 63 else object)
+        sum_fits_64_bits = max(int(values.max()), -int(values.min())) * len(values) < 1 << 63
+        values = values.astype(np.int64 if sum_fits_64_bits else object)
     places = _numbers(encoded.indices)
     results = np.zeros(len(encoded.dictionary), values.dtype)
     if combine is not sum:

@@ -101,11 +101,8 @@ class CommandStep(Step):
             return attempt.reader.blocks(input_range)
         offset = input_range.start
         keyed = []
-        for line in (
-            resolve_url(input_range.url)[0]
-            .cat_file(input_range.path, start=input_range.start, end=input_range.end)
-            .splitlines(keepends=True)
-        ):
+        data = resolve_url(input_range.url)[0].cat_file(input_range.path, start=input_range.start, end=input_range.end)
+        for line in data.splitlines(keepends=True):
             content = line if offset else line.removeprefix(codecs.BOM_UTF8)
             keyed.append(b"%d\t%b\n" % (offset, content.rstrip(b"\r\n")))
             offset += len(line)
@@ -116,9 +113,8 @@ class CommandStep(Step):
         name = self.conf.get("inputformat", "TextInputFormat")
         if name.rpartition(".")[2] == "TextInputFormat" or topics.is_topic(input_range.url):
             return
-        if match := _CONTAINER.match(
-            resolve_url(input_range.url)[0].cat_file(input_range.path, start=0, end=min(8, input_range.size))
-        ):
+        head = resolve_url(input_range.url)[0].cat_file(input_range.path, start=0, end=min(8, input_range.size))
+        if match := _CONTAINER.match(head):
             reason = f"{name} is a Java class, and Loggos runs no Java"
             raise JobError(
                 f"cannot read {input_range.path}, whose format is {match.lastgroup}: {reason}; convert the file to text"
@@ -179,7 +175,7 @@ class _CommandRunner:
         self._step = step
         self._attempt = attempt
         self._directory = directory
-        self._lines = 0  # the input lines that a careful attempt has read so far
+        self._lines = 0  # the input lines read so far, counted only with `reports_each_record`
 
     def _environment(self) -> dict[str, str]:
         task = self._attempt.task
@@ -256,7 +252,9 @@ class _CommandRunner:
                     raise JobError(f"`{command}` wrote a line of more than {RECORD_BYTES_MAX >> 20} MiB: {block[-80:]!r}")
                 self._attempt.heartbeat(None)
                 yield (block.removesuffix(b"\n") + b"\n").replace(b"\r\n", b"\n")
-            status, (counts, stderr_tail), _ = process.wait(), stderr_result.result(), fed.result()
+            status = process.wait()
+            counts, stderr_tail = stderr_result.result()
+            fed.result()  # raises the error of the thread that wrote the input
         finally:
             process.kill()
             process.wait()

@@ -96,7 +96,7 @@ class _FunctionTask:
         self._written: list[tuple[str, Any]] = []  # records for named outputs that are not yet in their files
         self._seen = 0
         self._fatal_records = {failure.number: failure for failure in attempt.task.fatal_records}
-        self._flush_at = 4  # the length of _written
+        self._flush_at = 4  # flush when _written has this many records
         self._may_roll_back = False
         encoder = ENCODERS[step.output]
         self._encoders: dict[str, Encoder] = defaultdict(lambda: encoder(attempt.warn))  # by output
@@ -273,7 +273,7 @@ class _FunctionTask:
         count = 4
         while some := list(islice(items, count)):
             current = attempt.current
-            attempt.current = None  # the batch comes from many records; a careful attempt finds the one that cannot be written
+            attempt.current = None  # the batch comes from many records; the retry finds the one that cannot be written
             data = self._encoders[""](some)
             attempt.current = current
             attempt.count("loggos:output records", len(some))

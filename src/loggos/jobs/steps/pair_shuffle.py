@@ -376,14 +376,16 @@ class _RunCursor:
         self._hot = hot
         self.keys: list[Any] = []
         self._values: list[Any] = []
-        self._low = 0
+        self._low = 0  # read the next frame when at most this many keys are left
 
     def fill(self) -> bool:
         if len(self.keys) <= self._low and (payload := next(self._run, None)) is not None:
             keys, values = frames.loads(self._secret, payload)
             if self._hot is not None:
                 self._hot.observe(keys, values)
-            self.keys, self._values, self._low = self.keys + keys, self._values + values, len(keys) // 2
+            self.keys = self.keys + keys
+            self._values = self._values + values
+            self._low = len(keys) // 2
         return bool(self.keys)
 
     def up_to(self, bound: Any) -> Columns:
@@ -401,4 +403,5 @@ def merge_runs(runs: list[Run], secret: bytes, combine: Combine | None, hot: Hot
         window = dict[Any, Any]()
         for head in heads:
             _merge_into(window, *head.up_to(bound), combine)
-        yield (keys := _ordered(window)), list(map(window.__getitem__, keys))
+        keys = _ordered(window)
+        yield keys, list(map(window.__getitem__, keys))

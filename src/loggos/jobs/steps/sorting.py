@@ -20,7 +20,8 @@ from loggos.jobs.steps.line_shuffle import RecordOrder, concatenate_blocks
 class SortStep(Step):
     """The step of the job `sort`."""
 
-    name, format = "sort", "bytes"
+    name = "sort"
+    format = "bytes"
 
     def bounds(self, reader: InputReader, splits: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
         ranges = [input_range for split in splits for input_range in split]
