@@ -1,7 +1,7 @@
 """The entry point of the `loggos` command and of `python -m loggos`.
 
-It adds the tools (tour, benchmarks, simulator) to the commands of `cli/`. The tools are a layer above `cli/`, so only this module
-knows both.
+It adds the commands of the guided tour, the benchmarks and the simulator to those of `cli/`. Those packages import `cli/`, so
+`cli/` cannot register them itself.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """`connect_async()` and the `AsyncCluster` that it returns: the asyncio counterpart of cluster.py.
 
-No call blocks the event loop, and none needs a thread of its own: all share kazoo's threads (connection/async_driver.py).
+No call blocks the event loop, and no ZooKeeper request needs a thread of its own: all share kazoo's threads
+(connection/async_driver.py).
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ class AsyncCluster(BaseCluster):
 
     @cached_property
     def fs(self) -> AsyncFileSystem:
-        """The same files as `Cluster.fs`, with awaitable methods."""
+        """The cluster's file system, like the fsspec file system `Cluster.fs` but with awaitable methods."""
         from loggos.client.files.async_filesystem import AsyncFileSystem
         from loggos.client.files.filesystem import LoggosFileSystem
 

@@ -1,4 +1,4 @@
-"""The state that Cluster and AsyncCluster share, and the order in which it is closed."""
+"""The resources that `Cluster` and `AsyncCluster` both own, and the order in which they are closed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # needs a Kafka client
 
 
 class BaseCluster(ABC):
-    """A session, its background threads, and the Kafka clients that are closed with it."""
+    """The base of `Cluster` and `AsyncCluster`. It owns the ZooKeeper session, the background threads and the Kafka clients."""
 
     def __init__(
         self,
@@ -26,6 +26,7 @@ class BaseCluster(ABC):
         webhdfs: str = "",
         kafka_settings: Mapping[str, Any] | None = None,
     ) -> None:
+        """Internal: use `connect` or `connect_async` to get a cluster."""
         self.identifier = identifier
         self._kafka = kafka
         self._webhdfs = webhdfs
@@ -38,10 +39,13 @@ class BaseCluster(ABC):
 
     @abstractmethod
     def _new_context(self) -> RecipeContext:
-        """Return the context in which recipes run: threads, or an event loop."""
+        """Create the object through which locks and other recipes use the session, either from threads or from asyncio."""
 
     def _shared_brokers(self) -> BrokerAccess:
-        """Return the brokers of all topics. Raises ClientError if confluent-kafka is not installed."""
+        """Return the Kafka connection state that all topics of this client share, creating it on first use.
+
+        Raises ClientError if confluent-kafka is not installed.
+        """
         from loggos.client.streams.topic import BrokerAccess
 
         with self._brokers_lock:

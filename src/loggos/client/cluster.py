@@ -92,7 +92,7 @@ def make_session(
     auth: Sequence[tuple[str, str]],
     kazoo_options: dict[str, Any],
 ) -> ClientSession:
-    """Create a session that is not connected yet. The arguments are those of `connect`."""
+    """Create a ZooKeeper client session that is not connected yet. The arguments are those of `connect`."""
     hosts = normalize_hosts(hosts)
     if not is_number(timeout) or timeout <= 0:
         raise ClientError(f"invalid session timeout {timeout!r}: use a number of seconds above 0")
@@ -168,7 +168,10 @@ class Cluster(BaseCluster):
 
     @cached_property
     def fs(self) -> LoggosFileSystem:
-        """The cluster's files as an fsspec file system, or those of the HDFS that was given as `connect(webhdfs=...)`."""
+        """The cluster's files as an fsspec file system.
+
+        With `connect(webhdfs=...)`, it accesses that HDFS or WebHDFS server instead.
+        """
         from loggos.client.files.filesystem import LoggosFileSystem
 
         return LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs)
@@ -202,9 +205,9 @@ class Cluster(BaseCluster):
 
         - `timeout`: how long `with` and `acquire()` wait, in seconds. By default they wait without limit.
         - `identifier`: the name that other clients see for this contender. The default is the cluster's `identifier`.
-        - `names`: the znode naming scheme, which determines whose locks on the same path are excluded: "kazoo" (Lock, ReadLock
-          and WriteLock), "curator" (InterProcessMutex and LeaderSelector), "curator-write" (InterProcessReadWriteLock) or
-          "curator-latch" (LeaderLatch).
+        - `names`: how the lock's znodes are named. Choose the library whose locks on the same path must exclude this one: "kazoo"
+          (Lock, ReadLock and WriteLock), "curator" (InterProcessMutex and LeaderSelector), "curator-write"
+          (InterProcessReadWriteLock) or "curator-latch" (LeaderLatch).
         """
         return Lock(self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names))
 
@@ -337,7 +340,7 @@ class Cluster(BaseCluster):
         return open_members(self._context, checked_path(path), kind)
 
     def close(self) -> None:
-        """End the session, which releases its locks immediately, and wait up to 30 s for records that are still being sent.
+        """End the session, which releases its locks immediately, and wait up to 30 s for Kafka records that are still being sent.
 
         Calling it again has no effect.
         """
@@ -357,7 +360,10 @@ class Cluster(BaseCluster):
 
 
 def contender_data(identifier: str) -> bytes:
-    """Encode an identifier as the data of a lock node. Raises ClientError if it is too long."""
+    """Encode a client's `identifier` as the data of the znode that it creates to acquire a lock.
+
+    Raises ClientError if too long.
+    """
     data = identifier.encode()
     if len(data) > IDENTIFIER_BYTES_MAX:
         raise ClientError(f"an identifier of {len(data):,} bytes is too long: the limit is {IDENTIFIER_BYTES_MAX:,}")
@@ -365,7 +371,10 @@ def contender_data(identifier: str) -> bytes:
 
 
 def resolve_naming(names: str, known: Mapping[str, NodeNaming] = EXCLUSIVE_NAMINGS) -> NodeNaming:
-    """Return the naming scheme for a `names=` argument. Raises ClientError if it is not in `known`."""
+    """Return the naming scheme for lock znodes that a `names=` argument selects, such as "kazoo" or "curator".
+
+    Raises ClientError if `names` is not a key of `known`.
+    """
     if names not in known:
         raise ClientError(f"names={names!r} is not supported here: use one of {', '.join(map(repr, known))}")
     return known[names]

@@ -82,9 +82,10 @@ class DistributedLock:
 
     @property
     def held(self) -> Held:
-        """The current `Held`, for guarded writes and `on_lost`. Raises `NotHeld` if this thread has not acquired the lock.
+        """The `Held` object of this thread's acquisition, which offers writes fenced by the lock and the `on_lost` callback.
 
-        It becomes false when the lock is lost, so `while lock.held:` ends then.
+        It becomes false when the lock is lost, so `while lock.held:` ends then. Raises `NotHeld` if this thread has not acquired
+        the lock.
         """
         return self._held_by_owner[self._owner()]
 
@@ -157,7 +158,10 @@ class DistributedLock:
         return self._held_by_owner.pop(self._owner())
 
     def _owner(self) -> Caller:
-        """Return the owner on whose behalf this thread may act. Raises NotHeld if there is none."""
+        """Return the thread or thread-pool job whose acquisition of the lock the caller may use or release.
+
+        That is the caller itself, or else a pool job or a thread that has ended. Raises NotHeld if there is none.
+        """
         caller = current_caller()
         if caller in self._held_by_owner:
             return caller

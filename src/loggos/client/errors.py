@@ -27,9 +27,12 @@ class OutcomeUnknown(LoggosError):
 
 
 class WriteRefused(ClientError):
-    """An operation of a guarded write failed, for example on a missing znode or a version mismatch. Nothing was written.
+    """A write that was fenced by a lock, such as `Held.set`, failed for another reason than the lock. Nothing was written.
 
-    The lock is still held. `position` is the index of the failed operation, counted from 0, and `__cause__` is kazoo's exception.
+    Typical causes are a missing znode and a version mismatch.
+
+    The lock is still held. `position` is the index of the failed operation in its transaction, counted from 0, and `__cause__` is
+    kazoo's exception.
     """
 
     def __init__(self, message: str, position: int) -> None:
@@ -49,7 +52,7 @@ class VersionChanged(ClientError):
 
 
 class ConfigError(ClientError):
-    """Settings do not match their type: either the stored ones, or those of a write, which was then not applied."""
+    """A `Config` value does not match its declared type. Either the stored value is invalid, or an update was rejected."""
 
 
 class LockError(LoggosError):
@@ -73,7 +76,7 @@ class QueueMixed(LockError):
 
 
 class LockRefused(LockError, Refused):
-    """The server rejected the creation of the lock node, for one of the reasons that `Refused` lists."""
+    """The server rejected the znode for acquiring a lock, because of a limit, a missing permission or an invalid path."""
 
 
 def combined_error(own_class: type[R], kind: type[KazooException], message: str) -> R:

@@ -58,7 +58,10 @@ def topics(kafka: Kafka) -> Rows:
 
 
 def topic(kafka: Kafka, name: str) -> dict[str, Any]:
-    """Describe a topic: its partitions with their start and end offsets, its own settings, and those that have no effect."""
+    """Describe a topic: its partitions with their start and end offsets, and its topic-level configs.
+
+    The result also names the configs that Loggos accepts for compatibility but ignores.
+    """
     (found,) = _describe_topics(kafka, [name])
     keys = [(name, one.partition_index) for one in found.partitions]
     first = offsets(kafka, keys, EARLIEST)
@@ -88,7 +91,7 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
 
 
 def create(kafka: Kafka, name: str, partitions: int, replication_factor: int, settings: Mapping[str, str]) -> None:
-    """Create a topic. `replication_factor` is the replication factor. Numbers below 1 select the brokers' defaults."""
+    """Create a topic with the topic-level configs `settings`. A count or factor below 1 selects the brokers' default."""
     configs = [{"name": key, "value": value} for key, value in settings.items()]
     wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(replication_factor, 0) or -1}
     message = {"topics": [{**wanted, "configs": configs}], "timeout_ms": _TIMEOUT_MS}
@@ -136,7 +139,9 @@ def _on_controller(kafka: Kafka, api: str, message: Mapping[str, Any], answers: 
 
 
 def offsets(kafka: Kafka, partitions: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
-    """Return each partition's offset for LATEST, EARLIEST or a timestamp in milliseconds.
+    """Look up an offset in each of `partitions`, which are (topic, partition) pairs, with Kafka's ListOffsets.
+
+    `timestamp` is LATEST, EARLIEST or a time in milliseconds.
 
     Partitions without a leader, and those of deleted topics, are omitted.
     """
@@ -159,7 +164,7 @@ def offsets(kafka: Kafka, partitions: Iterable[tuple[str, int]], timestamp: int)
 
 
 def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
-    """Describe a partition's leader and replicas, as far as Kafka's protocol reveals them."""
+    """Return lines of text that describe a partition's leader and the state of its replicas, from Kafka's metadata."""
     (found,) = _describe_topics(kafka, [name])
     one = next((one for one in found.partitions if str(one.partition_index) == number), None)
     if one is None:
@@ -197,7 +202,10 @@ def group(kafka: Kafka, name: str) -> dict[str, Any]:
 
 
 def explain_group(kafka: Kafka, name: str) -> list[str]:
-    """Describe a group's state and members. Kafka's protocol does not reveal the reason for a rebalance."""
+    """Return lines of text that describe a consumer group's state and members.
+
+    They cannot explain a rebalance, because Kafka's protocol does not reveal its reason.
+    """
     found = group(kafka, name)
     members = [f"member {one['member']} is client {one['client']} at {one['host']}" for one in found["members"]]
     return [f"the group is {found['state'].lower()}", *members, "the reasons for its rebalances are in its coordinator's log"]
@@ -223,7 +231,7 @@ def _group(kafka: Kafka, name: str) -> dict[str, Any]:
 
 
 def _consumer_group(coordinator: Any, name: str) -> Any:
-    """Describe a group with group.protocol=consumer, which has a request of its own. Return None for any other group."""
+    """Describe a group that uses the KIP-848 protocol, with ConsumerGroupDescribe. Return None for any other group."""
     try:
         (response,) = coordinator.ask("ConsumerGroupDescribe", {"group_ids": [name]}).groups
     except KafkaFailure:  # the broker does not support this protocol
@@ -264,7 +272,10 @@ def _committed(coordinator: Any, name: str) -> dict[tuple[str, int], int]:
 
 
 def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
-    """Reset an empty group's offsets in a topic to "earliest", "latest", an offset or a time. Return the offsets."""
+    """Reset the offsets of a consumer group without members in one topic, and return the new offset of each partition.
+
+    `to` is "earliest", "latest", an offset or an ISO 8601 time.
+    """
     (found,) = _describe_topics(kafka, [topic_name])
     keys = [(topic_name, one.partition_index) for one in found.partitions]
     first = _all_offsets(kafka, keys, EARLIEST)
@@ -281,7 +292,10 @@ def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
 
 
 def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
-    """Like `offsets`, but raise KafkaFailure unless every partition responds, so that no group is reset in part."""
+    """Look up the offset at `timestamp` in each (topic, partition) of `keys`. Raises KafkaFailure if any has no leader.
+
+    An offset reset uses this, so that it never changes only some of a group's partitions.
+    """
 
     def ask() -> dict[tuple[str, int], int]:
         found = offsets(kafka, keys, timestamp)
@@ -296,7 +310,7 @@ def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) 
 
 
 def commit_offsets(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
-    """Commit these offsets for a group that has no members."""
+    """Commit offsets, given by (topic, partition), for the consumer group `name`, which must have no members."""
     kafka.retry(lambda: _commit(kafka, name, positions), _COORDINATOR_NOT_READY)
 
 

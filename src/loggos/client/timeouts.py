@@ -36,7 +36,7 @@ class BoundTimeoutMethod(Protocol[P, R_co]):
 
 
 class TimeoutMethod(Protocol[S_contra, P, R_co]):
-    """The type of the same method before it is bound."""
+    """The type of an unbound method that accepts `timeout_s` as well as `timeout`, for type checkers."""
 
     def __get__(self, instance: S_contra, owner: Any = None) -> BoundTimeoutMethod[P, R_co]: ...
 
@@ -46,7 +46,8 @@ def accepts_timeout_s(function: Callable[Concatenate[S_contra, P], R]) -> Timeou
 @overload
 def accepts_timeout_s(function: Callable[P, R]) -> Callable[P, R]: ...
 def accepts_timeout_s(function: Callable[..., R]) -> Any:
-    """Decorate a function so that it accepts `timeout_s=` for `timeout=`, and likewise for other names that end so.
+    """Decorate a function so that it also accepts `timeout_s=` for `timeout=`, `connect_timeout_s=` for `connect_timeout=`, and
+    so on.
 
     Both spellings are public API. Passing both raises ClientError.
     """

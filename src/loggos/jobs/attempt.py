@@ -1,7 +1,7 @@
-"""Runs one attempt at a task, on any engine.
+"""Runs one attempt at a map or reduce task, inside a worker process.
 
 Every file that an attempt writes has a unique name. Its files and counters count only if the attempt is committed. An exception
-becomes an `AttemptFailure` that identifies the record.
+becomes an `AttemptFailure` that identifies the input record that caused it.
 """
 
 from __future__ import annotations
@@ -46,12 +46,13 @@ _JOBS_PACKAGE: Final = os.path.dirname(__file__)
 
 
 class FatalRecordError(JobError):
-    """The current record makes a command exit, so only another attempt can skip it."""
+    """An input record makes a Hadoop Streaming command exit. Only a later attempt at the task can skip that record."""
 
 
 class Step(ABC):
-    """One map phase, followed by a reduce phase unless `reducers` is 0. If `reducers` is None, the settings or the input size
-    decide.
+    """One step of a job: a map phase, followed by a reduce phase unless `reducers` is 0.
+
+    If `reducers` is None, their number comes from the job's settings, or else from the size of the input.
     """
 
     name: str
@@ -60,11 +61,18 @@ class Step(ABC):
     lines_per_split = 0  # If not 0, the input is split by lines instead of bytes.
 
     def bounds(self, reader: formats.InputReader, splits: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
-        """Return the keys that separate the reducers' ranges, or () if the step does not partition by range."""
+        """Return the boundary keys between the reducers' key ranges, as for Hadoop's TotalOrderPartitioner.
+
+        The default is (), for a step that does not partition by key range.
+        """
         return ()
 
     def is_script(self, name: str, head: bytes) -> bool:
-        """Return whether the side file with this name and these first bytes is code of this step, and not data."""
+        """Return whether a side file (a file shipped to all tasks, as with Hadoop's -files) is a script of this step and not
+        data.
+
+        `head` holds the file's first bytes. Scripts are copied again when a job is resumed, so that a retry runs corrected code.
+        """
         return False
 
     @abstractmethod
@@ -73,12 +81,13 @@ class Step(ABC):
 
     @abstractmethod
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
-        """Run one reduce task on the sorted runs of its partition."""
+        """Run one reduce task. Each of `runs` is a sorted piece of map output for this reducer's partition."""
 
 
 class Attempt:
-    """The context of a running task, like Hadoop's TaskAttemptContext. `current` returns the number and value of the current
-    record.
+    """The context of a running map or reduce task, like Hadoop's TaskAttemptContext.
+
+    While a record is being processed, `current()` returns its position in the task's input (from 1) and its value.
     """
 
     def __init__(self, task: TaskAttempt, heartbeat: Heartbeat = lambda _: None) -> None:
@@ -100,7 +109,7 @@ class Attempt:
         self._skipped: list[AttemptFailure] = []
 
     def run(self) -> AttemptResult | AttemptFailure:
-        """Run the task's pickled step, and return its result or its failure."""
+        """Unpickle the task's map and reduce code and run the task. Return its result, or an AttemptFailure if it raised."""
         try:
             return self.run_step(pickle.loads(self.task.code))
         except (Exception, SystemExit) as error:
@@ -113,7 +122,7 @@ class Attempt:
             )
 
     def run_step(self, step: Step) -> AttemptResult:
-        """Run the task with this step and return its result. Exceptions propagate."""
+        """Run this map or reduce task with the code of `step`, and return its result. Unlike `run`, let exceptions propagate."""
         task = self.task
         self.directory = FsDirectory(task.spec.work)
         format = formats.INTERMEDIATE if task.step else self.settings.format or step.format
@@ -146,11 +155,14 @@ class Attempt:
     # --- the interface for steps ------------------------------------------------------------------------------------------------
 
     def heartbeat(self, crash_report: AttemptFailure | None) -> None:
-        """Report progress, and what to blame if the worker dies."""
+        """Report that the task is making progress, so that it does not time out.
+
+        `crash_report` is the failure to record if the worker process dies before the next heartbeat.
+        """
         self._heartbeat(replace(crash_report or AttemptFailure(""), hot_key=self.hot_key) if self.hot_key else crash_report)
 
     def log(self, text: str) -> None:
-        """Add to the task's log, of which the start and the end are kept for `loggos job show`."""
+        """Append text to the task's log. The start and the end of that log are kept for `loggos job show`."""
         log = self._log + text
         self._log = log if len(log) <= 2 * LOG_CHARS else f"{log[:LOG_CHARS]}\n[…]\n{log[-LOG_CHARS:]}"
 
@@ -160,11 +172,14 @@ class Attempt:
         self.log(f"{message}\n")
 
     def close_at_end(self, file: IO[bytes]) -> IO[bytes]:
-        """Close the file when the attempt ends."""
+        """Register a file to be closed when the attempt ends, and return the file."""
         return self._open.enter_context(file)
 
     def ranges(self) -> Iterator[InputRange]:
-        """Yield the input ranges of a map task. Sets `file` before each, and checks afterwards that the file has not changed."""
+        """Yield the byte or offset ranges of a map task's input split.
+
+        `self.file` names the current range's file. After each range, InputError is raised if that file has changed.
+        """
         copies = self.directory.path_of("input/")
         for input_range in self.task.plan.splits[0]:
             path = input_range.path.replace(f"/.snapshot/{self.task.spec.id}", "")
@@ -173,7 +188,7 @@ class Attempt:
             splits.check_unchanged(input_range)
 
     def count(self, name: str, by: int = 1) -> None:
-        """Add to a counter. Raises JobError if the name is invalid or there are too many counters."""
+        """Add `by` to the job counter `name`. Raises JobError if the name is invalid or there are too many counters."""
         if name not in self.counters:
             if not isinstance(name, str) or len(name) > NAME_CHARS_MAX or len(self.counters) >= COUNTERS_MAX:
                 limits = f"a task has at most {COUNTERS_MAX}, with names of at most {NAME_CHARS_MAX} characters"
@@ -182,13 +197,16 @@ class Attempt:
         self.counters[name] += index(by)
 
     def read_side_file(self, name: str) -> bytes:
-        """Return the content of a side file. Raises JobError if there is none of this name."""
+        """Return the content of a side file, which was shipped to all tasks with --side-file.
+
+        Raises JobError if it is unknown.
+        """
         if name not in self.settings.side_files:
             raise JobError(f"there is no side file {name!r}, only {sorted(self.settings.side_files)}: give it with --side-file")
         return self.directory.read(f"side/{name}")
 
     def writer(self, output: str = "") -> OutputWriter:
-        """Return the writer of a named output, or of the main output by default."""
+        """Return the writer of the task's main output file, or of the named `output`, as with Hadoop's MultipleOutputs."""
         if output not in self._writers:
             if output and (not _OUTPUT.fullmatch(output) or len(self._writers) > OUTPUTS_MAX):
                 raise JobError(f"cannot create the output {output!r:.80}: use up to {OUTPUTS_MAX}, of letters, digits and .=-_")
@@ -205,7 +223,7 @@ class Attempt:
         return OutputWriter(self._open.enter_context(self.directory.open_for_write(file, is_intermediate=not name)), file, name)
 
     def spill(self, partition: int, payloads: Iterable[bytes]) -> None:
-        """Write one sorted run of map output for a partition."""
+        """Write a sorted piece of map output for the reducer `partition`. Each of `payloads` is a chunk of serialized records."""
         if self.task.in_memory_runs is not None:
             self._in_memory_runs.append((partition, list(payloads)))
             self.heartbeat(None)
@@ -222,7 +240,7 @@ class Attempt:
     # --- failures ---------------------------------------------------------------------------------------------------------------
 
     def failure_at_current_record(self, reason: str, trace: str = "") -> AttemptFailure:
-        """Return a failure that identifies the current record, if there is one."""
+        """Return an AttemptFailure with this reason and traceback that names the input record being processed, if any."""
         if self.current is None:
             return AttemptFailure(reason, self.task.name, trace, file=self.file)
         number, record = self.current()
@@ -231,7 +249,7 @@ class Attempt:
         return AttemptFailure(reason, self.task.name, trace, number, shown, self.file)
 
     def failure(self, error: BaseException) -> AttemptFailure:
-        """Convert an exception into a failure, with a traceback of the user's frames."""
+        """Convert an exception into an AttemptFailure, whose traceback shows only the stack frames of the user's code."""
         if isinstance(error, LoggosError):
             return self.failure_at_current_record(escape_surrogates(str(error))[-TRACE_CHARS:])
         report = traceback.TracebackException.from_exception(error)
@@ -240,7 +258,9 @@ class Attempt:
         return self.failure_at_current_record(reason, escape_surrogates("".join(report.format()))[-TRACE_CHARS:])
 
     def try_skip(self, failure: AttemptFailure) -> bool:
-        """Count the record as skipped and return True, or return False if the job's limit on skipped records is reached."""
+        """Count the input record that caused `failure` as skipped and return True, or return False if the --skip limit is
+        reached.
+        """
         if self.counters.get(SKIPPED, 0) >= self.settings.skip:
             return False
         self.count(SKIPPED)

@@ -1,4 +1,6 @@
-"""The job coordinator, which drives a job from the state in its ledger to completion.
+"""The job coordinator, which runs a MapReduce job to completion, like Hadoop's ApplicationMaster.
+
+It records every decision in the job's ledger, a durable log of the job's progress.
 
 The coordinator keeps no essential state in memory, so another coordinator can resume at any point. Two ordering rules make that
 safe:
@@ -53,7 +55,9 @@ from loggos.jobs.task_planner import StepInstance, TaskPlanner
 
 
 class Stage(NamedTuple):
-    """Steps that run for up to `times` rounds, or until `until` returns true for a round's counters."""
+    """A sequence of map-reduce steps that is repeated up to `times` times, or until `until(counters)` is true
+    after an iteration.
+    """
 
     steps: tuple[Step, ...]
     times: int = 1
@@ -61,7 +65,7 @@ class Stage(NamedTuple):
 
 
 class JobStopped(JobError):
-    """The job was killed, or another coordinator has taken it over."""
+    """The job was killed, or another process has resumed it, so this process must stop running it."""
 
 
 def _now_ms() -> int:
@@ -69,16 +73,17 @@ def _now_ms() -> int:
 
 
 def describe_failure(failure: AttemptFailure, job: str) -> str:
-    """Return the message for a failed task, with its record, its traceback and the command that replays it."""
+    """Return the error message for a failed task: its input record, its traceback and the command that replays it."""
     where = f"record {failure.number} of the task" + (f", in {failure.file}" if failure.file else "")
     lines = [f"task {failure.task}: {failure.why}", *([f"{where}: {failure.record}"] if failure.number else [])]
     return "\n".join([*lines, *failure.trace.splitlines(), f"replay it here: loggos job replay {job} {failure.task}"])
 
 
 def step_instances(stages: Sequence[Stage], ledger: Ledger) -> Iterator[StepInstance]:
-    """Yield the steps of a job in order, with repeated stages unrolled.
+    """Yield the map-reduce steps of a job in order, with a repeated step yielded once per iteration.
 
-    The caller must commit each step before it takes the next, because a stage's `until` reads the committed counters.
+    The caller must finish each step before it takes the next, because the decision to repeat reads the finished step's counters
+    from `ledger`, the job's progress log.
     """
     number = 0
     for position, stage in enumerate(stages, 1):
@@ -93,13 +98,13 @@ def step_instances(stages: Sequence[Stage], ledger: Ledger) -> Iterator[StepInst
 
 
 def clean_up(spec: JobSpec) -> None:
-    """Delete a job's working directory and its input snapshots."""
+    """Delete a job's working directory, and the file system snapshots that were taken of its input."""
     FsDirectory(spec.work).remove()
     splits.unpin(spec)
 
 
 def kill(ledger: Ledger) -> None:
-    """Mark a job as killed. Raises JobError if it is already publishing its output or has succeeded."""
+    """Mark a job as killed in its progress log. Raises JobError if it has begun to commit its final output, or has succeeded."""
 
     def check() -> None:
         if ledger.state.status in (JobStatus.PUBLISHING, JobStatus.SUCCEEDED):
@@ -109,7 +114,10 @@ def kill(ledger: Ledger) -> None:
 
 
 class JobCoordinator:
-    """Runs one job on one engine, and records every decision in the ledger."""
+    """Runs one job to completion, like Hadoop's ApplicationMaster.
+
+    `engine` runs the task attempts, and every decision is recorded in `ledger`, the job's durable progress log.
+    """
 
     def __init__(self, ledger: Ledger, spec: JobSpec, stages: Sequence[Stage], engine: Engine) -> None:
         self._ledger = ledger
@@ -122,7 +130,10 @@ class JobCoordinator:
         self._planner = TaskPlanner(ledger, spec)
 
     def run(self) -> None:
-        """Claim the job and run it to completion. Raises JobError unless it succeeds."""
+        """Take over the job from any earlier coordinator process, and run it to completion.
+
+        Raises JobError unless it succeeds.
+        """
         try:
             if self._state.status is not JobStatus.SUCCEEDED:
                 self._ledger.append(self._claim, self.check_not_killed)
@@ -139,13 +150,13 @@ class JobCoordinator:
             raise JobStopped(f"the job {self._spec.id} was killed, and has no output: run it again with another id")
 
     def check(self) -> None:
-        """Raise JobStopped if the job was killed, or if another coordinator has claimed it."""
+        """Raise JobStopped if the job was killed, or if another coordinator process has taken it over."""
         self.check_not_killed()
         if self._state.claim.nonce != self._claim.nonce:
             raise JobStopped(f"the job {self._spec.id} was taken over by {self._state.claim.by}, which continues it")
 
     def record(self, entry: LedgerEntry) -> None:
-        """Append an entry to the ledger, provided that this coordinator still owns the job."""
+        """Append an entry to the job's progress log. Raises JobStopped if the job was killed or taken over by another process."""
         self._ledger.append(entry, self.check)
 
     def _run_steps(self) -> None:
@@ -161,7 +172,7 @@ class JobCoordinator:
             ) from None
 
     def publish(self, committer: OutputCommitter) -> None:
-        """Commit the job's output. The PUBLISHING entry is the point after which the job cannot be killed."""
+        """Commit the job's final output and mark the job as succeeded. Once its status is PUBLISHING, it cannot be killed."""
         if not self._state.is_decided:
             committer.prepare()
         self.record(StatusChanged(JobStatus.PUBLISHING, _now_ms()))
@@ -195,17 +206,18 @@ class JobCoordinator:
                 raise JobError(f"task {failure.task}: {failure.why}")
 
     def is_pending(self, task: TaskAttempt) -> bool:
-        """Return whether the task has not been committed yet."""
+        """Return whether no attempt at the task has been committed yet."""
         return task.name not in self._state.commits
 
     def _run_phase(self, instance: StepInstance, kind: str) -> AttemptFailure | None:
-        """Run the uncommitted tasks of one phase. Returns None when all are committed.
+        """Run the uncommitted tasks of a map or reduce phase. Return None when all are committed.
 
         When a task exhausts its attempts, the others continue, so that a retry has less to do. JobError is raised at the end, or
         as soon as FAILED_TASKS_MAX tasks have failed.
 
-        The phase stops early and returns the failure if other tasks can resolve it. Either a map output is unreadable and must be
-        written again, or a step that ran as a whole has crashed and must run task by task to find the record.
+        The phase stops early and returns the failure if the caller can recover by running other tasks. Either a map output is
+        unreadable and must be written again, or a step that ran as one Dask graph has crashed and must run task by task to find
+        the responsible record.
         """
         tasks = [task for task in self._planner.tasks(instance, kind) if self.is_pending(task)]
         scheduler = TaskScheduler(tasks, self._spec.settings, self._state.attempts)

@@ -61,11 +61,11 @@ class FsDirectory:
         self.renames_atomically = self._is_local or self._is_loggos
 
     def path_of(self, name: str) -> str:
-        """Return the full path of a name."""
+        """Return the full path of `name`, which is relative to this directory."""
         return posixpath.join(self.path, name) if name else self.path
 
     def exists(self, name: str = "") -> bool:
-        """Return whether the name exists. An I/O error is raised."""
+        """Return whether `name` exists in this directory. An I/O error is raised, and never reported as a missing file."""
         try:
             self.fs.info(self.path_of(name))  # fsspec's `exists` would return False on an I/O error.
         except FileNotFoundError:
@@ -80,7 +80,9 @@ class FsDirectory:
 
     @contextmanager
     def open_for_write(self, name: str, *, is_intermediate: bool = False) -> Iterator[IO[bytes]]:
-        """Open a file for writing. It is durable when the context exits. On Loggos, an intermediate file gets two replicas.
+        """Open a file for writing, as a context manager. The file is durable when the context exits.
+
+        On Loggos's file system, a file with `is_intermediate`, such as map output, gets a replication factor of 2.
 
         Where the file system allows it, a missing parent is not created, so that a killed job's directory stays deleted.
         """
@@ -92,7 +94,7 @@ class FsDirectory:
             _sync(posixpath.dirname(self.path_of(name)))
 
     def copy_in(self, name: str, fs: Any, path: str) -> None:
-        """Copy a file from any file system to `name`."""
+        """Copy the file at `path` on the file system `fs` to `name` in this directory."""
         with fs.open(path, "rb") as source, self.open_for_write(name) as file:
             shutil.copyfileobj(source, file, BLOCK_BYTES)
 
@@ -124,8 +126,9 @@ class FsDirectory:
             self.fs.mv(old, new)
 
     def remove(self, name: str = "") -> None:
-        """Delete a file, or the whole directory. A local directory is renamed first, because a stopping attempt may still write
-        into it.
+        """Delete the file `name`, or the whole directory if `name` is empty.
+
+        A local directory is renamed before it is deleted, because a task that is being stopped may still write into it.
         """
         with suppress(FileNotFoundError):
             if not self._is_local:

@@ -1,5 +1,7 @@
-"""The format of intermediate data: frames of a size (u32), a CRC-32C (u32) and a payload. A run is a sequence of frames with
-sorted records.
+"""The format of a job's intermediate data, such as map output.
+
+A frame consists of a size (u32), a CRC-32C (u32) and a payload, which is a chunk of serialized records. A run is a sequence of
+frames whose records are sorted.
 
 Unpickling runs code, and other users may have write access to a job's working directory. Every pickle is therefore signed, and
 its signature is verified before it is loaded.
@@ -26,14 +28,15 @@ Run = Iterator[bytes]  # yields the payloads of the frames
 
 
 def header(payload: bytes) -> bytes:
-    """Return the header of the frame with this payload."""
+    """Return the 8 bytes that precede `payload` in an intermediate file: its size and its CRC-32C."""
     return _HEAD.pack(len(payload), crc32c(payload))
 
 
 def read_payloads(read: Callable[[int, int], bytes], start: int, end: int, what: str) -> Run:
-    """Yield the payloads of the frames in a byte range. Raises JobError if one is corrupt.
+    """Yield the payloads of the length-prefixed, checksummed frames between the byte offsets `start` and `end` of a file.
 
-    Each frame takes one call of `read`, and no file stays open, because a reducer may have thousands of runs.
+    `read(start, end)` returns bytes of the file. It is called once per frame, and no file stays open, because a reducer may merge
+    thousands of map outputs. A corrupt frame raises JobError, whose message calls the file `what`.
     """
     ahead = read(start, start + _HEAD.size) if start < end else b""
     while start < end:
@@ -62,7 +65,7 @@ def verify(secret: bytes, data: bytes) -> memoryview:
 
 
 def dumps(secret: bytes, value: object) -> bytes:
-    """Pickle and sign a value."""
+    """Pickle a value, and prefix it with its HMAC-SHA256 under `secret`."""
     pickler = pickle.Pickler(out := io.BytesIO(), 5)
     pickler.fast = True  # Pickling without the memo is several times faster.
     try:
@@ -76,5 +79,5 @@ def dumps(secret: bytes, value: object) -> bytes:
 
 
 def loads(secret: bytes, payload: bytes) -> Any:
-    """Verify and unpickle a payload."""
+    """Verify the HMAC of a payload that `dumps` produced, and unpickle it. Raises JobError if the signature is wrong."""
     return old_pickles.loads(verify(secret, payload))

@@ -39,7 +39,7 @@ _ONLY_TABS: Final = ("textoutputformat.separator", "input.field.separator")
 
 
 class StreamingJob(NamedTuple):
-    """A parsed streaming command: the job, and the arguments for running it."""
+    """A parsed Hadoop Streaming command line: the job, and the inputs, output directory and settings to run it with."""
 
     job: Job
     inputs: list[str]
@@ -114,13 +114,16 @@ def _conf(given: dict[str, list[str]]) -> dict[str, str]:
 
 
 def _side_files(lists: list[str]) -> dict[str, str]:
-    """Parse -files or -archives into URLs by name. A path without a scheme is local."""
+    """Parse the values of Hadoop's -files or -archives (URL#NAME,…) into a dict from name to URL.
+
+    A path without a scheme is local.
+    """
     named = [each.partition("#") for text in lists for each in text.split(",")]
     return {name or posixpath.basename(url): to_cluster_url(url) if ":" in url else url for url, _, name in named}
 
 
 def parse_streaming_args(words: Sequence[str]) -> StreamingJob:
-    """Parse the arguments of a streaming command. Raises JobError if they are invalid or unsupported."""
+    """Parse the arguments of a Hadoop Streaming command. Raises JobError if they are invalid or unsupported."""
     given = _options(words)
     conf = _conf(given)
     archives = _side_files(given["archives"])

@@ -1,4 +1,4 @@
-"""Loads a job from its reference: FILE.py:NAME, "sort", or the arguments of a streaming command."""
+"""Loads a job's code from a reference to it: FILE.py:NAME, "sort", or the arguments of a Hadoop Streaming command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from loggos.jobs.shipping import add_import_paths
 
 
 def load_job(code: Sequence[str]) -> Job:
-    """Return the job that `code` refers to. Raises JobError if it cannot be loaded.
+    """Return the job that `code` refers to: ["FILE.py:NAME"], ["sort"], or Hadoop Streaming arguments. Raises JobError on
+    failure.
 
     Workers cannot import the job's file, so its definitions are pickled by value. They do import the modules that the file
     imports.

@@ -1,4 +1,7 @@
-"""Estimates of the memory that a job's objects take. They depend on the values alone, so all engines spill alike."""
+"""Estimates the memory that a job's Python objects take, to decide when map output is spilled.
+
+The estimates depend only on the values and not on the process, so a task spills at the same points wherever it runs.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ _BATCH_MAX: Final = 256  # items; bounds the overshoot when items suddenly grow
 
 
 def size_of(items: Collection[Any], depth: int = 0) -> int:
-    """Return the approximate bytes of the items and their contents. Items of one type are measured together, in C."""
+    """Return the approximate memory of `items` and of the objects that they contain, in bytes. `depth` counts the recursion.
+
+    For speed, all items of one type are measured together by built-in functions.
+    """
     kinds = set(map(type, items))
     if len(kinds) != 1:
         return sum(size_of([item for item in items if type(item) is kind], depth) for kind in kinds)
@@ -51,7 +57,7 @@ def size_of(items: Collection[Any], depth: int = 0) -> int:
 
 
 def _is_flat_array(item: Any) -> bool:
-    """The `nbytes` of numpy, pandas and Arrow counts only the pointers of an array of objects."""
+    """Return whether an array's `nbytes` is its true size. For an array of Python objects, it counts only the pointers."""
     return isinstance(item.nbytes, int) and not getattr(getattr(item, "dtype", None), "hasobject", False)
 
 
@@ -60,7 +66,7 @@ def _slots(kind: type) -> list[str]:
 
 
 def _state(item: Any) -> tuple[Any, ...]:
-    """Return the arguments and the state that pickle would store; nothing for an object that cannot be pickled."""
+    """Return the constructor arguments and the state that pickle would store for `item`, or () if it cannot be pickled."""
     try:
         reduced = item.__reduce_ex__(4)
     except (TypeError, ValueError, RuntimeError, AttributeError, pickle.PicklingError):
@@ -69,12 +75,15 @@ def _state(item: Any) -> tuple[Any, ...]:
 
 
 def next_count(count: int, size: int, most: int) -> int:
-    """Return how many items to take next, after `count` items took `size` bytes: about one block, and at most twice as many."""
+    """Return how many items the next batch should have in order to take about 1 MiB, given that `count` items took `size` bytes.
+
+    The result is at least 1, and at most `most` and twice `count`.
+    """
     return max(1, min(2 * count, most, BLOCK_BYTES * count // max(size, 1)))
 
 
 def batches(items: Iterable[Any], count_max: int) -> Iterator[list[Any]]:
-    """Yield the items in lists of about one block of memory, or of about `count_max` items if those are smaller."""
+    """Yield the items in lists. A list ends when it takes about 1 MiB of memory, or has about `count_max` items."""
     items = iter(items)
     batch: list[Any] = []
     total = 0

@@ -32,9 +32,9 @@ LOADING: Final[list[str]] = []  # the file that is being loaded for its jobs, wh
 
 @dataclass(frozen=True)
 class Job:
-    """A MapReduce job of one or more steps.
+    """A MapReduce job of one or more steps, each with a map phase and an optional reduce phase. `@loggos.job` creates one.
 
-    `@loggos.job` creates one. `code` is the reference from which it can be loaded again.
+    `code` is a reference such as ("FILE.py:NAME",), from which another process can load the job in order to resume it.
     """
 
     stages: tuple[Stage, ...]
@@ -42,7 +42,7 @@ class Job:
 
     @classmethod
     def of(cls, step: Step, code: tuple[str, ...] = ()) -> Job:
-        """Return a job that consists of one step."""
+        """Return a job that consists of one map-reduce step. `code` is the reference from which the job can be loaded again."""
         return cls((Stage((step,)),), code)
 
     def _functions(self) -> tuple[FunctionStep, ...]:
@@ -58,10 +58,10 @@ class Job:
         return both
 
     def repeat(self, times: int, until: Callable[[Counters], bool] | None = None) -> Job:
-        """Return a job that runs this job up to `times` times, each round on the output of the round before.
+        """Return an iterative job that runs this job up to `times` times, each time on the output of the previous iteration.
 
-        `until` receives the counters of each round, and ends the repetition by returning true. Every round is committed, so a
-        stopped job resumes after its last complete round.
+        `until` receives the counters of each iteration, and ends the repetition by returning true. Every iteration is committed,
+        so a stopped job resumes after its last complete one.
         """
         if times < 1 or any(stage.times > 1 for stage in self.stages):
             raise JobError("repeat needs 1 or more times, and a job that is not repeated already")
@@ -69,8 +69,9 @@ class Job:
 
     @property
     def stages_to_run(self) -> tuple[Stage, ...]:
-        """The stages to run. After a stage with `until`, an extra step writes the output, because no round knows that it is the
-        last.
+        """The job's groups of map-reduce steps, with an extra step at the end if the job ends in `repeat(until=…)`.
+
+        That step writes the final output, because an iteration cannot know while it runs that it is the last.
         """
         if self.stages[-1].until is None:
             return self.stages
@@ -89,7 +90,7 @@ class Job:
         return runner.run(self.stages_to_run, self.code or self._find_reference(), inputs, os.fspath(output), **options)
 
     def _find_reference(self) -> tuple[str, ...]:
-        """Return the job's reference as FILE:NAME if a module's global variable holds it, or else ()."""
+        """Return ("FILE:NAME",) if the global variable NAME of a Python file holds this job, or else ()."""
         for module in [sys.modules.get(name) for name in ("__main__", self._functions()[0].kind.__module__)]:
             names = [name for name, value in getattr(module, "__dict__", {}).items() if value is self]
             if names and (file := getattr(module, "__file__", None)):
@@ -97,7 +98,9 @@ class Job:
         return ()
 
     def with_reference(self, code: str) -> Job:
-        """Return a copy of the job with this reference."""
+        """Return a copy of the job that records `code`, such as "FILE.py:NAME", as the place from which it can
+        be loaded again.
+        """
         return replace(self, code=(code,))
 
 

@@ -1,8 +1,9 @@
 """Loads intermediate data that an earlier release pickled, in which Loggos's classes and functions may have other names.
 
-Only records are stored as pickles. The ledger and the plans are MessagePack, and a job's code is loaded from its file on every
-run. A record names something of Loggos in two cases: it contains an object from the public API, or it is an instance of a class
-from the job's file. Such a class is pickled by value, along with the globals that its methods use, which can include a job.
+Only records are stored as pickles. A job's progress log and its input splits are MessagePack, and a job's code is loaded from its
+file on every run. A record names something of Loggos in two cases: it contains an object from the public API, or it is an
+instance of a class from the job's file. Such a class is pickled by value, along with the globals that its methods use, which can
+include a job.
 
 When one of these classes or functions is renamed or moved, add it to a table here. tests/release/pickled_names.txt lists them.
 """
@@ -40,7 +41,7 @@ class _RenamingUnpickler(pickle.Unpickler):
 
 
 def loads(data: bytes | memoryview) -> Any:
-    """Unpickle trusted data, translating the names that earlier releases used."""
+    """Unpickle trusted data, mapping the module and class names of earlier Loggos releases to the present ones."""
     try:
         return pickle.loads(data)
     except (ImportError, AttributeError):

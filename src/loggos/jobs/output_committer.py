@@ -1,8 +1,8 @@
-"""Commits a job's output, like Hadoop's FileOutputCommitter. Every step is idempotent, so the next coordinator can repeat it.
+"""Commits a job's output, like Hadoop's FileOutputCommitter. Every operation is idempotent, so a resumed job can repeat it.
 
 If the file system renames directories atomically, the output is assembled inside the working directory, including _SUCCESS, and
-appears by one rename. A kill deletes the working directory. On other file systems the files are moved one by one, no existing
-file is replaced, and _SUCCESS is written last.
+appears by one rename. Killing the job deletes the working directory. On other file systems the files are moved one by one, no
+existing file is replaced, and _SUCCESS is written last.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def check_output_absent(output: FsDirectory) -> None:
 
 
 class OutputCommitter:
-    """Moves the committed files of a job to its output directory."""
+    """Moves the files of a job's committed tasks, `made`, from its working directory `work` to its output directory."""
 
     def __init__(self, work: FsDirectory, output: FsDirectory, made: list[OutputFile]) -> None:
         self._work = work
@@ -32,13 +32,16 @@ class OutputCommitter:
         self._made = made
 
     def prepare(self) -> None:
-        """Assemble the output as far as that is possible without making anything visible."""
+        """Check that the output directory does not exist, and gather the output files in a staging directory.
+
+        Staging is skipped on a file system that cannot rename a directory atomically.
+        """
         check_output_absent(self._output)
         if self._output.renames_atomically:
             self._move_all(self._work, f"{OUT}/")
 
     def publish(self) -> None:
-        """Make the output visible."""
+        """Make the job's output visible in its output directory, with a _SUCCESS file."""
         if not self._output.renames_atomically:
             self._move_all(self._output, "")
         elif self._work.exists(f"{OUT}/{SUCCESS}"):

@@ -22,14 +22,14 @@ Warn = Callable[[str], None]
 
 
 def _is_array(value: object) -> bool:
-    """str() abbreviates the arrays of numpy, pandas, polars, scipy and Arrow."""
+    """Return whether `value` is an array or table of numpy, pandas, polars, scipy or Arrow, which str() would abbreviate."""
     if hasattr(value, "__array__") or hasattr(value, "toarray"):
         return bool(getattr(value, "shape", ())) or hasattr(value, "to_pylist")
     return hasattr(value, "to_pylist")
 
 
 def _has_labels(value: Any) -> bool:
-    """Return whether it is a Series or DataFrame of pandas whose index is data, and not just row numbers."""
+    """Return whether `value` is a pandas Series or DataFrame whose index holds data, and not just row numbers."""
     if not hasattr(value, "reset_index") or not hasattr(getattr(value, "index", None), "names"):
         return False
     index = value.index
@@ -37,14 +37,20 @@ def _has_labels(value: Any) -> bool:
 
 
 def _with_labels(value: Any) -> Any:
-    """Return a labelled Series as a dict, or as pairs if a label repeats. Other values are returned as they are."""
+    """Convert a pandas Series whose index holds data to a dict, or to (label, value) pairs if a label repeats.
+
+    Any other value is returned unchanged.
+    """
     if not _has_labels(value) or hasattr(value, "columns"):
         return value
     return value.to_dict() if value.index.is_unique else list(value.items())
 
 
 def _index_columns(frame: Any) -> dict[int, Any]:
-    """Return the column name for each level of a DataFrame's index, unless the column of its name holds the same values."""
+    """Return the output column name for each level of a DataFrame's index, by level number.
+
+    A level is left out if the DataFrame has a column with the same name and the same values.
+    """
     index = frame.index.set_names(list(range(frame.index.nlevels)))  # pandas takes a level's number for a name, if there is one
     names = {}
     for level, name in enumerate(frame.index.names):
@@ -80,7 +86,10 @@ def _unique(names: list[Any]) -> list[Any]:
 
 
 def _rows(frame: Any) -> list[dict[Any, Any]]:
-    """Return a DataFrame's rows as dicts. pandas only gets numbers as labels, because it converts or rejects some others."""
+    """Return a pandas DataFrame's rows as dicts, including its index if that holds data.
+
+    The columns are temporarily numbered, because pandas converts or rejects some kinds of column name.
+    """
     levels = _index_columns(frame) if _has_labels(frame) else {}
     names = _unique([*levels.values(), *frame.columns])
     depth = frame.index.nlevels
@@ -134,7 +143,7 @@ def _plain(value: Any) -> Any:
 
 
 def _builtin(value: Any) -> Any:
-    """Convert to what the json module can write. Keys become text, and keys and sets are sorted."""
+    """Convert a value to types that the json module can write. Dict keys become text, and keys and sets are sorted."""
     if value is None or isinstance(value, str | int | float):
         return value
     if isinstance(value, Mapping):
@@ -149,7 +158,10 @@ def _builtin(value: Any) -> Any:
 
 
 def _quick_json(items: list[Any]) -> bytes | None:
-    """Return None for what msgspec rejects (keys that are not text, lone surrogates) or turns into null (NaN, infinity)."""
+    """Encode the items as JSON Lines with msgspec, or return None if the caller must use the slower json module.
+
+    msgspec rejects keys that are not text and lone surrogates, and silently turns NaN and infinity into null.
+    """
     try:
         data = _JSON.encode_lines(items)
         is_lossy = b"null" in data and _NOT_FINITE.search(msgspec.msgpack.encode(items, enc_hook=_plain))
@@ -169,7 +181,7 @@ def _jsonl_with_nan(items: list[Any]) -> bytes:
 
 
 class _JsonLines:
-    """The encoder of one file of valid JSON. That has no NaN or infinity, so they become null, with one warning."""
+    """Encodes the records of one JSON Lines file. JSON has no NaN or infinity, so they become null, with one warning."""
 
     def __init__(self, warn: Warn) -> None:
         self._warn = warn
@@ -291,5 +303,5 @@ class OutputWriter:
 
     @property
     def output_file(self) -> OutputFile:
-        """Return the record of this output file that the task's commit stores."""
+        """The names, size and CRC-32C of the file as written so far, which are stored when the task commits."""
         return OutputFile(self._stored_as, self.name, self.size, self._crc)

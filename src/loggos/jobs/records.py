@@ -1,5 +1,6 @@
-"""The data that the coordinator, the ledger and the workers exchange. Field names and field order are stored, and must not
-change.
+"""The data structures that a job's coordinating process, its progress log (ledger) and its workers exchange.
+
+Field names and field order are stored, and must not change. A renamed field keeps its stored name with `msgspec.field`.
 """
 
 from __future__ import annotations
@@ -53,8 +54,8 @@ CHANGEABLE = ("attempts", "skip", "speculate", "timeout_s", "memory_bytes", "enc
 class JobSpec(msgspec.Struct, frozen=True):
     """Everything that is needed to run or resume a job.
 
-    - `code`: the reference from which the job is loaded, either FILE:NAME or the arguments of a streaming command. It is empty if
-      only the original program can supply the job.
+    - `code`: the reference from which the job is loaded, either FILE:NAME or the arguments of a Hadoop Streaming command. It is
+      empty if only the original program can supply the job.
     - `work`: the URL of the job's working directory.
     - `directory` and `import_paths`: the current directory and the import paths of the program that ran the job.
     """
@@ -71,7 +72,7 @@ class JobSpec(msgspec.Struct, frozen=True):
 
 
 class PartitionColumn(msgspec.Struct, frozen=True, array_like=True):
-    """A column that has one value in a whole Parquet file, taken from the name of a parent directory."""
+    """A Hive partition column of a Parquet file, whose value comes from a parent directory's name, such as year=2025."""
 
     name: str
     value: str | int | None
@@ -79,9 +80,10 @@ class PartitionColumn(msgspec.Struct, frozen=True, array_like=True):
 
 
 class InputRange(msgspec.Struct, frozen=True, array_like=True):
-    """The records that begin in a byte range of a file, or in an offset range of a partition.
+    """Part of a job's input: the records that begin in a byte range of a file, or in an offset range of a Kafka partition.
 
-    `url` identifies the file system.
+    `url` identifies the file system or the brokers, and `path` the file or the partition. For a file, `size` is its total size,
+    `version` detects a change, `hosts` store the range's block, and `partition` holds its Hive partition columns.
     """
 
     url: str
@@ -98,7 +100,10 @@ Split = tuple[InputRange, ...]
 
 
 class StepPlan(msgspec.Struct, frozen=True):
-    """The plan of one step. `bounds` holds the keys that separate the reducers, if the step partitions by range."""
+    """How one map-reduce step is divided into tasks: its input splits and its number of reducers.
+
+    If the step partitions by key range, `bounds` holds the boundary keys between the reducers.
+    """
 
     splits: tuple[Split, ...]
     reducers: int
@@ -106,7 +111,10 @@ class StepPlan(msgspec.Struct, frozen=True):
 
 
 class OutputFile(msgspec.Struct, frozen=True, array_like=True):
-    """A file in the working directory. `name` is its name in the job's output, or "" if it is input for the next step."""
+    """A file that a task wrote, stored as `file` in the job's working directory.
+
+    `name` is its final name in the job's output directory, or "" if it is intermediate input for the job's next step.
+    """
 
     file: str
     name: str
@@ -115,10 +123,10 @@ class OutputFile(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AttemptFailure(msgspec.Struct, frozen=True):
-    """Why an attempt failed.
+    """Why an attempt at a map or reduce task failed.
 
-    `number` is the position of the responsible record in its task, from 1, or 0 if none is known. `is_crash` is true if the
-    worker or a command died.
+    `number` is the position of the responsible record in the task's input, from 1, or 0 if none is known. `is_crash` is true if
+    the worker process or a Hadoop Streaming command died.
     """
 
     why: str
@@ -134,7 +142,11 @@ class AttemptFailure(msgspec.Struct, frozen=True):
 
 
 class AttemptResult(msgspec.Struct, frozen=True):
-    """The output of a successful attempt. `runs` gives the partition and size of each consecutive run in the file `shuffle`."""
+    """The result of a successful task attempt: its counters, its output files (`made`), and the records that it skipped.
+
+    A mapper's output is in the file named `shuffle`, which consists of sorted runs of records, one after another. `runs` gives
+    the reducer partition and the size in bytes of each.
+    """
 
     counters: Counters = {}
     made: tuple[OutputFile, ...] = ()
@@ -146,11 +158,11 @@ class AttemptResult(msgspec.Struct, frozen=True):
 
 
 class TaskAttempt(msgspec.Struct, frozen=True):
-    """Everything that a worker needs for one attempt at a task.
+    """Everything that a worker needs for one attempt at a map or reduce task.
 
-    - `code`: the pickled step.
-    - `plan`: the step's plan, reduced to this task's split.
-    - `runs`: the file, start and end of each run that a reducer reads.
+    - `code`: the pickled map and reduce code.
+    - `plan`: the number of reducers and, for a mapper, its input split.
+    - `runs`: for a reducer, the file, start and end offset of each sorted piece of map output that it reads.
     - `reports_each_record`: the attempt reports each record before processing it, so that a crash identifies the record.
     - `fatal_records`: the records to skip because they crashed earlier attempts.
     """
@@ -178,12 +190,12 @@ class TaskAttempt(msgspec.Struct, frozen=True):
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """The hosts that store a map task's first block."""
+        """The hosts that store the first block of a map task's input, for data locality. Empty for other tasks."""
         return self.plan.splits[0][0].hosts if self.kind == MAP else ()
 
 
 def task_name(step: int, kind: str, number: int) -> str:
-    """Return a task's name, such as "1-m-00003". `step` counts from 0."""
+    """Return a task's name, such as "1-m-00003" for map task 3 of a job's first step. The argument `step` counts from 0."""
     return f"{step + 1}-{kind}-{number:05}"
 
 

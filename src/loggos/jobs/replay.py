@@ -14,7 +14,10 @@ from loggos.jobs.task_planner import TaskPlanner
 
 
 def replay_task(ledger: Ledger, name: str, use_pdb: bool = False) -> AttemptFailure | None:
-    """Run a task of the job's current step, and return its failure or None. With `use_pdb`, a failure opens pdb."""
+    """Run the task `name` of a failed or running job again in this process, and return its failure, or None if it succeeds.
+
+    The task must belong to the job's current step. With `use_pdb`, a failure opens the debugger.
+    """
     state = ledger.state
     if state.status in (JobStatus.SUCCEEDED, JobStatus.KILLED) or not state.plans:
         raise JobError(f"the job {ledger.job} has no stored tasks: only a failed or running job can be replayed")

@@ -1,4 +1,6 @@
-"""Sets up and runs a job: it chooses the ledger backend, builds the JobSpec, and starts an engine and a coordinator."""
+"""Sets up and runs a job: chooses where its progress is stored, validates its settings, and starts its workers
+and coordinator.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +33,9 @@ _ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 
 class JobResult(NamedTuple):
-    """The result of a successful job. `files` lists the names in the output. `skipped` has the first few skipped records of each
-    task.
+    """The result of a successful job.
+
+    `files` lists the file names in the output directory. `skipped` describes the first few bad records that each task skipped.
     """
 
     id: str
@@ -43,10 +46,10 @@ class JobResult(NamedTuple):
 
 
 def backend_for(job: str, cluster: str) -> LedgerBackend:
-    """Open the backend that holds, or will hold, a job's ledger.
+    """Open the store that holds, or will hold, a job's progress log: the local SQLite file or a cluster.
 
-    A job with a local ledger stays local. Otherwise `cluster` is used, or else the cluster on which this machine last ran the
-    job.
+    A job that already has a local log stays local. Otherwise `cluster` is used, or else the cluster on which this machine last
+    ran the job. If there is neither, the job is local.
     """
     if not _ID.fullmatch(job):
         raise JobError(f"{job!r} cannot be a job's id: use up to 100 letters, digits and .-_")
@@ -68,7 +71,10 @@ def cluster_of(urls: Sequence[str]) -> str:
 
 
 def _canonical_url(url: str, backend: Any) -> str:
-    """Return a URL that means the same in every process, regardless of its environment."""
+    """Return an input or output URL in a form that means the same in every process, regardless of its environment.
+
+    A relative path becomes absolute, and a URL without a host gets the address of `backend`'s cluster.
+    """
     if url.startswith("loggos:///"):
         return f"loggos://{backend.cluster.partition('/')[0]}{url.removeprefix('loggos://')}"
     return (
@@ -77,7 +83,10 @@ def _canonical_url(url: str, backend: Any) -> str:
 
 
 def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], settings: dict[str, Any]) -> JobSpec:
-    """Build the specification of a fresh or resumed job. `urls` holds the inputs, followed by the output."""
+    """Build the JobSpec of a new job, or of a resumed one after checking that its inputs, output and fixed settings are the same.
+
+    `urls` holds the inputs, followed by the output.
+    """
     *inputs, output = [_canonical_url(url, ledger.backend) for url in urls]
     side = {each: _canonical_url(os.fspath(url), ledger.backend) for each, url in settings.get("side_files", {}).items()}
     try:
@@ -114,7 +123,7 @@ def run(
 ) -> JobResult:
     """Run or resume a job, and return its result. Raises JobError unless it succeeds.
 
-    `on_entry` is called with each ledger entry that this run appends. `told` is its former name.
+    `on_entry` is called with each entry that this run appends to the job's progress log. `told` is that argument's former name.
     """
     job = id or f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"  # Hadoop's format, which tools search for
     name = "+".join([step.name for stage in stages for step in stage.steps])

@@ -1,8 +1,8 @@
-"""Assigns the tasks of one phase to free workers. It does no I/O, and takes the time as an argument.
+"""Assigns the tasks of one map or reduce phase to free workers. It does no I/O, and takes the time as an argument.
 
 Waiting tasks come first, preferably those whose data is on the worker's host. After them, a straggler gets a speculative attempt.
-A failed task is retried in careful mode, so that even a crash identifies its record. A record that crashes a mapper twice is
-skipped, if the job allows that.
+The retry of a failed task reports each input record before processing it, so that even a crash identifies its record. A record
+that crashes a mapper twice is skipped, if the job allows that.
 """
 
 from __future__ import annotations
@@ -21,14 +21,15 @@ FreeSlot = tuple[str, Collection[str]]  # capacity for one attempt: (worker, the
 
 
 def key_of(task: TaskAttempt) -> AttemptKey:
-    """Return the key that identifies an attempt."""
+    """Return (task name, attempt number), which identifies a task attempt."""
     return task.name, task.attempt
 
 
 class TaskScheduler:
-    """Schedules one phase. `unfinished` holds the tasks that have neither succeeded nor exhausted their attempts.
+    """Schedules the tasks of one map or reduce phase. `unfinished` holds those that may still need an attempt.
 
-    Attempt numbers start after `earlier_attempts`, so that a late result from an earlier phase is not mistaken for one of this phase.
+    Attempt numbers start after `earlier_attempts`, so that a late result from an earlier phase is not mistaken for one of this
+    phase.
     """
 
     def __init__(self, tasks: Iterable[TaskAttempt], settings: JobSettings, earlier_attempts: int = 0) -> None:
@@ -44,7 +45,7 @@ class TaskScheduler:
         self._durations_s: list[float] = []
 
     def assign(self, free: Sequence[FreeSlot], now_s: float) -> Iterator[tuple[TaskAttempt, str]]:
-        """Yield the attempts to start, each with its worker.
+        """Yield the task attempts to start in the `free` worker slots, each with its worker.
 
         Workers with local data choose first, so that no other worker takes a task that a free worker could run locally.
         """
@@ -57,7 +58,10 @@ class TaskScheduler:
             yield task, slot[0]
 
     def next(self, hosts: Collection[str], now_s: float) -> TaskAttempt | None:
-        """Start and return the next attempt for a worker whose host has these names, or return None."""
+        """Choose the next task attempt for a worker whose host has the names `hosts`, mark it as running, and return it.
+
+        Return None if no task is waiting and none needs a speculative attempt.
+        """
         ready = [name for name, at_s in self._waiting.items() if at_s <= now_s]
         near = (name for name in ready if any(host in hosts for host in self._hosts[name]))
         if (name := next(near, ready[0]) if ready else self._straggler(now_s)) is None:
@@ -75,7 +79,7 @@ class TaskScheduler:
         return next((name for (name, _), at_s in self._running.items() if now_s - at_s > long_s and self._tries[name] == 1), None)
 
     def running(self) -> list[AttemptKey]:
-        """Return the keys of the running attempts."""
+        """Return (task name, attempt number) for each running attempt."""
         return list(self._running)
 
     def is_running(self, key: AttemptKey) -> bool:
@@ -83,7 +87,7 @@ class TaskScheduler:
         return key in self._running
 
     def done(self, key: AttemptKey, now_s: float) -> list[AttemptKey]:
-        """Record a success. Returns the task's other running attempts, which the caller must stop."""
+        """Record that a task attempt succeeded. Return the same task's other running attempts, which the caller must stop."""
         insort(self._durations_s, now_s - self._running.pop(key))
         del self.unfinished[key[0]]
         duplicates = [other for other in self._running if other[0] == key[0]]
@@ -92,7 +96,10 @@ class TaskScheduler:
         return duplicates
 
     def failed(self, key: AttemptKey, failure: AttemptFailure, now_s: float) -> bool:
-        """Record a failure. Returns False if the task has exhausted its attempts, and True if it can still succeed."""
+        """Record that a task attempt failed.
+
+        Return False if the task has exhausted its attempts, and True if it can still succeed.
+        """
         del self._running[key]
         name = key[0]
         task = self.unfinished[name]

@@ -1,5 +1,7 @@
-"""Ships a job's code to workers. The job's own file is pickled by value, and its other modules are found through its import
-paths.
+"""Ships a job's code to workers.
+
+The definitions in the job's own file are pickled by value with cloudpickle. Workers import the job's other modules, using the
+`sys.path` entries of the program that started the job.
 """
 
 from __future__ import annotations
@@ -73,8 +75,9 @@ def import_paths() -> tuple[str, ...]:
 
 
 def add_import_paths(paths: Iterable[str]) -> None:
-    """Add paths to sys.path after the standard library, which a file such as select.py must not hide, and before installed
-    packages.
+    """Add paths to `sys.path`, after the standard library and before the installed packages.
+
+    In this order, a user's file such as select.py cannot hide a standard module.
     """
     at = next((place for place, path in enumerate(sys.path) if _is_site_packages(path)), len(sys.path))
     sys.path[at:at] = [path for path in dict.fromkeys(paths) if path not in sys.path]

@@ -1,4 +1,7 @@
-"""Divides a step into tasks. A step's plan is made once and stored, so every coordinator and engine works on the same splits."""
+"""Divides each map-reduce step of a job into tasks.
+
+A step's input splits are computed once and stored, so a resumed job works on the same splits.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ from loggos.jobs.shipping import pickle_by_value
 
 
 class StepInstance(NamedTuple):
-    """A step at its position in the job. A repeated step has one instance per round."""
+    """One execution of a map-reduce step. An iterative job has one for each iteration of each repeated step.
+
+    `number` is its position among all executions in the job, and `round` is the iteration. Both count from 0.
+    """
 
     number: int
     step: Step
@@ -43,7 +49,7 @@ class StepInstance(NamedTuple):
 
 
 def pickle_step(step: Step) -> bytes:
-    """Pickle a step for the workers. Raises JobError if it refers to something that cannot be pickled."""
+    """Pickle a step's map and reduce code for the workers. Raises JobError if it refers to something that cannot be pickled."""
     try:
         return pickle_by_value(step)
     except (TypeError, AttributeError, pickle.PicklingError) as error:
@@ -51,7 +57,7 @@ def pickle_step(step: Step) -> bytes:
 
 
 class TaskPlanner:
-    """Derives plans, tasks and lists of files from a job's ledger."""
+    """Computes a job's input splits, its map and reduce tasks and its lists of files, from the job's recorded progress."""
 
     def __init__(self, ledger: Ledger, spec: JobSpec) -> None:
         self._state = ledger.state
@@ -61,7 +67,10 @@ class TaskPlanner:
         self._run_id = secrets.token_hex(8)
 
     def plan(self, instance: StepInstance) -> StepPlanned:
-        """Compute and store a step's plan, and return the ledger entry that refers to it."""
+        """Compute a step's input splits and number of reducers, and store them in a file in the job's working directory.
+
+        Return the entry for the job's progress log that refers to that file.
+        """
         settings = self._spec.settings
         step = instance.step
         format = settings.format or step.format
@@ -81,8 +90,9 @@ class TaskPlanner:
         return StepPlanned(instance.number, step.name, name, len(step_splits), reducers)
 
     def _input_splits(self, format: str, lines_per_split: int) -> tuple[Split, ...]:
-        """Return the first step's splits, and create the working directory. Side files are copied there, so all attempts see the
-        same content.
+        """Return the splits of the job's input, and create the job's working directory.
+
+        Side files, such as those of --side-file, are copied into that directory, so that all task attempts see the same content.
         """
         found = splits.compute_splits(self._spec, format, self._work, lines_per_split)
         try:
@@ -97,7 +107,10 @@ class TaskPlanner:
         return found
 
     def refresh_scripts(self, step: Step) -> None:
-        """Copy a resumed step's scripts again, so that a retry runs the fixed code. A script that is gone keeps its copy."""
+        """Copy a Hadoop Streaming job's scripts into its working directory again, so that a resumed job runs the corrected code.
+
+        If the original of a script has been deleted, the earlier copy is kept.
+        """
         for name, url in self._spec.settings.side_files.items():
             if step.is_script(name, self._work.read(f"side/{name}", 0, 2)) and FsDirectory(url).exists():
                 self._work.copy_in(f"side/{name}", *resolve_url(url))
@@ -116,7 +129,10 @@ class TaskPlanner:
         )
 
     def tasks(self, instance: StepInstance, kind: str) -> list[TaskAttempt]:
-        """Return a step's tasks of one kind. Reduce tasks are complete only once all map tasks are committed."""
+        """Return a step's tasks of one `kind`: MAP, REDUCE, or WHOLE for a single task that stands for the entire step.
+
+        A reduce task lists the map outputs to read, so request reduce tasks only once all map tasks are committed.
+        """
         stored = self._work.read(self._state.plans[instance.number].file)
         plan = msgspec.msgpack.decode(frames.verify(self._secret, stored), type=StepPlan)
         whole = TaskAttempt(
@@ -154,22 +170,27 @@ class TaskPlanner:
         return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])
 
     def obsolete_files(self, step: int) -> list[str]:
-        """Return the intermediate files that are not needed once this step is committed."""
+        """Return the intermediate files that can be deleted once step number `step` has finished: its map
+        output and its input.
+        """
         return [done.shuffle for done in self._state.commits_of(step) if done.shuffle] + [
             made.file for made in self._intermediate_files(step - 1)
         ]
 
     def outputs(self) -> list[OutputFile]:
-        """Return the committed files that belong in the job's output."""
+        """Return the files of committed tasks that belong in the job's output directory, and are not intermediate data."""
         return [made for done in self._state.all_commits() for made in done.made if made.name]
 
 
 def map_tasks_of(whole: TaskAttempt) -> list[TaskAttempt]:
-    """Return the map tasks of a whole-step task, one for each split."""
+    """Return one map task for each input split. `whole` is the task description that stands for an entire map-reduce step."""
     plans = [replace(whole.plan, splits=(split,)) for split in whole.plan.splits]
     return [replace(whole, kind=MAP, number=number, plan=plan) for number, plan in enumerate(plans)]
 
 
 def reduce_task_of(whole: TaskAttempt, number: int) -> TaskAttempt:
-    """Return the reduce task for one partition of a whole-step task."""
+    """Return the reduce task for partition `number`.
+
+    `whole` is the task description that stands for an entire map-reduce step.
+    """
     return replace(whole, kind=REDUCE, number=number, plan=replace(whole.plan, splits=()))

@@ -1,7 +1,7 @@
 """The handle that a test has on a running cluster, and the faults that it can inject.
 
-The cluster runs in separate processes, and stops when this side's connection to it closes. So a test run that is killed leaves
-nothing behind.
+The cluster runs in separate processes, and stops when its control connection to the test process closes. So a test run that is
+killed leaves nothing behind.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class ClusterFailure(LoggosError):
 
 
 class Server:
-    """The handle on the process that starts clusters (`loggos.testing.server`). One such process serves a whole test run."""
+    """The handle on the fork server, a helper process that starts test clusters quickly. One serves a whole test run."""
 
     def __init__(self) -> None:
         from loggos.host.processes import child_environment
@@ -48,7 +48,10 @@ class Server:
         theirs.close()
 
     def connect(self) -> socket.socket:
-        """Have the server fork the supervisor of a new cluster, and return the connection to it."""
+        """Ask the fork server for a new supervisor process, which will run one test cluster.
+
+        Return the socket connected to it.
+        """
         ours, theirs = socket.socketpair()
         with theirs:
             try:
@@ -59,13 +62,16 @@ class Server:
         return ours
 
     def exit_error(self) -> ClusterFailure:
-        """Return the error for a server that has exited, with its standard error."""
+        """Return the exception to raise when the process that starts test clusters has exited.
+
+        It includes that process's stderr.
+        """
         self._errors.seek(0)
         output = self._errors.read().decode("utf-8", "replace").strip()
         return ClusterFailure(f"the process that starts clusters has exited: {output or 'it printed no error'}")
 
     def close(self) -> None:
-        """Stop the server. Clusters that are still running stop when their own connections close."""
+        """Stop the process that starts test clusters. Clusters that are still running stop when their own connections close."""
         self._requests.close()
         if os.getpid() == self._owner:
             self._process.wait()
@@ -85,6 +91,7 @@ class Cluster:
     """
 
     def __init__(self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False) -> None:
+        """Internal: use `start_cluster` or a fixture to get a test cluster."""
         self._owner = os.getpid()
         self._server = server
         self._connection = server.connect()
@@ -102,7 +109,11 @@ class Cluster:
         self.faults = Faults(self)
 
     def send_command(self, what: str, **details: Any) -> dict[str, Any]:
-        """Send a command to the cluster's supervisor, and return its response. Raises ClusterFailure if it fails."""
+        """Internal: send the command `what`, such as "kill", to the parent process of the cluster's nodes, and return its
+        response.
+
+        Raises ClusterFailure if the command fails.
+        """
         with self._lock:
             try:
                 self._connection.sendall(json.dumps({"do": what, **details}).encode() + b"\n")
@@ -119,7 +130,7 @@ class Cluster:
         return answer
 
     def order(self, what: str, **details: Any) -> dict[str, Any]:
-        """The former name of `send_command`."""
+        """The former name of `send_command`, which sends a command to the parent process of the cluster's nodes."""
         return self.send_command(what, **details)
 
     def connect(self, **options: Any) -> Client:
@@ -129,7 +140,7 @@ class Cluster:
         return connect(self.hosts, **options)
 
     def leader(self) -> int:
-        """Return the leader's number, once all reachable nodes agree on it. Raises ClusterFailure if there is no quorum."""
+        """Return the leader's node number, once all reachable nodes agree on it. Raises ClusterFailure if there is no quorum."""
         return int(self.send_command("leader")["leader"])
 
     def stop(self) -> None:
@@ -154,6 +165,7 @@ class Faults:
     """Injects faults into a cluster's nodes. Each method returns once the fault is in effect."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Internal: use `Cluster.faults` to get this object."""
         self._cluster = cluster
         self.any = False  # whether a fault was injected since the last `heal`
 
@@ -183,7 +195,10 @@ _server: Server | None = None
 
 
 def preload() -> Server:
-    """Return this process's server, starting it if needed. Once it has finished its imports, it starts clusters quickly."""
+    """Return the handle on the helper process that forks test clusters, starting that process if it is not running.
+
+    Calling this early lets the helper do its slow imports in the background.
+    """
     global _server
     if _server is None:
         _server = Server()
@@ -192,7 +207,7 @@ def preload() -> Server:
 
 
 def unload() -> None:
-    """Stop this process's server, if it has one."""
+    """Stop the helper process that forks test clusters, if this process has started one."""
     global _server
     atexit.unregister(unload)
     if _server is not None:

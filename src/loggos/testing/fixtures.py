@@ -1,5 +1,6 @@
-"""The factory of cluster fixtures. Each depends on the fixture `loggos_server`, by which the plugin finds the tests that need
-one.
+"""Creates pytest fixtures that run a test cluster.
+
+Each depends on the fixture `loggos_server`, which is how the pytest plugin recognizes the tests that need a cluster.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Runs the child processes of a test cluster's node as tasks inside the node's own process.
+"""Runs a test node's child processes, such as its Kafka and WebHDFS data process, as asyncio tasks in the node's own process.
 
-The cluster starts faster that way, and tests put no heavy load on it. The children keep their own environments, directories and
-log connections, so services see no difference. Every fault of the node affects them too.
+The cluster starts faster that way, and tests put no heavy load on it. Each task keeps its own directory and its own connection to
+the replicated log, so its code sees no difference. Killing or pausing the node affects these tasks too.
 """
 
 from __future__ import annotations
@@ -15,30 +15,36 @@ from loggos.host.environment import HostEnvironment
 
 
 class InProcessChild:
-    """An `interfaces.ChildProcess` that is a task."""
+    """An asyncio task that stands in for a node's child process in a test cluster. It implements `interfaces.ChildProcess`."""
 
     def __init__(self, env: HostEnvironment, task: asyncio.Task[None]) -> None:
         self._env = env
         self._task = task
 
     async def wait(self) -> str:
+        """Wait until the task that stands in for the child process has ended, release its resources, and return "stopped"."""
         await asyncio.wait([self._task])
         await self._env.close()
         return "stopped"
 
     def stop(self) -> None:
+        """Cancel the task that stands in for the child process."""
         self._task.cancel()
 
     kill = stop
 
 
 class InProcessChildren:
-    """An `interfaces.ProcessLauncher` that starts tasks. `make_env` creates a child's environment for its directory."""
+    """Starts a test node's child programs as asyncio tasks instead of processes. It implements `interfaces.ProcessLauncher`.
+
+    `make_env(directory)` creates the object through which a child uses its disk, network and clock.
+    """
 
     def __init__(self, root: Path, make_env: Callable[[Path], HostEnvironment]) -> None:
         self._root = root
         self._make_env = make_env
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> InProcessChild:
+        """Run `program` with `arguments` as an asyncio task, whose files are in the node's subdirectory `directory`."""
         env = self._make_env(self._root / directory)
         return InProcessChild(env, env.spawner.spawn(program(env, arguments), directory))

@@ -1,7 +1,8 @@
-"""The pytest plugin: its options and fixtures, and the hooks that preload and heal clusters.
+"""The pytest plugin: its options, its cluster fixtures, and hooks that speed up a cluster's start and undo faults between tests.
 
 It is loaded in every pytest run in which Loggos is installed, so it does almost nothing until a collected test may need a
-cluster. Then the process that starts clusters loads in parallel with the collection. Under pytest-xdist, each worker has its own.
+cluster. Then the helper process that forks clusters starts in parallel with the collection. Under pytest-xdist, each worker has
+its own helper.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
-    """Preload the server if a test module mentions one of the fixtures, so that both do their imports in parallel."""
+    """Start the helper process that forks test clusters if a test module's source mentions a cluster fixture.
+
+    The helper then does its imports while pytest imports the test module.
+    """
     if isinstance(collector, pytest.Module):
         text = collector.path.read_bytes()
         if any(name in text for name in NAMES):
@@ -38,7 +42,7 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Preload the server if a test uses a cluster fixture."""
+    """Start the helper process that forks test clusters as soon as a collected test uses a cluster fixture."""
     if "loggos_server" in getattr(item, "fixturenames", ()):
         preload()
 
@@ -52,13 +56,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_unconfigure() -> None:
-    """Stop the server."""
+    """Stop the helper process that forks test clusters, at the end of the test run."""
     unload()
 
 
 @pytest.fixture(scope="session")
 def loggos_server() -> Server:
-    """The process that starts clusters."""
+    """The helper process that forks test clusters. Every cluster fixture depends on this one."""
     return preload()
 
 

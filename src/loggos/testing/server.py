@@ -1,8 +1,9 @@
-"""The fork server for test clusters. It imports everything that a node needs once, and then forks a supervisor for each cluster.
+"""The fork server for test clusters. It imports everything that a node needs once, and then forks one supervisor process for each
+cluster, which starts that cluster's nodes.
 
-Its standard input is a socket, over which it receives one byte and one descriptor per cluster. That descriptor is the connection
-to the cluster's supervisor (supervisor.py), and no other process holds it. So a cluster stops whenever its requester exits, and
-this process stops when its standard input closes.
+Its standard input is a socket, over which it receives one byte and one file descriptor per cluster. That descriptor connects the
+test process to the cluster's supervisor (supervisor.py), and no other process holds it. So a cluster stops whenever the test
+process exits, and this process stops when its standard input closes.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from loggos.testing.supervisor import ClusterSupervisor
 
 
 def serve(requests: socket.socket) -> None:
-    """Fork a supervisor for each request, until the socket closes."""
+    """For each request on the socket, fork a process that supervises one test cluster. Return when the socket closes."""
     while True:
         word, descriptors, _, _ = socket.recv_fds(requests, 1, 1)
         if not word:
@@ -29,7 +30,10 @@ def serve(requests: socket.socket) -> None:
 
 
 def _supervise(connection: socket.socket) -> None:
-    """Run a supervisor in the forked process and exit. It must never return into the server's loop."""
+    """In a forked child, run one test cluster under the commands that arrive on `connection`, and then exit the process.
+
+    This function must never return, because the child would continue in the fork server's accept loop.
+    """
     code = 1
     try:
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -42,7 +46,7 @@ def _supervise(connection: socket.socket) -> None:
 
 
 def main() -> None:
-    """Run the fork server on standard input."""
+    """Run the server that forks test clusters. Its standard input is the Unix socket on which requests arrive."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # let the kernel reap the supervisors
     gc.freeze()  # keeps the imported objects shared between the forked nodes
     serve(socket.socket(fileno=os.dup(sys.stdin.fileno())))

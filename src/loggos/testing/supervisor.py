@@ -1,7 +1,7 @@
-"""The supervisor of one test cluster: the parent process of its nodes, which starts, faults and heals them on command.
+"""The supervisor of one test cluster: the parent process of its nodes, which starts them and injects faults on a test's command.
 
-Commands and responses are lines of JSON, and a failure has the key `error`. When the connection closes, the nodes are killed and
-their data is removed. Nothing is synced to disk, because tests kill only processes, and the page cache survives that.
+Commands and responses are lines of JSON, and a failure has the key `error`. When the connection to the test closes, the nodes are
+killed and their data is removed. Nothing is synced to disk, because tests kill only processes, and the page cache survives that.
 """
 
 from __future__ import annotations
@@ -44,14 +44,19 @@ class UnsyncedSystemCalls(SystemCalls):
     has_write_sync = False
 
     def sync(self, descriptor: int) -> None:
+        """Skip the fsync, to make tests faster."""
         pass
 
     def open_direct(self, descriptor: int) -> int:
+        """Return -1, which reports that direct I/O is unavailable, so that writes go to the page cache."""
         return -1
 
 
 class ClusterEnvironment(HostEnvironment):
-    """The environment of a test node: unsynced disks, a partitionable network, and the data process in-process."""
+    """The disk, network and process launcher of a test node.
+
+    Writes are not synced, the node can be partitioned from the others, and its Kafka and WebHDFS services run in its own process.
+    """
 
     def __init__(self, data: str, on_failure: FailureHandler, config: NodeConfig, switch: PartitionSwitch) -> None:
         super().__init__(data, on_failure, UnsyncedSystemCalls())
@@ -70,7 +75,7 @@ class ClusterCommandError(LoggosError):
 
 
 class ClusterSupervisor:
-    """Runs one test cluster, and executes the commands that arrive on its connection."""
+    """Runs the nodes of one test cluster, and executes the commands, such as "kill", that the test sends over `connection`."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -88,7 +93,7 @@ class ClusterSupervisor:
         }
 
     def run(self) -> None:
-        """Execute commands until the connection closes, and then stop the cluster."""
+        """Execute the test's commands until its connection closes, and then stop the cluster."""
         try:
             with self._connection.makefile("r", encoding="utf-8") as lines:
                 for line in lines:
@@ -106,7 +111,10 @@ class ClusterSupervisor:
     # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
     def start(self, nodes: int, services: bool) -> dict[str, Any]:
-        """Start the nodes, wait until they serve, and return their addresses."""
+        """Start `nodes` nodes, wait until they serve, and return their addresses.
+
+        With `services`, they also serve Kafka and WebHDFS.
+        """
         self._switches = {number: PartitionSwitch() for number in range(1, nodes + 1)}
         self._guard, base = reserve_ports(nodes)
         self._nodes = cluster = Nodes(
@@ -217,7 +225,7 @@ class ClusterSupervisor:
 
 
 def leader_and_ballot_of(config: NodeConfig) -> tuple[int, int]:
-    """Return the leader and the ballot as a node reports them, or zeros if it does not respond."""
+    """Ask a node's HTTP /status page for the leader's node id and Paxos ballot. Return (0, 0) if the node does not respond."""
     import http.client  # slow to import, and few tests need it
 
     console = http.client.HTTPConnection(config.host, config.ports.console, timeout=STATUS_TIMEOUT_S)

@@ -1,1 +1,1 @@
-"""The ZooKeeper session, its failover and retries, and the drivers that run recipes in threads or in asyncio."""
+"""The client's ZooKeeper session, its failover and retries, and the I/O layer that runs recipes in threads or in asyncio."""

@@ -1,9 +1,9 @@
-"""The asyncio driver: it sends requests with kazoo's asynchronous methods and passes the replies to the event loop.
+"""Lets recipes such as locks do their ZooKeeper I/O from asyncio, by passing kazoo's asynchronous replies to the event loop.
 
-No thread waits for a request. kazoo's threads put callbacks into one inbox, and the loop is woken once for all of them. The reply
+No thread waits for a request. kazoo's threads put callbacks into one queue, and the loop is woken once for all of them. The reply
 to a cancelled task is dropped, so a recipe must assume that a cancelled request may have been applied.
 
-Must not know: recipes.
+This module does not depend on any recipe.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ T = TypeVar("T")
 
 
 class AsyncDriver:
-    """A `Driver` that suspends the calling task. It serves one event loop; only `post` and `call_soon` are thread-safe."""
+    """Performs a recipe's ZooKeeper requests and waits by suspending the calling asyncio task. It implements `Driver`.
+
+    It serves one event loop. Only `post` and `call_soon` are thread-safe.
+    """
 
     def __init__(self, session: ClientSession, loop: asyncio.AbstractEventLoop) -> None:
         self.session = session
@@ -49,10 +52,15 @@ class AsyncDriver:
         self.post(lambda: self.loop.call_soon(callback))
 
     async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Call `start`, an asynchronous kazoo method, and await the server's reply. Raises OutcomeUnknown if none arrives."""
         self._check_usable()
         return await self.wait_for_reply(start(*args, **kwargs))
 
     async def wait_for_reply(self, pending: Any) -> Any:
+        """Await `pending`, the kazoo result of a request that was already sent.
+
+        Raises OutcomeUnknown after the operation timeout.
+        """
         answered: asyncio.Future[None] = self.loop.create_future()
         pending.rawlink(lambda _: self.post(lambda: _resolve(answered)))
         sent_s = now_s()
@@ -64,6 +72,7 @@ class AsyncDriver:
         return self.session.result(pending)
 
     async def wait_connected(self, deadline_s: float | None) -> bool:
+        """Wait until the session is connected to a server. Return False if the deadline passes first."""
         while True:
             self._check_usable()
             if self.session.connected:
@@ -72,15 +81,19 @@ class AsyncDriver:
                 return False
 
     async def run_blocking(self, function: Callable[[], T]) -> T:
+        """Run a blocking function in the event loop's default executor, and return its result."""
         return await self.loop.run_in_executor(None, function)
 
     def new_wakeup(self) -> Wakeup:
+        """Create an event on which a task can wait for a ZooKeeper watch to fire."""
         return _AsyncWakeup(self)
 
     def new_mutex(self) -> asyncio.Lock:
+        """Create a mutex that admits one asyncio task at a time."""
         return asyncio.Lock()
 
     def caller(self) -> Hashable:
+        """Return the current asyncio task, which identifies the caller as the owner of a lock."""
         return asyncio.current_task(self.loop)
 
     def _check_usable(self) -> None:

@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 
 
 class AsyncContext(Protocol):
-    """An asynchronous context manager whose `__aenter__` result is not needed."""
+    """The type of any asynchronous context manager, whatever its `__aenter__` returns."""
 
     async def __aenter__(self) -> object: ...
 
@@ -24,9 +24,9 @@ C = TypeVar("C", bound=AsyncContext)
 
 
 class AwaitableContext(Coroutine[Any, Any, C]):
-    """Wraps a coroutine that returns a context manager. It can be used once.
+    """Wraps a coroutine that returns an async context manager, so that it works with both `await` and `async with`, once.
 
-    Write `held = await lock.acquire()`, or `async with lock.acquire() as held:` to exit the result automatically.
+    Write `held = await lock.acquire()`, or `async with lock.acquire() as held:` to release the lock at the end of the block.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, C]) -> None:
@@ -37,12 +37,15 @@ class AwaitableContext(Coroutine[Any, Any, C]):
         return self._coroutine.__await__()
 
     def send(self, value: Any) -> Any:
+        """Resume the wrapped coroutine with `value`, as the coroutine protocol requires."""
         return self._coroutine.send(value)
 
     def throw(self, *error: Any) -> Any:
+        """Raise an exception inside the wrapped coroutine, as the coroutine protocol requires."""
         return self._coroutine.throw(*error)
 
     def close(self) -> None:
+        """Close the wrapped coroutine, as the coroutine protocol requires."""
         self._coroutine.close()
 
     async def __aenter__(self) -> C:

@@ -1,8 +1,8 @@
-"""Runs a cluster's background tasks, such as refreshing watched settings.
+"""Runs a client's background tasks, such as refreshing a watched configuration.
 
-With asyncio they run in the user's event loop. Otherwise they run in one daemon thread with its own loop, which starts with the
-first task. Tasks end when the cluster is closed, and unexpected exceptions are logged. With threads, user callbacks run on the
-watchdog's thread instead.
+With an asyncio client they run in the user's event loop. Otherwise they run in one daemon thread with its own loop, which starts
+with the first task. User callbacks never run on that thread. Tasks end when the client is closed, and unexpected exceptions are
+logged.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ _LOGGER = logging.getLogger("loggos.client")
 
 
 class BackgroundTasks:
-    """The background tasks of one cluster. Call `spawn` from any thread, and `close` after the session was closed."""
+    """The background asyncio tasks of one client. Call `spawn` from any thread, and `close` after the session was closed."""
 
     def __init__(self, session: ClientSession, driver: AsyncDriver | None = None) -> None:
-        """Run tasks in the loop of `driver`, or in a dedicated thread if it is None."""
+        """Prepare to run tasks in the user's event loop, `driver.loop`, or in a dedicated thread if `driver` is None."""
         self._session = session
         self._driver = driver
         self._start_lock = threading.Lock()
@@ -33,7 +33,10 @@ class BackgroundTasks:
         self._tasks: set[Future[None]] = set()
 
     def driver(self) -> AsyncDriver:
-        """Return the driver of the loop that runs the tasks, starting the thread if necessary."""
+        """Return the object through which background tasks send ZooKeeper requests.
+
+        The first call starts their thread, if needed.
+        """
         self._session.check_usable()  # first, because after a fork the lock may be held by a thread that does not exist
         with self._start_lock:
             if self._driver is None:
@@ -50,7 +53,10 @@ class BackgroundTasks:
         running.add_done_callback(self._on_task_done)
 
     def close(self) -> None:
-        """Cancel all tasks. Waits for the dedicated thread, but not for tasks in the user's loop."""
+        """Cancel all background tasks.
+
+        If they run in a dedicated thread, wait for it to end; tasks in the user's loop are not awaited.
+        """
         for running in tuple(self._tasks):
             running.cancel()
         if self._thread is not None and self._thread is not threading.current_thread():

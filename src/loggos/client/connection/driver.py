@@ -1,4 +1,4 @@
-"""The `Driver` interface, which lets one implementation of a recipe serve both threads and asyncio.
+"""The `Driver` interface for ZooKeeper I/O, which lets one implementation of a recipe serve both threads and asyncio.
 
 A recipe is a coroutine that awaits only its driver: for a reply, a connection or a wakeup. `ThreadDriver` blocks the calling
 thread, so such a coroutine never suspends and `run_sync` can call it like a function. That keeps one stack and one traceback, and
@@ -24,7 +24,10 @@ T = TypeVar("T")
 
 
 class Wakeup(Protocol):
-    """An event for one waiter, which also fires when the session changes its state. It stays set until `clear`."""
+    """An event on which one thread or task waits for a ZooKeeper watch. A disconnect or reconnect also ends the wait.
+
+    The event stays set until `clear`.
+    """
 
     def notify(self, *_: object) -> None:
         """Set the event, from any thread. Arguments are ignored, so that this method can be a kazoo watcher."""
@@ -39,17 +42,27 @@ class Wakeup(Protocol):
 
 
 class Driver(Protocol):
-    """The operations of a recipe that may wait. Deadlines are on the clock of `now_s`, and None means no deadline."""
+    """The interface through which a recipe sends ZooKeeper requests and waits, by blocking a thread or by suspending a task.
+
+    Deadlines are absolute times on the monotonic clock `now_s`, and None means no deadline.
+    """
 
     @property
-    def session(self) -> ClientSession: ...
+    def session(self) -> ClientSession:
+        """The ZooKeeper session on which requests are sent."""
 
     async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call an asynchronous kazoo method and return its result. Raises as `ClientSession.call` does."""
+        """Call `start`, an asynchronous kazoo method such as `get_async`, and return the server's reply.
+
+        Raises kazoo's exception if the server rejects the request, and OutcomeUnknown if no reply arrives.
+        """
         ...
 
     async def wait_for_reply(self, pending: Any) -> Any:
-        """Return the result of a request that was already sent, which allows pipelining. Raises as `call` does."""
+        """Wait for `pending`, the kazoo result of a request that was already sent, and return its value.
+
+        Raises as `call` does.
+        """
         ...
 
     async def wait_connected(self, deadline_s: float | None) -> bool:
@@ -61,14 +74,14 @@ class Driver(Protocol):
         ...
 
     def new_wakeup(self) -> Wakeup:
-        """Create a `Wakeup` for this kind of driver."""
+        """Create an event on which the calling thread or task can wait for a ZooKeeper watch to fire."""
 
     def new_mutex(self) -> AbstractAsyncContextManager[object]:
         """Create a mutex that admits one thread or task at a time."""
         ...
 
     def caller(self) -> Hashable:
-        """Return the calling thread, pool job or task (see ownership.py)."""
+        """Return what identifies the caller as a lock owner: the current thread, thread-pool job or asyncio task."""
         ...
 
 
@@ -99,7 +112,10 @@ class ChangeNotifier:
 
 
 def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that awaits only a `ThreadDriver` to completion in this thread, and return its result."""
+    """Run a coroutine to completion in this thread, without an event loop, and return its result.
+
+    The coroutine must never suspend. That holds if it awaits only the methods of `ThreadDriver`, which block instead.
+    """
     try:
         coroutine.send(None)
     except StopIteration as done:
@@ -110,30 +126,43 @@ def run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class ThreadDriver:
-    """A `Driver` that blocks the calling thread. Threads may share one."""
+    """Performs a recipe's ZooKeeper requests and waits by blocking the calling thread.
+
+    It implements `Driver`, and is thread-safe.
+    """
 
     def __init__(self, session: ClientSession) -> None:
         self.session = session
 
     async def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Call `start`, an asynchronous kazoo method, and block until the server replies.
+
+        Raises OutcomeUnknown if it does not.
+        """
         return self.session.call(start, *args, **kwargs)
 
     async def wait_for_reply(self, pending: Any) -> Any:
+        """Block on `pending`, the kazoo result of a request that was already sent. Raises OutcomeUnknown if no reply arrives."""
         return self.session.result(pending)
 
     async def wait_connected(self, deadline_s: float | None) -> bool:
+        """Block until the session is connected to a server. Return False if the deadline passes first."""
         return self.session.wait_connected(deadline_s)
 
     async def run_blocking(self, function: Callable[[], T]) -> T:
+        """Call a blocking function directly in this thread, and return its result."""
         return function()
 
     def new_wakeup(self) -> Wakeup:
+        """Create an event on which a thread can wait for a ZooKeeper watch to fire."""
         return _ThreadWakeup(self.session)
 
     def new_mutex(self) -> AbstractAsyncContextManager[object]:
+        """Create a mutex that admits one thread at a time. It is used with `async with`, but blocks and never suspends."""
         return _ThreadMutex()
 
     def caller(self) -> Hashable:
+        """Return the current thread or thread-pool job, which identifies the caller as the owner of a lock."""
         return current_caller()
 
 

@@ -12,8 +12,8 @@ within two thirds of the timeout. So:
   wait longer.
 - In a forked child `stop` does nothing, because the connection belongs to the parent.
 
-Must not know: locks. Source: kazoo 2.11 `protocol/connection.py` and `handlers/threading.py`. kazoo calls `select` and
-`create_connection` only from its connection thread, except for four-letter words.
+This module does not depend on locks. Source: kazoo 2.11 `protocol/connection.py` and `handlers/threading.py`. kazoo calls
+`select` and `create_connection` only from its connection thread, except for four-letter words.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ F = TypeVar("F", bound=Callable[..., object])
 def inline_watcher(watcher: F) -> F:
     """Mark a watcher to run directly on kazoo's connection thread. The watcher must not block.
 
-    It then sees its event before any later reply is delivered, even while other watchers are slow.
+    Such a watcher sees its event before any later reply is delivered, even while other watchers are slow.
     """
     watcher.__dict__[inline_watcher.__name__] = True
     return watcher
@@ -72,7 +72,9 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         return now_s() - max(sent_s, self.received_s)
 
     def use_probe_timeout(self) -> None:
-        """Give the four-letter words of the calling thread the short timeout of a probe."""
+        """Shorten the timeout of four-letter words, such as `srvr`, that this thread sends, so that a hung server is detected
+        quickly.
+        """
         self._command_timeout.seconds = max(self.timeout_s * PROBE_SHARE, _PROBE_S_MIN)
 
     def disconnect(self) -> None:
@@ -91,6 +93,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
     # --- called by kazoo --------------------------------------------------------------------------------------------------------
 
     def create_connection(self, *args: Any, **options: Any) -> Any:
+        """Open a socket for kazoo with a shortened timeout. A server that was just found to hang is refused once."""
         if "address" not in options:  # a four-letter word, which uses a separate connection
             options["timeout"] = getattr(self._command_timeout, "seconds", _COMMAND_S)
             return super().create_connection(*args, **options)
@@ -102,6 +105,10 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         return super().create_connection(*args, **options)
 
     def select(self, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None) -> Any:
+        """Wait for kazoo's sockets, and record when the server last sent data.
+
+        The wait for a reconnect's handshake is shortened.
+        """
         self._socket = (readers or writers)[0]
         if len(readers) > 1:  # only kazoo's main loop has several readers, so the session is established
             self._established = self._socket
@@ -114,17 +121,22 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         return ready
 
     def dispatch_callback(self, callback: Any) -> None:
+        """Queue a watcher for kazoo's callback thread, or call it at once if it is decorated with `inline_watcher`."""
         if getattr(callback.func, inline_watcher.__name__, False):
             callback.func(*callback.args)
         else:
             super().dispatch_callback(callback)
 
     def stop(self) -> None:
+        """Stop kazoo's threads. In a forked child this does nothing, because they belong to the parent."""
         if os.getpid() == self._process:
             super().stop()
 
     def _connect_timeout_s(self, timeout: float | None) -> float:
-        """Return the timeout of one connection attempt, which is at most kazoo's own `timeout`."""
+        """Return the timeout of one connection attempt in seconds, which is at most kazoo's own `timeout`.
+
+        The first attempts after a disconnect get a short one, so that several servers can be tried before the session expires.
+        """
         short = self._failures <= CONNECT_TRIES_SHORT
         seconds = min(self.timeout_s * CONNECT_SHARE, _CONNECT_S_MAX) if short else self.timeout_s / 2
         return seconds if timeout is None else min(timeout, seconds)

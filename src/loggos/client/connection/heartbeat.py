@@ -1,10 +1,10 @@
-"""The session heartbeat: one round trip confirms all locks that a session holds.
+"""Periodically verifies that a session still holds its locks, with one round trip for all of them.
 
-A heartbeat is a `sync` followed by an `exists` on one held node. Its reply proves, through the leader, that the session was alive
-when the heartbeat was sent. It also covers every other node that was seen on the same connection: each of those has a watch, and
-a deletion event would have arrived before the reply.
+A heartbeat is a `sync` followed by an `exists` on the znode of one held lock. Its reply proves, through the leader, that the
+session was alive when the heartbeat was sent. It also covers every other lock znode that was read on the same connection: each of
+those has a watch, and a deletion event would have arrived before the reply.
 
-Must not know: what happens to a lock that is not confirmed.
+What happens to a lock that is not verified in time is decided in locking/held.py.
 """
 
 from __future__ import annotations
@@ -18,18 +18,22 @@ CONFIRM_SHARE = 1 / 6  # of the session timeout: the heartbeat interval
 
 
 class HeldNode(Protocol):
-    """A held lock node, which a heartbeat can read."""
+    """A held lock, whose znode at `path` is read periodically to verify that the lock is still held."""
 
     @property
-    def path(self) -> str: ...
+    def path(self) -> str:
+        """The path of the lock's ephemeral znode."""
 
     def check_exists_reply(self, reply: Any) -> bool:
-        """Return whether kazoo's reply to `exists` shows the node unchanged since its creation."""
+        """Return whether kazoo's reply to `exists` shows the lock's znode unchanged since its creation."""
         ...
 
 
 class SessionHeartbeat:
-    """The heartbeat of one session. Each held lock calls `tick` when the watchdog checks it."""
+    """Periodically sends `sync` and `exists` to verify that a session, and with it all its locks, is still alive.
+
+    The lock monitoring thread calls `tick` for each held lock.
+    """
 
     def __init__(self, session: ClientSession) -> None:
         self._session = session
@@ -39,7 +43,10 @@ class SessionHeartbeat:
         self._confirmations = ((-1, 0.0), (-1, 0.0))
 
     def tick(self, time_s: float, node: HeldNode) -> float:
-        """Send a heartbeat if one is due, or check for a hung server if one is pending. Return seconds to the next tick."""
+        """If a liveness check is due at `time_s`, send `sync` and `exists` for `node`, a held lock.
+
+        If a check is still unanswered, test whether the server has hung instead. Return the seconds until the next call is due.
+        """
         session = self._session
         if self._sent_s is None:
             if session.connected and time_s - self._confirmations[0][1] >= session.timeout_s * CONFIRM_SHARE:
@@ -51,7 +58,10 @@ class SessionHeartbeat:
         return session.timeout_s * PROBE_SHARE
 
     def confirmed_s(self, connection: int) -> float:
-        """Return the latest time at which the nodes seen on `connection` are known to have existed, or 0."""
+        """Return the latest time at which the lock znodes that were read on a connection are known to have existed, or 0.
+
+        `connection` identifies the connection by the number of disconnects before it. The time is on the monotonic clock.
+        """
         return max(sent_s for proven, sent_s in (*self._confirmations, (connection, 0.0)) if proven == connection)
 
     def _send(self, time_s: float, node: HeldNode) -> None:

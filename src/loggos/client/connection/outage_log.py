@@ -38,11 +38,13 @@ class SessionLogger(logging.Logger):
         self._log_after_s = OUTAGE_LOG_S
 
     def log(self, level: int, msg: object, *args: Any, **kwargs: Any) -> None:
+        """Log a message from kazoo, and capture the negotiated session timeout from its "Session created" message."""
         if isinstance(msg, str) and msg.startswith("Session created") and len(args) >= 3 and isinstance(args[2], int):
             self.negotiated_ms = args[2]
         super().log(level, msg, *args, **kwargs)
 
     def handle(self, record: logging.LogRecord) -> None:
+        """Emit a log record from kazoo. Its warnings about single connection attempts are replaced by occasional summaries."""
         message = record.getMessage()
         if not message.startswith(_PER_ATTEMPT_MESSAGES):
             super().handle(record)
@@ -52,13 +54,13 @@ class SessionLogger(logging.Logger):
         self._log_when_due()
 
     def lost(self) -> None:
-        """Record the start of an outage, unless one is in progress."""
+        """Record that the connection to the server was lost, which starts an outage unless one is in progress."""
         if self._down_s is None:
             self._down_s = self._clock()
             self._log_after_s = OUTAGE_LOG_S
 
     def connected(self) -> None:
-        """Record the end of an outage, and log it if the outage itself was logged."""
+        """Record that the client is connected again. Log that only if the outage lasted long enough to be logged."""
         if self._down_s is not None and self._log_after_s > OUTAGE_LOG_S:
             self._warn(f"reconnected to {self.servers} after {self._clock() - self._down_s:.0f} s")
         self._down_s = None

@@ -18,7 +18,10 @@ _THREAD_POOL_MODULES = ("concurrent.futures.thread", "anyio._backends._asyncio",
 
 
 def current_caller() -> Caller:
-    """Return the current thread or, in a worker of a thread pool, the outermost frame of the current job."""
+    """Return what identifies the caller as a lock owner: the current thread or, in a thread pool, the current job.
+
+    A job is represented by its outermost stack frame.
+    """
     thread = threading.current_thread()
     if thread is threading.main_thread():
         return thread
@@ -31,7 +34,10 @@ def current_caller() -> Caller:
 
 
 def is_unowned(caller: Hashable) -> bool:
-    """Return whether other callers may release a lock that `caller` acquired."""
+    """Return whether any thread or task may release a lock that `caller` acquired.
+
+    That is so if `caller` is a thread or task that has ended, or a job in a thread pool.
+    """
     if isinstance(caller, threading.Thread):
         return not caller.is_alive()
     if isinstance(caller, asyncio.Future):

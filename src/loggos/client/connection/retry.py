@@ -16,10 +16,10 @@ T = TypeVar("T")
 
 
 async def with_retry(driver: Driver, path: str, request: Callable[[], Awaitable[T]], failure: str) -> T:
-    """Return the result of the idempotent `request`, retrying it while its outcome is unknown.
+    """Return the result of the idempotent ZooKeeper `request`, retrying it whenever its reply is lost.
 
     Raises ConnectError if no server replies within the operation timeout, and Refused if the server rejects the request at
-    `path`. Both messages start with `failure`.
+    `path`. Both messages start with the text `failure`.
     """
     seconds = driver.session.operation_timeout_s
     end_s = now_s() + seconds
@@ -35,5 +35,8 @@ async def with_retry(driver: Driver, path: str, request: Callable[[], Awaitable[
 
 
 async def read_with_retry(driver: Driver, read: Callable[[], Awaitable[T]], path: str) -> T:
-    """Return the result of `read` at `path`. Retries and raises as `with_retry` does."""
+    """Return the result of `read()`, which reads the znode `path`, retrying it whenever its reply is lost.
+
+    Raises ConnectError if no server replies within the operation timeout, and Refused if the server rejects the read.
+    """
     return await with_retry(driver, path, read, f"{path} could not be read")

@@ -41,7 +41,7 @@ def check_path_characters(path: str) -> None:
 
 
 async def explain_lock_error(driver: Driver, path: str, error: KazooException) -> LockRefused:
-    """Return the exception to raise when a lock node could not be created or listed under `path`."""
+    """Convert kazoo's `error` from creating or listing a lock's znodes under `path` into a LockRefused that names a fix."""
     if isinstance(error, LockRefused):
         return error
     return combined_error(
@@ -50,12 +50,15 @@ async def explain_lock_error(driver: Driver, path: str, error: KazooException) -
 
 
 async def explain_write_error(driver: Driver, path: str, error: KazooException) -> Refused:
-    """Return the exception to raise when the znode at `path` could not be changed, or a child could not be created."""
+    """Convert kazoo's `error` from changing the znode `path`, or from creating a child, into a Refused that names a fix."""
     return await explain_error(driver, path, error, f"the server rejected a change at {path}")
 
 
 async def explain_error(driver: Driver, path: str, error: KazooException, failure: str) -> Refused:
-    """Return a Refused whose message starts with `failure`, or `error` itself if it already is a Refused."""
+    """Convert kazoo's `error` for the znode `path` into a Refused exception that names the cause and a fix.
+
+    Its message starts with the text `failure`. An error that already is a Refused is returned unchanged.
+    """
     if isinstance(error, Refused):
         return error
     return combined_error(Refused, type(error), f"{failure}: {await _reason(driver, path, error)}")
@@ -70,7 +73,10 @@ async def _reason(driver: Driver, path: str, error: KazooException) -> str:
 
 
 async def _describe_limit(driver: Driver, path: str) -> str:
-    """Describe the quota that was exceeded: the child limit of the nearest existing ancestor, or the session's node limit."""
+    """Return a message that explains a QuotaExceeded error at `path`.
+
+    Either the nearest existing ancestor has too many children, or the session has too many ephemeral znodes.
+    """
     parent = path
     try:
         while (stat := await driver.call(driver.session.client.exists_async, parent or "/")) is None and parent:

@@ -2,10 +2,10 @@
 
 - Every request has a deadline. kazoo's own `get()` waits without limit while it reconnects.
 - A request whose outcome cannot be known raises OutcomeUnknown, and no other exception.
-- `epoch` increases whenever a session ends, so that nodes of an earlier session can be recognized.
+- `epoch` increases whenever a session ends, so that ephemeral znodes of an earlier session can be recognized.
 - The clock keeps running while the host is suspended, because the server's clock does too.
 
-Must not know: locks. Source: kazoo 2.11 `client.py` and `protocol/connection.py`.
+This module does not depend on locks. Source: kazoo 2.11 `client.py` and `protocol/connection.py`.
 """
 
 from __future__ import annotations
@@ -53,7 +53,10 @@ _DISCONNECT_SHARE = 1 / 3  # of the session timeout: after this much silence, di
 
 
 class ClientSession:
-    """The state of a kazoo client's session, and requests with deadlines. `changed` is notified of every state change."""
+    """Wraps a kazoo client: tracks the state of its session, and gives every request a deadline.
+
+    The condition variable `changed` is notified whenever the client connects, disconnects, loses its session or is closed.
+    """
 
     def __init__(self, client: KazooClient, requested_s: float, operation_timeout_s: float, logger: SessionLogger) -> None:
         self.client = client
@@ -78,7 +81,7 @@ class ClientSession:
 
     @property
     def timeout_s(self) -> float:
-        """The negotiated session timeout in seconds. If it is not known, a cautious guess of at most two default ticks."""
+        """The session timeout that the server granted, in seconds. Until that is known, the requested one, but at most 4 s."""
         negotiated = self._logger.negotiated_ms
         return negotiated / 1000 if negotiated is not None else min(self._requested_s, 4.0)
 
@@ -125,21 +128,27 @@ class ClientSession:
             self.client.close()
 
     def close_at_exit(self, seconds: float) -> None:
-        """Close the session at interpreter exit. If it is disconnected, only mark it closed."""
+        """Close the session at interpreter exit, waiting up to `seconds` for the reply. If disconnected, only mark it closed."""
         if self.connected:
             self.close(seconds)
         else:
             self._mark_closed()
 
     def __reduce__(self) -> Any:
-        """Reject pickling with an explanation. Pickling a cluster, a lock or a held lock ends up here."""
+        """Raise a TypeError that explains why a session cannot be pickled.
+
+        Pickling a cluster or a lock also raises this error.
+        """
         raise TypeError(
             "cannot pickle a cluster connection or an object created from it: "
             "call loggos.connect() in the other process, or send it a DistributedLock"
         )
 
     def _mark_closed(self) -> bool:
-        """Mark the session closed and notify listeners. Return False if it was closed already or is inherited."""
+        """Mark the session closed and notify listeners.
+
+        Return False if it was already closed, or belongs to the parent of a fork.
+        """
         if self.is_inherited:
             return False
         with self.changed:
@@ -237,14 +246,15 @@ class ClientSession:
         return self.has_containers
 
     def disable_containers(self) -> None:
-        """Record that the server rejected a container node."""
+        """Record that the server does not implement container znodes, so that persistent znodes are created instead."""
         self.has_containers = False
 
     @contextmanager
     def subscribed(self, path: str, callback: Callable[[], object]) -> Iterator[None]:
-        """Call `callback` for every event on `path` while the block runs. The watch must be set with `on_watch_event`.
+        """Call `callback` for every watch event on `path` while the `with` block runs.
 
-        kazoo keeps each watcher until it fires. Sharing a single watcher avoids a leak when callers stop waiting.
+        The caller must set the watch itself, with `on_watch_event` as the watcher. kazoo keeps each watcher until it fires, so
+        sharing that single watcher avoids a leak when callers stop waiting.
         """
         with self.changed:
             self._subscribers.setdefault(path, []).append(callback)
@@ -257,7 +267,10 @@ class ClientSession:
                     del self._subscribers[path]
 
     def on_watch_event(self, event: Any) -> None:
-        """Dispatch a watch event to its subscribers. An event without a path means that all watches went with the connection."""
+        """Pass a kazoo watch event to the callbacks that are subscribed to its path.
+
+        An event without a path means that the connection and all its watches were lost, so every callback is called.
+        """
         with self.changed:
             paths = [event.path] if event.path is not None else list(self._subscribers)
             callbacks = [callback for path in paths for callback in self._subscribers.get(path, ())]
@@ -265,7 +278,7 @@ class ClientSession:
             callback()
 
     def call(self, start: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call an asynchronous kazoo method and wait for its result.
+        """Call `start`, an asynchronous kazoo method such as `get_async`, and wait for its result.
 
         Raises kazoo's exception if the server rejects the request, and OutcomeUnknown if no reply arrives.
         """
@@ -286,10 +299,10 @@ class ClientSession:
     # --- hung servers -----------------------------------------------------------------------------------------------------------
 
     def check_for_hang(self, sent_s: float) -> None:
-        """Probe or disconnect the server if it has been silent since a request was sent at `sent_s`.
+        """Check whether the server has hung, if it has sent nothing since a request was sent at the time `sent_s`.
 
-        Call this every PROBE_SHARE of the session timeout while the request is pending, because a server may hang between two
-        replies.
+        After a short silence the server is probed with `srvr`, and after a third of the session timeout it is disconnected. Call
+        this repeatedly while the request is pending, because a server may hang between two replies.
         """
         if self._handler is None or not self.connected:
             return

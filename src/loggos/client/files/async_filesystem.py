@@ -1,4 +1,4 @@
-"""The file system for asyncio, with awaitable versions of the same methods.
+"""The asyncio wrapper of `LoggosFileSystem`, with awaitable versions of the same methods.
 
 Each call runs in a thread, where it runs to completion even if the awaiting task is cancelled.
 """
@@ -17,7 +17,7 @@ from loggos.client.locking.held import BaseHeld
 
 
 class _AsyncProxy:
-    """Makes the blocking methods of `sync` awaitable."""
+    """Wraps the object `sync`, and makes its blocking methods awaitable by running them in a thread."""
 
     def __init__(self, sync: Any) -> None:
         self.sync = sync
@@ -41,7 +41,11 @@ class AsyncFile(_AsyncProxy):
         await asyncio.to_thread(self._leave, kind is not None)
 
     def _leave(self, has_failed: bool) -> None:
-        """Close the file through a `with` block in this thread, which is how a writer below other wrappers detects a failure."""
+        """Close the underlying blocking file. With `has_failed`, make it discard the written data instead of publishing it.
+
+        The file is closed by a `with` block that raises, because a writer beneath text or compression wrappers can detect a
+        failure only by inspecting its own thread's stack.
+        """
         if not self.sync.closed:
             with suppress(asyncio.CancelledError), self.sync:
                 if has_failed:
@@ -65,7 +69,7 @@ class AsyncFileSystem(_AsyncProxy):
         return AwaitableContext(opened())
 
     def stream(self, path: str, start: int | None = None, end: int | None = None) -> AsyncIterator[bytes]:
-        """Yield `content[start:end]` in pieces."""
+        """Yield the bytes of a file from offset `start` to `end` in chunks, for `async for`."""
         return _iterate_in_thread(partial(self.sync.stream, path, start, end))
 
     def walk(self, path: str, **options: Any) -> AsyncIterator[Any]:
@@ -73,7 +77,9 @@ class AsyncFileSystem(_AsyncProxy):
         return _iterate_in_thread(partial(self.sync.walk, path, **options))
 
     def fenced(self, lock: str | BaseHeld, token: int | None = None) -> AsyncFileSystem:
-        """Return a file system whose changes raise LockLost unless the lock is held when they take effect."""
+        """Return a view of this file system whose changes raise LockLost unless the distributed `lock` is held when they take
+        effect.
+        """
         return AsyncFileSystem(self.sync.fenced(lock, token))
 
 

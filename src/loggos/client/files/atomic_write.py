@@ -1,8 +1,8 @@
 """Atomic file writes. A file is written under a hidden name in its target directory, and published by one rename.
 
-Each part is uploaded under a unique name and then concatenated to the first part. No file is therefore open on the server between
-two parts, however long the pause. A part whose response is lost is sent again under another name, so a late first request is
-harmless. Only standard WebHDFS operations are needed.
+A large file is uploaded in parts. Each part is uploaded under a unique name and then concatenated to the first part. No file is
+therefore open on the server between two parts, however long the pause. A part whose response is lost is sent again under another
+name, so a late first request is harmless. Only standard WebHDFS operations are needed.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ def temporary_path(path: str) -> str:
 
 
 def is_temporary(path: str) -> bool:
-    """Return whether `temporary_path` could have produced this path."""
+    """Return whether `path` names the hidden temporary file of an unfinished atomic write."""
     return _HIDDEN.fullmatch(posixpath.basename(path)) is not None
 
 
 @contextmanager
 def atomic_local_file(path: str) -> Iterator[IO[bytes]]:
-    """Open a local file that appears completely or not at all. A pipe or a device is written directly."""
+    """Open a local file for writing, so that it appears completely or not at all. A pipe or a device is written directly."""
     if os.path.exists(path) and not os.path.isfile(path):
         with open(path, "wb") as file:
             yield file
@@ -57,7 +57,10 @@ def atomic_local_file(path: str) -> Iterator[IO[bytes]]:
 
 
 def body_of(source: IO[bytes], size: int, on_progress: Callable[[int], object] = lambda _: None) -> RequestBody:
-    """Return a body with the first `size` bytes of a seekable file. `on_progress` receives the number of bytes sent so far."""
+    """Return an HTTP request body with the first `size` bytes of a seekable file, which can be sent again on a retry.
+
+    `on_progress` receives the number of bytes sent so far.
+    """
 
     def pieces() -> Iterator[bytes]:
         sent = source.seek(0)
@@ -71,7 +74,10 @@ def body_of(source: IO[bytes], size: int, on_progress: Callable[[int], object] =
 
 
 class AtomicUpload:
-    """Uploads one file in parts. `creation` holds the options of CREATE. Any error discards the upload."""
+    """Uploads one file in parts under a temporary name, until `publish` renames it to `path`. Any error discards the upload.
+
+    `creation` holds the parameters of WebHDFS's CREATE, such as the replication factor.
+    """
 
     def __init__(self, api: WebHdfs, path: str, overwrite: bool, creation: dict[str, Any]) -> None:
         self._api = api
@@ -83,7 +89,7 @@ class AtomicUpload:
         self._names: list[str] = []  # the temporary files that may exist
 
     def add(self, body: RequestBody) -> None:
-        """Upload the next part."""
+        """Upload `body` as the next part of the file, at the end of the temporary file."""
         with self._discard_on_error():
             if self._first and body.size:
                 self._allow_joining()
@@ -98,7 +104,10 @@ class AtomicUpload:
                 self._names.pop()
 
     def _allow_joining(self) -> None:
-        """CONCAT and APPEND need the owner's read and write permission, which the finished file may lack."""
+        """Give the owner read and write permission on the temporary file, if the requested permission lacks them.
+
+        WebHDFS's CONCAT and APPEND need both. `publish` restores the requested permission.
+        """
         mode = int(self._creation.get("permission") or "600", 8)
         if mode & 0o600 != 0o600:
             self._final_permission = self._api.status(self._first)["permission"]
@@ -119,8 +128,9 @@ class AtomicUpload:
         self.discard()
 
     def discard(self) -> None:
-        """Delete the temporary files if the cluster is reachable. The deletes are not fenced, so they work after the lock was
-        lost.
+        """Delete the upload's temporary files, if the cluster is reachable.
+
+        The deletes carry no fencing token, so they succeed even if the upload was fenced by a lock that has been lost.
         """
         names = self._names
         self._names = []

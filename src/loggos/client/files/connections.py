@@ -30,7 +30,7 @@ class RequestBody:
 
 
 class Response:
-    """A response whose head has arrived. Leaving its context returns the connection to the pool, or closes it."""
+    """An HTTP response whose headers have arrived. Leaving its `with` block returns the connection to the pool, or closes it."""
 
     def __init__(self, origin: str, response: HTTPResponse, connection: HTTPConnection, pool: ConnectionPool) -> None:
         self.origin = origin
@@ -68,7 +68,11 @@ class ConnectionPool:
         self._idle: dict[str, deque[tuple[HTTPConnection, int, float]]] = {}  # (connection, process id, idle since)
 
     def exchange(self, origin: str, method: str, target: str, body: RequestBody | None, timeout_s: float) -> Response:
-        """Send a request and return the response once its head has arrived. Raises RetriableError or OutcomeUnknown."""
+        """Send an HTTP request to `origin` ("http://host:port"), and return the response once its headers have arrived.
+
+        `target` is the path and query. Raises RetriableError if the request was not sent, and OutcomeUnknown if the response was
+        lost.
+        """
         connection = self._take_idle(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S))
         try:
             connection.sock.settimeout(timeout_s)
@@ -123,9 +127,10 @@ def _connect(origin: str, timeout_s: float) -> HTTPConnection:
 
 
 def _enable_keepalive(sock: socket.socket, is_long: bool) -> None:
-    """Detect a dead host by TCP keepalive, which the host answers even while its node is slow to respond.
+    """Enable TCP keepalive on a socket, which distinguishes a dead host from a server process that is merely slow.
 
-    TCP_USER_TIMEOUT also expires when the node is merely not reading a body, so it is disabled for long bodies. See tcp(7).
+    TCP_USER_TIMEOUT is set too, unless the request body `is_long`: that timeout also expires when the server is alive but not
+    reading the body. See tcp(7).
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     half_s = TCP_TIMEOUT_S // 2
@@ -137,8 +142,9 @@ def _enable_keepalive(sock: socket.socket, is_long: bool) -> None:
 
 
 def _send(origin: str, connection: HTTPConnection, body: RequestBody | None) -> bool:
-    """Send the head and the body. Returns False if the server closed the connection early, in which case it may have sent an
-    error.
+    """Send an HTTP request's headers and body. Return False if the server closed the connection before all was sent.
+
+    In that case the server may have sent an error response.
 
     An exception from the body's source propagates unchanged.
     """

@@ -1,4 +1,4 @@
-"""Converts a server's RemoteException into the exception that Python raises for local files."""
+"""Converts a WebHDFS server's RemoteException into the exception that Python raises for local files."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class RetriableError(Exception):
 
 
 class UnencodableName(ClientError, OSError):
-    """A name is not valid UTF-8. As an OSError, it fails only its own file in a copy of many."""
+    """A file name is not valid UTF-8. This is an OSError, so that a copy of many files can skip that file and continue."""
 
 
 def printable(text: str) -> str:
@@ -61,7 +61,7 @@ def os_error(number: int, path: str, reason: str = "") -> OSError:
 
 
 def error_from_response(status: int, body: bytes, path: str) -> Exception:
-    """Return the exception for an error response."""
+    """Return the Python exception, usually an OSError, for a WebHDFS error response to a request about `path`."""
     try:
         remote = json.loads(body)["RemoteException"]
         name = str(remote["exception"])

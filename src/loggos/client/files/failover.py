@@ -1,10 +1,10 @@
-"""Node discovery and failover. The client prefers a node on this machine, and stays with one node until it fails.
+"""Finds the cluster's WebHDFS servers and fails over between them.
 
-This module retries a request only if it is a read, or if it certainly had no effect. The caller must resolve a change whose
-response was lost.
+The client prefers a node on this machine, and stays with one node until it fails. A request is retried only if it is a read, or
+if it certainly had no effect. If the response to a write is lost, the caller must find out whether it was applied.
 
-A cluster that has responded before is waited for. An address that has never responded is probably wrong, so requests to it fail
-quickly.
+Requests are retried until the timeout only if the cluster has responded before. An address that has never responded is probably
+wrong, so requests to it fail quickly.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SCHEMES: Final = {"": "http", "http": "http", "webhdfs": "http", "https": "http
 
 @dataclass(frozen=True, slots=True)
 class WebHdfsRequest:
-    """One WebHDFS request. `timeout_multiple` is the multiple of the client's timeout that applies to it."""
+    """One WebHDFS request. Its timeout is the client's timeout times `timeout_multiple`, which is above 1 for slow operations."""
 
     method: str
     path: str
@@ -56,7 +56,10 @@ def read_all(reply: Response) -> bytes:
 
 
 class NodeSelector:
-    """Sends requests to the nodes that it discovers through `cluster` (ZooKeeper addresses), or to exactly those in `webhdfs`."""
+    """Chooses the WebHDFS server for each request, and fails over to another if it does not respond.
+
+    The servers are those listed in `webhdfs`, or else are discovered through `cluster`, a list of ZooKeeper addresses.
+    """
 
     def __init__(self, cluster: str, webhdfs: str, timeout_s: float) -> None:
         self._name = webhdfs or cluster
@@ -70,16 +73,19 @@ class NodeSelector:
 
     @property
     def is_loggos(self) -> bool:
-        """Whether the server is Loggos. For `webhdfs` addresses, the first use sends a request."""
+        """Whether the WebHDFS server is Loggos.
+
+        If the servers were given as `webhdfs`, the first access sends a request to find out.
+        """
         if self._is_loggos is None:
             with self.send(WebHdfsRequest("GET", "/", {"op": "GETHOMEDIRECTORY"}), lambda reply: reply) as reply:
                 self._is_loggos = reply.headers.get("Server", "").startswith("Loggos")
         return self._is_loggos
 
     def send(self, request: WebHdfsRequest, read_response: Callable[[Response], T]) -> T:
-        """Send a request with failover, and return the result of `read_response` for the first successful response.
+        """Send a WebHDFS request with failover, and return `read_response(response)` for the first successful response.
 
-        Raises ConnectError if no node carried it out, OutcomeUnknown if a change may have been applied, or the server's error.
+        Raises ConnectError if no node carried it out, OutcomeUnknown if a write may have been applied, or the server's error.
         """
         deadline_s = None
         pause_s = BACKOFF_S
@@ -124,7 +130,10 @@ class NodeSelector:
         return reply
 
     def _discover(self, errors: dict[str, str]) -> None:
-        """Query cluster members for their WebHDFS addresses, until one of them also lists the other nodes."""
+        """Find the cluster's WebHDFS servers: ask each ZooKeeper address for its own, until one server lists all the others.
+
+        The reason for each failure is stored in `errors`, by address.
+        """
         found: list[str] = []
         tries = [(member, CONNECT_TIMEOUT_S if member == self._members[-1] else QUICK_CONNECT_S) for member in self._members]
         for member, connect_s in tries:
@@ -158,9 +167,7 @@ class NodeSelector:
 
 
 def nearest_first(origins: list[str]) -> list[str]:
-    """Return the origins with those on this machine first, so that a task that runs on its block's host reads the
-    block locally.
-    """
+    """Sort server URLs so that those on this machine come first. A task then reads a block locally if its host has a replica."""
     return sorted(dict.fromkeys(origins), key=lambda origin: not _is_local(urlsplit(origin).hostname))
 
 
@@ -175,9 +182,10 @@ def _is_local(host: str | None) -> bool:
 
 
 def _webhdfs_address(member: str, connect_s: float) -> str | None:
-    """Return a member's WebHDFS address, using the four-letter word `conf`.
+    """Ask the node at the ZooKeeper address `member` for its WebHDFS address, using the four-letter word `conf`.
 
-    Returns "" if the member is not serving at the moment, and None if it has no WebHDFS listener.
+    Return "" if the node is not serving at the moment, and None if it has no WebHDFS listener. `connect_s` is the connect
+    timeout.
     """
     address = urlsplit(member)
     with socket.create_connection((address.hostname, address.port or 0), connect_s) as connection:

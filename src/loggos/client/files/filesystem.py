@@ -54,7 +54,10 @@ class BlockLocation(NamedTuple):
 
 
 class _ListedName(str):
-    """A name that also supports `name["type"]`. DuckDB calls `ls(url)` and expects fsspec's default, `detail=True`."""
+    """A path string in the result of `ls` that also works like its info dict, as in `name["type"]`.
+
+    DuckDB needs this: it calls `ls(url)` and expects dicts, because fsspec's default is `detail=True`.
+    """
 
     info: dict[str, Any]
 
@@ -105,7 +108,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the resolved settings, because a worker's environment variables may differ."""
+        """Pickle the file system with its effective address and user, because the receiver's environment variables may differ."""
         return partial(type(self), **self._settings), (self.cluster,)
 
     def __eq__(self, other: object) -> bool:
@@ -141,9 +144,11 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return self.api.nodes.is_loggos
 
     def fenced(self, lock: str | BaseHeld, token: int | None = None) -> LoggosFileSystem:
-        """Return a file system whose changes raise LockLost unless the lock is held when they take effect. This requires Loggos.
+        """Return a view of this file system whose changes raise LockLost unless the distributed `lock` is held when they take
+        effect.
 
-        `lock` is either a held lock, or a lock's path (including any chroot) together with its `token`.
+        `lock` is either the result of acquiring a lock, or that result's `full_path` together with its fencing `token`. Only a
+        Loggos server supports this.
         """
         if not isinstance(lock, str):
             lock, token = getattr(lock, "full_path", ""), getattr(lock, "token", None)
@@ -168,8 +173,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return sorted(entries)
 
     def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
-        """Return the paths that match a pattern. Only directories that can contain a match are listed, and their errors are
-        raised.
+        """Return the paths that match a glob pattern.
+
+        Only directories that can contain a match are listed. An error in listing one is raised, and not treated as no match.
         """
         pattern = self._strip_protocol(path)
         if not has_magic(pattern) or (maxdepth is not None and maxdepth < 1):
@@ -184,8 +190,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def expand_path(
         self, path: Any, recursive: bool = False, maxdepth: int | None = None, assume_literal: bool = False, **_: Any
     ) -> list[str]:
-        """Expand patterns, and with `recursive` directories, into paths. An existing name is taken literally, even if it looks
-        like a pattern.
+        """Return the paths that match glob patterns and, with `recursive`, all paths below the matching directories.
+
+        An existing name is taken literally, even if it looks like a pattern.
         """
         return expand_paths(self, path, recursive, maxdepth, assume_literal)
 
@@ -193,7 +200,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return (self.api.look(self._strip_protocol(path)) or {}).get("type")
 
     def exists(self, path: str, **_: Any) -> bool:
-        """Return whether the path exists. A failed request raises an error."""
+        """Return whether the path exists. A failed request raises an error, and is never reported as a missing path."""
         return self._kind(path) is not None
 
     def isdir(self, path: str) -> bool:
@@ -250,7 +257,10 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.api.delete(one, recursive)
 
     def _select(self, paths: Any) -> list[str]:
-        """Unlike `expand_path`, accepts an empty list, and raises for each pattern without a match."""
+        """Expand paths and glob patterns into the sorted paths to delete.
+
+        Unlike `expand_path`, this accepts an empty list, and raises FileNotFoundError if any one pattern has no match.
+        """
         found: set[str] = set()
         for given in [paths] if isinstance(paths, str | os.PathLike) else paths:
             path = self._strip_protocol(given)
@@ -330,9 +340,9 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         compression: str | None = None,
         **options: Any,
     ) -> Any:
-        """Open a file in the mode r, w, x or a.
+        """Open a file in the mode "r", "w", "x" or "a", as text or with "b" as bytes.
 
-        With w and x, the file appears atomically when it is closed. With a, each `flush` makes the written bytes visible.
+        With "w" and "x", the file appears atomically when it is closed. With "a", each `flush` makes the written bytes visible.
         """
         if "b" not in mode and "r" not in mode:
             text = {key: options.pop(key) for key in ("encoding", "errors", "newline") if key in options}
@@ -373,7 +383,10 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return AtomicUpload(self.api, path, overwrite, creation)
 
     def stream(self, path: str, start: int | None = None, end: int | None = None) -> Iterator[bytes]:
-        """Yield `content[start:end]` in pieces from a single request. This is the fastest way to read a large file."""
+        """Yield a file's bytes from offset `start` to `end` in chunks, from a single request.
+
+        This is the fastest way to read a large file.
+        """
         path = self._strip_protocol(path)
         version = self.api.versioned_status(path)
         if version["type"] == "DIRECTORY":
@@ -381,7 +394,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return self.api.read(path, version, *slice(start, end).indices(version["length"])[:2])
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
-        """Return a file's content, or the slice `content[start:end]` of it."""
+        """Return a file's bytes, or those from offset `start` to `end`. Negative offsets count from the end, as in a slice."""
         if min(start or 0, end or 0) >= 0:
             return self.api.content(self._strip_protocol(path), start or 0, end)
         return b"".join(self.stream(path, start, end))
@@ -507,7 +520,10 @@ def file_info(path: str, status: FileStatus) -> dict[str, Any]:
 
 
 def _error_handler(on_error: Any) -> Callable[[OSError], object]:
-    """Turn fsspec's `on_error` into a function. By default, only a directory that was deleted meanwhile is skipped."""
+    """Turn fsspec's `on_error` argument into a function that handles an error in listing a directory.
+
+    By default the function raises the error, unless the directory was merely deleted during the traversal.
+    """
 
     def handle(error: OSError) -> None:
         is_gone = isinstance(error, FileNotFoundError | NotADirectoryError)

@@ -1,4 +1,4 @@
-"""Mirrors a directory to another one, between any two fsspec file systems.
+"""Makes one directory tree a copy of another, between any two fsspec file systems, like rsync or DistCp.
 
 The mirror keeps no state, so running it again resumes it. A file with the same size and CRC-32C is skipped, and a copy gets its
 final name only after it has been read back and verified.
@@ -37,7 +37,7 @@ _Inode = tuple[int, int]  # the device and the inode number
 
 
 class _Local(LocalFileSystem):  # type: ignore[misc]
-    """Lists a broken symbolic link as a file that cannot be read, so that it does not stop the other files."""
+    """The local file system, except that a broken symbolic link is listed as a file instead of failing the whole listing."""
 
     def info(self, path: Any, **options: Any) -> Any:
         try:
@@ -49,8 +49,10 @@ class _Local(LocalFileSystem):  # type: ignore[misc]
 
 
 def _resolve(url: str) -> tuple[Any, str]:
-    """Return the file system and path of a URL. fsspec splits at every `::`, but here that chains file systems only if a URL
-    follows.
+    """Return the fsspec file system of a URL, and the path on it.
+
+    fsspec takes every `::` as chaining two file systems. Here it does so only before another URL, so a file name may contain
+    `::`.
     """
     if not url:
         raise ValueError("the path is empty")
@@ -82,13 +84,19 @@ class _Root:
         self.top = f"{path.rstrip('/')}/"
 
     def entries(self, follow_links: bool) -> dict[str, Any]:
-        """Return all entries by their relative paths. With `follow_links`, links to directories are followed."""
+        """Return the info dict of every file and directory in the tree, by relative path.
+
+        With `follow_links`, symbolic links to directories are followed.
+        """
         top = {"name": self.top, "type": "directory"}
         found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follow_links)
         return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
 
     def inodes(self, entries: dict[str, Any]) -> dict[str, _Inode]:
-        """Return the inode of each local directory, or of the directory that a link leads to. Some file systems report none."""
+        """Return (device, inode number) for each directory among `entries`, by relative path, following symbolic links.
+
+        The result is empty unless the file system is local and reports inode numbers.
+        """
         if not isinstance(self.fs, _Local):
             return {}
         return {
@@ -109,7 +117,7 @@ class _Root:
 
 
 def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
-    """Return whether one directory contains the other, also when their URLs are different names of one file system."""
+    """Return whether one of two directories contains the other, even if they are reached through different URLs."""
     if not source.top.startswith(target.top) and not target.top.startswith(source.top):
         return False
     if isinstance(source.fs, LoggosFileSystem) and "/.snapshot/" in source.top[len(target.top) - 1 :]:
@@ -127,7 +135,9 @@ def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
 
 
 def _sees_writes(source: _Root, target: _Root) -> bool:
-    """Return whether a file that is created in the target appears at the same path of the source's file system."""
+    """Return whether `source` and `target` are the same file system, by creating a file in one and looking for
+    it in the other.
+    """
     probe = f"{target.top}.{secrets.token_hex(12)}{_TEMPORARY_SUFFIX}"
     target.fs.pipe_file(probe, b"")
     try:
@@ -138,15 +148,20 @@ def _sees_writes(source: _Root, target: _Root) -> bool:
 
 
 def _share_a_directory(in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> bool:
-    """Return whether a bind mount or a link makes a directory of the target a different directory of the source."""
+    """Return whether the source and target trees overlap through a bind mount or a symbolic link.
+
+    Both arguments map relative paths to inodes. The trees overlap if the target's root is a directory of the source, or if an
+    inode of the source is at another relative path in the target.
+    """
     inodes = set(in_source.values())
     return any(inode in inodes and (name == "." or in_source.get(name) != inode) for name, inode in in_target.items())
 
 
 class DirectoryMirror:
-    """Lists both directories and offers the steps of mirroring. Raises ClientError if the directories overlap.
+    """Makes the directory `target` a copy of `source`. The caller invokes the steps: compare, copy and delete.
 
-    `sizes` holds the size of each source file, and `surplus` lists the target's files that the source lacks.
+    The constructor lists both trees, and raises ClientError if they overlap. `sizes` holds the size of each source file, and
+    `surplus` lists the target's files that the source lacks.
     """
 
     def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
@@ -172,15 +187,21 @@ class DirectoryMirror:
         ]
 
     def _writable_directories(self, in_target: dict[str, _Inode]) -> dict[str, _Inode]:
-        """Return the target's directories without its links or, if it does not exist, the directory in which it
-        will be created.
+        """Return the inodes of the directories into which the copy may write, by relative path.
+
+        These are the target's directories, without symbolic links. If the target does not exist, it is its nearest existing
+        parent.
         """
         if self._target_entries or not isinstance(self._target.fs, _Local):
             return {name: inode for name, inode in in_target.items() if not self._target_entries[name].get("islink")}
         return {".": _inode(next(parent for parent in Path(self._target.top).parents if parent.exists()))}
 
     def _find_aliases(self, in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> set[str]:
-        """Return the target's links, such as `current -> v1`, through which a copy would overwrite another mirrored directory."""
+        """Return the target's symbolic links, such as `current -> v1`, that lead to another directory of the source or the
+        target.
+
+        Copying a file through such a link would overwrite a file of that other directory.
+        """
         uses = Counter([*in_source.values(), *in_target.values()])
         links = [name for name in in_target if self._target_entries[name].get("islink") and name in self._entries]
         return {name for name in links if uses[in_target[name]] > 1 and not self._entries[name].get("is_broken")}
@@ -207,7 +228,10 @@ class DirectoryMirror:
         return in_target.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
 
     def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
-        """Copy a file, verify the copy, and rename it into place. `on_progress` receives the size of each piece."""
+        """Copy the file `name` to a temporary name in the target, verify its checksum, and rename it into place.
+
+        `on_progress` receives the number of bytes of each chunk that was written.
+        """
         fs = self._target.fs
         top = self._target.top
         crc = 0
@@ -244,8 +268,10 @@ class DirectoryMirror:
             fs.mv(temporary, path)
 
     def remove_conflicts(self, dry_run: bool) -> int:
-        """Delete aliases from the target, and what is a file on one side and a directory on the other. Returns the number of
-        files.
+        """Delete the entries of the target that are in the way of the copy, and return the number of deleted files.
+
+        An entry is in the way if it is a file where the source has a directory or the reverse, or if it is a symbolic link to
+        another directory of either tree. With `dry_run`, the files are only counted.
         """
         known = {name: info for name, info in self._entries.items() if not info.get("is_broken")}
         conflicts = {name for name, info in self._target_entries.items() if known.get(name, info)["type"] != info["type"]}

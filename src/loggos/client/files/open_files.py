@@ -1,5 +1,7 @@
-"""Open files: a reader of one version of a file, a writer that publishes on close, and an appender whose flush is
-HDFS's hflush.
+"""The file objects that `LoggosFileSystem.open` returns.
+
+`Reader` reads one version of a file. `Writer` makes a file visible when it is closed. `Appender` has a `flush` like HDFS's
+hflush.
 """
 
 from __future__ import annotations
@@ -31,7 +33,10 @@ _TEXT_OPENERS: Final = ("loggos.client.files.filesystem", "fsspec.core", "pandas
 
 
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
-    """Reads a file as it was when it was opened, through any of fsspec's caches."""
+    """A file that is open for reading, with any of fsspec's caches.
+
+    A read raises OSError if the file was replaced or truncated.
+    """
 
     def __init__(self, fs: Any, path: str, version: FileStatus, details: dict[str, Any], **options: Any) -> None:
         self._version = version
@@ -41,7 +46,7 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
         super().__init__(fs, path, "rb", **options)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the version too, so that the copy does not read another file that has taken the name."""
+        """Pickle the open file with its file id, so that the unpickled reader detects if another file has taken the path."""
         reopen = partial(Reader, block_size=self.blocksize, cache_type=self.cache.name if self.cache else "none", size=self.size)
         return reopen, (self.fs, self.path, self._version, self.details), {"loc": self.loc}
 
@@ -82,7 +87,10 @@ class _Output(io.BufferedIOBase):
         return True
 
     def seekable(self) -> bool:
-        """Return False, except to a text wrapper, which omits the byte-order mark of UTF-16 and UTF-32 on an unseekable file."""
+        """Return False, unless the caller is creating a text wrapper around this file.
+
+        `io.TextIOWrapper` would omit the byte-order mark of UTF-16 and UTF-32 on a file that is not seekable.
+        """
         return sys._getframe(1).f_globals.get("__name__") in _TEXT_OPENERS
 
     def tell(self) -> int:
@@ -98,8 +106,9 @@ class _Output(io.BufferedIOBase):
 
 
 class Writer(_Output):
-    """Writes a file atomically. With `autocommit`, closing publishes the file; otherwise `commit` does, for fsspec's
-    transactions.
+    """A file that is open for writing, and appears at its path completely or not at all.
+
+    With `autocommit` it appears when it is closed. Otherwise it appears on `commit`, which fsspec's transactions call.
     """
 
     mode = "wb"
@@ -114,7 +123,10 @@ class Writer(_Output):
         self._is_published_or_discarded = False
 
     def write(self, data: Any) -> int:
-        """Buffer the data, uploading each full part, and return its length. An error discards the whole file."""
+        """Buffer the data and return its length. The buffer is uploaded whenever it is full, by default at 128 MiB.
+
+        An error discards the whole file.
+        """
         rest = view = self._bytes_of(data)
         try:
             while rest:
@@ -133,7 +145,11 @@ class Writer(_Output):
         self._part.seek(0)
 
     def close(self) -> None:
-        """Write the file or raise, unless the caller is a wrapper that is being abandoned."""
+        """Upload the remaining data and, with `autocommit`, make the file visible. Raises the error of any earlier failed write.
+
+        The file is discarded instead if the call comes from a text or compression wrapper whose `with` block raised an exception,
+        or that is being garbage collected without having been closed.
+        """
         if self._process != os.getpid():
             self.discard()
         elif self._is_abandoned:
@@ -161,7 +177,7 @@ class Writer(_Output):
             raise
 
     def commit(self) -> None:
-        """Close the file and its wrappers, and publish it."""
+        """Close the file and any text or compression wrappers around it, and make it visible at its path."""
         _outermost(self).close()
         self.close()
         self._publish()
@@ -172,11 +188,14 @@ class Writer(_Output):
             self._upload.publish()
 
     def _dealloc_warn(self, _: object) -> None:
-        """CPython's text and buffered wrappers call this when they are garbage collected, just before they close the file."""
+        """Note that the file was never closed, so that the coming `close` discards it.
+
+        CPython's text and buffered wrappers call this hook when they are garbage collected, just before they close the file.
+        """
         self._is_abandoned = True
 
     def discard(self) -> None:
-        """Close the file without publishing it, so that its path stays unchanged."""
+        """Close the file and delete the uploaded data, so that whatever is at its path stays unchanged."""
         self._is_published_or_discarded = True
         super().close()
         if self._process == os.getpid():
@@ -201,10 +220,11 @@ def _outermost(file: io.IOBase) -> io.IOBase:
 
 
 def _failed_caller() -> Literal["__exit__", "__del__"] | None:
-    """Return "__exit__" if close() comes from a wrapper whose `with` block raised, and "__del__" if from one that is collected.
+    """Inspect the stack to find out whether a file's `close()` was called by a wrapper that is cleaning up after a failure.
 
-    Text wrappers, `fsspec.open` and pandas just close the file in those cases. If any other code is on the stack between that
-    `with` and this call, the program has requested the close, and the file must be written.
+    Return "__exit__" if the wrapper's `with` block raised an exception, "__del__" if the wrapper is being garbage collected, and
+    None for an ordinary close. Text wrappers, `fsspec.open` and pandas just close the file in all these cases, but only an
+    ordinary close may make it visible. If any other code is on the stack between the `with` and this call, the close is ordinary.
     """
     for frame, _ in traceback.walk_stack(sys._getframe()):
         code = frame.f_code
@@ -224,14 +244,18 @@ def _failed_caller() -> Literal["__exit__", "__del__"] | None:
 
 
 class TextWriter(io.TextIOWrapper):
-    """A text file whose `__exit__` has a Python frame, in which `_failed_caller` finds the exception of an ExitStack."""
+    """A text wrapper for an atomically written file, which lets the file detect that the `with` block around it has failed.
+
+    Its `__exit__` is written in Python, so that `_failed_caller` can find the exception on the stack even under an ExitStack.
+    """
 
     def __exit__(self, *error: object) -> None:
         self.close()
 
 
 class Appender(_Output):
-    """Appends to a file. When `flush` returns, every reader that opens the file sees the data. One `write` is never split.
+    """Appends to a file. When `flush` returns, every reader that opens the file sees the data. The data of one `write` is sent in
+    one request.
 
     After a failed flush, every write and the close raise its error, because later bytes would follow a gap.
     """
@@ -244,13 +268,11 @@ class Appender(_Output):
         self._waiting = bytearray()
 
     def seekable(self) -> bool:
-        """Return True. A text wrapper queries the position only then, and would otherwise write a byte-order mark on every
-        append.
-        """
+        """Return True, so that `io.TextIOWrapper` checks the position and does not write a byte-order mark on every append."""
         return True
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        """Return the position. Raises UnsupportedOperation unless the target is the end of the file."""
+        """Return the current position if asked to seek to the end of the file. Any other seek raises UnsupportedOperation."""
         if offset or whence == os.SEEK_SET:
             raise io.UnsupportedOperation(f"{self.path} is open for appending, so it can only be written at its end")
         return self._position
@@ -283,7 +305,7 @@ class Appender(_Output):
 
 
 class CompressingWriter(_Output):
-    """Compresses into a file and closes that file too, which most compressors leave to the garbage collector."""
+    """Compresses the written data into `file`. Closing it also closes `file`, which most compressors do not do."""
 
     def __init__(self, compressor: Any, file: Writer | Appender) -> None:
         super().__init__(file.path)
@@ -292,7 +314,11 @@ class CompressingWriter(_Output):
         file.wrapper = weakref.ref(self)
 
     def seekable(self) -> bool:
-        """Return True only to a text wrapper, and only for a new file: an append must not repeat the byte-order mark."""
+        """Return False, unless the caller is creating a text wrapper around a new file.
+
+        `io.TextIOWrapper` writes a byte-order mark only to a seekable file. A new file needs one, and an append must not repeat
+        it.
+        """
         return isinstance(self._file, Writer) and sys._getframe(1).f_globals.get("__name__") in _TEXT_OPENERS
 
     def write(self, data: Any) -> int:

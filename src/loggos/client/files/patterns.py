@@ -1,6 +1,6 @@
 """Decides which paths a name or glob pattern selects, and where a copy or move puts them.
 
-An existing name is never a pattern, and neither is an existing directory at the start of one: `a[1]` does not select `a1`.
+A name that exists is taken literally, even as a leading directory of a pattern: if `a[1]` exists, it does not select `a1`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from loggos.client.files.errors import os_error
 
 
 def as_pattern(fs: Any, path: str) -> str | None:
-    """Return None if the path is a plain name, or else the pattern with its existing leading directories escaped."""
+    """Return `path` as a glob pattern, or None if it has no wildcards or is the literal name of an existing file.
+
+    Wildcard characters in leading directories that exist under their literal names are escaped.
+    """
     head = path
     while glob.has_magic(head) and not fs.exists(head):
         head = posixpath.dirname(head)
@@ -28,12 +31,16 @@ def as_pattern(fs: Any, path: str) -> str | None:
 
 
 def _final_slash(given: Any) -> str:
-    """Return the trailing slash, if any. It makes a pattern select only directories, but `_strip_protocol` removes it."""
+    """Return "/" if the path ends with a slash, or else "".
+
+    A trailing slash makes a glob pattern match only directories, and must be restored because fsspec's `_strip_protocol` removes
+    it.
+    """
     return "/" if str(given).endswith("/") else ""
 
 
 class Glob:
-    """Matches a pattern level by level, so that it lists only directories that can contain a match."""
+    """Matches a glob pattern one path component at a time, so that it lists only directories that can contain a match."""
 
     def __init__(self, fs: Any, pattern: str, maxdepth: int | None, on_error: Callable[[OSError], object]) -> None:
         self._fs = fs
@@ -60,7 +67,10 @@ class Glob:
             return []
 
     def _visit(self, info: FileInfo, positions: set[int], depth: int) -> Iterator[FileInfo]:
-        """`positions` holds the indexes of the pattern's parts that the next level may match."""
+        """Yield the matches at and below the file or directory `info`, which is `depth` levels below the search's root.
+
+        `positions` holds the indexes of the pattern's components that its children may match. `**` makes several possible.
+        """
         end = len(self._parts)
         is_directory = info["type"] == "directory"
         for index, part in enumerate(self._parts):
@@ -110,7 +120,10 @@ def expand_paths(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, lit
 def copy_plan(
     fs: Any, source: Any, to_fs: Any, target: Any, recursive: bool, maxdepth: int | None
 ) -> tuple[list[str], list[str]]:
-    """Return the sources and targets of a copy, by the rules of fsspec's "Copying files and directories"."""
+    """Expand a copy from `source` on `fs` to `target` on `to_fs` into parallel lists of source and target paths.
+
+    The rules are those of the page "Copying files and directories" in fsspec's manual.
+    """
     if isinstance(source, list) and isinstance(target, list):
         return source, target
     if isinstance(source, os.PathLike) and recursive and fs.isdir(source):
@@ -139,7 +152,10 @@ def copy_plan(
 
 
 def move_plan(fs: Any, source: Any, target: Any) -> list[tuple[str, str]]:
-    """Return the renames of a move. Raises OSError, before anything is moved, if one would destroy another's file."""
+    """Expand a move into a list of (old path, new path) renames.
+
+    Raises OSError if one rename would overwrite the file of another.
+    """
     if isinstance(target, list):
         sources = fs._strip_protocol(source) if isinstance(source, list) else expand_paths(fs, source, False, None)
         moves = list(zip(sources, fs._strip_protocol(target), strict=True))
@@ -176,7 +192,7 @@ def _moves_to(fs: Any, source: Any, target: str, is_directory: bool) -> list[tup
 
 
 def _outermost(paths: list[str]) -> list[str]:
-    """Drop the paths that move along with a selected directory."""
+    """Return the paths that are not below another of the `paths`, because moving a directory also moves its contents."""
     kept: list[str] = []
     for path in sorted(paths, key=lambda each: each.split("/")):
         if not kept or not path.startswith(f"{kept[-1]}/"):

@@ -2,8 +2,8 @@
 
 - A read is retried. A download resumes at the offset reached, as long as the path still has the same file id.
 - An idempotent change is retried.
-- After a rename, delete, concat or snapshot change, the client checks whether it took effect, and retries it if not. Of two such
-  requests only one can succeed.
+- After a rename, delete, concat or snapshot change, the client checks whether it took effect, and retries it if not. If the first
+  request arrives late, only one of the two can succeed.
 - Any other change, in particular an append, is never sent twice and raises OutcomeUnknown.
 """
 
@@ -33,7 +33,7 @@ _LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "SETNODE", "SCRUB", "BALANCE")
 
 @dataclass(frozen=True, slots=True)
 class WebHdfs:
-    """A WebHDFS client. `lock` is the path and fencing token that every change carries, if any."""
+    """A WebHDFS client. If `lock` is given, as (lock znode path, fencing token), writes succeed only while that lock is held."""
 
     nodes: NodeSelector
     user: str
@@ -57,7 +57,10 @@ class WebHdfs:
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def get(self, op: str, path: str = "/", **options: Any) -> Any:
-        """Send a GET operation and return the single value of its JSON response. Options that are None are omitted."""
+        """Send the WebHDFS read operation `op`, and return its JSON response without the outer object, such as {"FileStatus": …}.
+
+        Keyword arguments become query parameters, except those that are None.
+        """
         return _value(self.nodes.send(self._request("GET", op, path, options), read_all), path)
 
     def status(self, path: str, **options: Any) -> FileStatus:
@@ -74,7 +77,10 @@ class WebHdfs:
             return None
 
     def versioned_status(self, path: str) -> FileStatus:
-        """Return the status that `read` takes. Loggos adds how often the file was truncated; HDFS ignores the parameter."""
+        """Return a file's FileStatus, which `read` uses to detect that the file was replaced or truncated meanwhile.
+
+        Loggos adds how often the file was truncated. Apache HDFS returns the plain status.
+        """
         return self.status(path, truncations=True)
 
     def _file_id(self, path: str) -> int | None:
@@ -95,8 +101,9 @@ class WebHdfs:
                 return
 
     def content(self, path: str, start: int = 0, end: int | None = None) -> bytes:
-        """Return a byte range of a file. It takes a single request, so the bytes are of one version however often the file is
-        replaced.
+        """Return the bytes of a file from offset `start` to `end`.
+
+        They are read in a single request if possible, and never mix two versions of a file that is replaced meanwhile.
         """
         request = self._request("GET", "OPEN", path, {"offset": start, "length": None if end is None else max(end - start, 0)})
         try:
@@ -112,9 +119,9 @@ class WebHdfs:
         return b"".join(self.read(path, status, *slice(start, end).indices(status["length"])[:2]))
 
     def read(self, path: str, version: FileStatus, start: int, end: int) -> Iterator[bytes]:
-        """Yield exactly this byte range of this version of the file.
+        """Yield the bytes of a file from offset `start` to `end` in chunks, resuming on another node if a response is cut off.
 
-        Raises OSError with ESTALE if it was replaced or truncated.
+        `version` is the file's status from when it was opened. Raises OSError with ESTALE if it was replaced or truncated since.
         """
         cut_off_responses = 0
         while start < end:
@@ -143,20 +150,23 @@ class WebHdfs:
     # --- changing --------------------------------------------------------------------------------------------------------------
 
     def once(self, op: str, path: str, body: RequestBody | None = None, **options: Any) -> Any:
-        """Send a change that must not be repeated. Raises OutcomeUnknown if its response is lost."""
+        """Send a WebHDFS write operation that is not safe to repeat, such as APPEND.
+
+        Raises OutcomeUnknown if its response is lost.
+        """
         try:
             return _value(self.nodes.send(self._request(_METHODS.get(op, "PUT"), op, path, options, body), read_all), path)
         except OutcomeUnknown as error:
             raise OutcomeUnknown(f"{op} of {path} may or may not have been done ({error}): check before you retry") from error
 
     def set(self, op: str, path: str = "/", **options: Any) -> Any:
-        """Send an idempotent change, and retry it if its response is lost."""
+        """Send an idempotent WebHDFS write operation, such as SETPERMISSION, and retry it if its response is lost."""
         return self.send_and_verify(op, path, lambda: False, **options)
 
     def send_and_verify(self, op: str, path: str, is_done: Callable[[], bool | None], **options: Any) -> Any:
-        """Send a change, and after a lost response call `is_done` to decide whether to retry it.
+        """Send a WebHDFS write operation. If its response is lost, call `is_done()` to decide whether to retry it.
 
-        `is_done` returns whether the change took effect, or None if that cannot be determined, which raises OutcomeUnknown.
+        `is_done` returns whether the operation took effect, or None if that cannot be determined, which raises OutcomeUnknown.
         """
         try:
             return self.once(op, path, **options)
@@ -185,7 +195,10 @@ class WebHdfs:
             self.get("CHECKACCESS", path, fsaction="-w-")
 
     def overwrite(self, old: str, new: str) -> None:
-        """Rename `old` to `new`, unless CREATE would refuse to overwrite `new` because of its permission or lease."""
+        """Rename `old` over `new`, with the checks of an overwriting CREATE.
+
+        The rename fails if this user may not write `new` or, on Loggos, if another writer holds its lease.
+        """
         if not self.nodes.is_loggos:
             self.check_writable(new)
         self.rename(old, new, overwrite=True, ascreate=True)

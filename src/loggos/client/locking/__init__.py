@@ -1,1 +1,1 @@
-"""The machinery that lock-like recipes share: lock nodes, waiting in their queue, detecting a lost lock, and fenced writes."""
+"""What locks, semaphores and elections share: their znodes, waiting in line, detecting a lost lock, and fenced writes."""

@@ -1,9 +1,9 @@
-"""Acquires a lock: creates a lock node (lock_node.py) and waits until it is first, across connection and session losses.
+"""Acquires a lock: creates an ephemeral sequential znode and waits until it is first, across connection and session losses.
 
-A caller that times out, is interrupted or is cancelled leaves no node behind. If the session ends, its node goes with it and
-acquisition starts over. After any wait, the node is confirmed through the leader before the lock counts as held.
+A caller that times out, is interrupted or is cancelled leaves no znode behind. If the session ends, its znode is deleted and
+acquisition starts over. After any wait, the znode is read again after a `sync` before the lock counts as held.
 
-Must not know: what the lock protects.
+This module does not depend on what the lock protects.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ class Contender(NamedTuple):
 
 
 class LockQueue:
-    """The queue of contenders at one path. It is stateless, so any number of threads and tasks may share it."""
+    """The holder and waiters of the lock at one path, as in ZooKeeper's lock recipe.
+
+    The object keeps no state, so any number of threads and tasks may share it.
+    """
 
     timeout_prefix = "the lock at {} was not acquired"  # the start of timeout messages
 
@@ -52,9 +55,10 @@ class LockQueue:
     async def acquire(
         self, seconds: float | None, make_held: Callable[[RecipeContext, LockNode], H], began_s: float | None = None
     ) -> H:
-        """Wait until this caller's node is first, and return `make_held(context, node)`.
+        """Create a znode in the lock's queue, and wait until it is first, which means that the caller holds the lock.
 
-        Raises LockTimeout after `seconds`, counted from `began_s` or else from now. None means no limit.
+        Return `make_held(context, node)`, the object that represents the held lock. Raises LockTimeout after `seconds`, counted
+        from the time `began_s` or else from now. None means no limit.
         """
         deadline_s = None if seconds is None else (now_s() if began_s is None else began_s) + seconds
         while True:
@@ -66,7 +70,7 @@ class LockQueue:
                 return held
 
     async def names(self) -> list[str]:
-        """Return the names of all contenders' nodes in queue order, after a `sync`."""
+        """Return the znode names of the lock's holder and waiters in queue order, read after a `sync`."""
         await self._driver.call(self._session.client.sync_async, self.path)
         try:
             return self._in_order(await self._driver.call(self._session.client.get_children_async, self.path))
@@ -87,11 +91,11 @@ class LockQueue:
         return found
 
     def _new_waiter(self, node: LockNode) -> QueueWaiter:
-        """Return the waiter that decides when `node` holds the lock. Semaphores and barriers override this."""
+        """Create the object that waits until the znode `node` holds the lock. Semaphores and barriers override its condition."""
         return QueueWaiter(self._driver, node)
 
     def _in_order(self, names: list[str]) -> list[str]:
-        """Return the contenders among the children `names`, in queue order."""
+        """Return those of the child znodes `names` that hold or wait for the lock, in queue order."""
         return in_order(names)
 
     # --- one attempt, within one session ----------------------------------------------------------------------------------------
@@ -99,7 +103,11 @@ class LockQueue:
     async def _attempt(
         self, deadline_s: float | None, seconds: float | None, make_held: Callable[[RecipeContext, LockNode], H]
     ) -> H | None:
-        """Return the hold, or None if the node or its session was lost. Raises LockTimeout at the deadline."""
+        """Try to acquire the lock within the current session, and return the result of `make_held`.
+
+        Return None if the caller's znode or its session was lost meanwhile. Raises LockTimeout at `deadline_s`. `seconds` is the
+        whole timeout, for the error message.
+        """
         creator = NodeCreator(self._driver, self.path, self._identifier, self._naming)
         node: LockNode | None = None
         try:
@@ -143,7 +151,7 @@ class LockQueue:
                 self._check_deadline(deadline_s, seconds)
 
     async def _wait_until_first(self, node: LockNode, deadline_s: float | None, seconds: float | None) -> bool:
-        """Return True once `node` is first and known to exist, or False if it is gone."""
+        """Wait until the znode `node` is first in the lock's queue, and return True. Return False if it has been deleted."""
         waiter = self._new_waiter(node)
         waited = False
         while True:
@@ -171,14 +179,17 @@ class LockQueue:
             self._check_deadline(deadline_s, seconds)
 
     def _check_deadline(self, deadline_s: float | None, seconds: float | None) -> None:
-        """Raise Unreachable if the deadline has passed. Called after a connection loss or while disconnected."""
+        """Raise Unreachable if `deadline_s` has passed while the client is disconnected.
+
+        `seconds` is the timeout, for the message.
+        """
         if deadline_s is not None and now_s() >= deadline_s:
             raise Unreachable(
                 f"{self.timeout_prefix.format(self.path)} within {seconds:g} s: no server responded; check the cluster"
             )
 
     async def timeout_error(self, seconds: float | None) -> LockTimeout:
-        """Return the exception for a timeout. It names the current holder if that can be read."""
+        """Return the LockTimeout for a lock that was not acquired within `seconds`. It names the holder, if that can be read."""
         advice = "wait longer, or check what the holder is doing"
         try:
             first = await self.contenders(limit=1)

@@ -1,8 +1,8 @@
-"""Creates the parents of lock nodes as container nodes, which the server deletes some time after their last child.
+"""Creates the parents of lock znodes as container znodes, which the server deletes some time after their last child.
 
-The first component of a longer path is a persistent node, because it belongs to the application. All nodes below it are
-containers, so even a lock per order leaves nothing behind. A container may be deleted between its creation and its use, so
-callers create it again when it is missing. Servers without containers (ZooKeeper before 3.5) get persistent nodes.
+In a path such as /locks/orders/42, the top znode is persistent, because it belongs to the application. All znodes below it are
+containers, so an application that uses many lock paths leaves nothing behind. A container may be deleted between its creation and
+its use, so callers create it again when it is missing. Servers without containers (ZooKeeper before 3.5) get persistent znodes.
 
 Sources: Curator's `creatingParentContainersIfNeeded`; ContainerManager.java of ZooKeeper 3.8.
 """
@@ -26,7 +26,7 @@ class _CreateContainer(Create2):  # type: ignore[misc]  # kazoo is untyped, and 
 
 
 async def ensure_container(driver: Driver, path: str) -> None:
-    """Create the container at `path` and its missing ancestors. kazoo's exceptions pass through."""
+    """Create a container znode at `path`, with its missing ancestors, unless it exists. kazoo's exceptions pass through."""
     parent = path.rpartition("/")[0]
     for _ in range(CONTAINER_TRIES_MAX):
         try:

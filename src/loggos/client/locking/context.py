@@ -1,4 +1,4 @@
-"""The collaborators that a cluster passes to each of its recipes."""
+"""The shared objects, such as the ZooKeeper session, that a `Cluster` passes to each lock or other recipe that it creates."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from loggos.client.locking.watchdog import LockWatchdog
 
 @dataclass(slots=True)
 class RecipeContext:
-    """What a recipe needs to run in threads or in asyncio. `call_soon` schedules user callbacks, one at a time."""
+    """The objects that all recipes of one client share.
+
+    `watchdog` monitors held locks. `driver` sends requests and waits, from threads or from asyncio. `background` runs background
+    tasks, and `call_soon` schedules user callbacks, one at a time.
+    """
 
     session: ClientSession
     watchdog: LockWatchdog
@@ -30,7 +34,7 @@ class RecipeContext:
     def get_or_create(self, key: Hashable, make: Callable[[], Any]) -> Any:
         """Return the object cached under `key`, calling `make` the first time.
 
-        The object lasts as long as the cluster, so it is cheap to request it again in every web request.
+        The object, such as a watched configuration, lasts as long as the client, so requesting it again is cheap.
         """
         self.session.check_usable()
         with self._cache_lock:

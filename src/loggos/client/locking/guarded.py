@@ -3,8 +3,9 @@
 The node's name is unique to one acquisition and its version is always 0, so `check(path, 0)` succeeds exactly while this holder
 has the lock. A rejected transaction applies nothing.
 
-After a lost reply, the transaction is sent again only if some znode proves that it was not applied. Otherwise OutcomeUnknown is
-raised: finding the expected result proves nothing, because another client may have produced it.
+After a lost reply, the transaction is sent again only if one of the znodes that it would change is unchanged, which proves that
+it was not applied. Otherwise OutcomeUnknown is raised: finding the expected result proves nothing, because another client may
+have produced it.
 
 Source: ZooKeeper's multi and check operations.
 """
@@ -27,20 +28,23 @@ GUARD_VERSION = 0
 
 
 class LockGuard(Protocol):
-    """The held lock that guards a transaction."""
+    """A held lock that fences a transaction: the transaction applies only if the lock's znode at `path` still exists."""
 
     @property
-    def path(self) -> str: ...
+    def path(self) -> str:
+        """The path of the lock's ephemeral znode."""
 
-    def check(self) -> None: ...
+    def check(self) -> None:
+        """Raise LockLost unless the lock is certainly still held."""
 
     def _on_guard_failed(self) -> LockLost: ...
 
 
 class BaseGuardedTransaction:
-    """Collects the operations of a guarded transaction, for threads and for asyncio."""
+    """Collects the operations of a ZooKeeper multi that the server applies only while a lock is held, for threads and asyncio."""
 
     def __init__(self, steps: Driver, guard: LockGuard) -> None:
+        """Internal: use `Held.transaction` to get a transaction."""
         self._driver = steps
         self._client = steps.session.client
         self._guard = guard
@@ -49,13 +53,13 @@ class BaseGuardedTransaction:
         self._request.check(guard.path, GUARD_VERSION)
 
     def set(self, path: str, data: bytes, version: int = -1) -> None:
-        """Add a write of `data` to the existing znode `path`. It requires that `version` matches, unless that is -1."""
+        """Add an operation that writes `data` to the existing znode `path`. Its version must be `version`, unless that is -1."""
         check_path_characters(path)
         self._request.set_data(path, data, version)
         self._operations.append(("set", path))
 
     def create(self, path: str, data: bytes = b"", *, ephemeral: bool = False, sequence: bool = False) -> None:
-        """Add the creation of a znode, whose parent must exist.
+        """Add an operation that creates a znode, whose parent must exist.
 
         An `ephemeral` znode is deleted when the session ends. With `sequence`, the server appends a counter to the name.
         """
@@ -64,13 +68,13 @@ class BaseGuardedTransaction:
         self._operations.append(("create", path))
 
     def delete(self, path: str, version: int = -1) -> None:
-        """Add the deletion of the znode `path`. It requires that `version` matches, unless that is -1."""
+        """Add an operation that deletes the znode `path`. Its version must be `version`, unless that is -1."""
         check_path_characters(path)
         self._request.delete(path, version)
         self._operations.append(("delete", path))
 
     def check(self, path: str, version: int) -> None:
-        """Add the condition that the znode `path` has `version`."""
+        """Add an operation that fails the transaction unless the znode `path` has `version`."""
         check_path_characters(path)
         self._request.check(path, version)
         self._operations.append(("check", path))
@@ -94,10 +98,11 @@ class BaseGuardedTransaction:
             self._request = again
 
     async def _was_not_applied(self, sent_zxid: int) -> bool:
-        """Return whether the transaction was certainly not applied.
+        """After a lost reply, return whether the transaction was certainly not applied.
 
-        A multi is atomic, so one target that is unchanged since `sent_zxid`, the last zxid seen before sending, is proof. The
-        `sync` makes sure that no request of this session is still in flight.
+        `sent_zxid` is the last zxid that the client saw before sending. A multi is atomic, so it was not applied if any znode
+        that it would change is unchanged since then. A `sync` first makes sure that no request of this session is still in
+        flight.
         """
         try:
             return await read_with_retry(self._driver, lambda: self._is_unmodified(sent_zxid), self._guard.path)
@@ -158,7 +163,10 @@ class GuardedTransaction(BaseGuardedTransaction):
 
 
 class AsyncGuardedTransaction(BaseGuardedTransaction):
-    """The asyncio counterpart of `GuardedTransaction`, for `async with`. Only `commit` is awaited."""
+    """An atomic group of writes that the server applies only while a lock is held: `GuardedTransaction` for asyncio.
+
+    Use it with `async with`. Only `commit` is awaited.
+    """
 
     async def commit(self) -> list[Any]:
         """Apply all operations or none. The results and exceptions are those of `GuardedTransaction.commit`."""
@@ -173,7 +181,10 @@ class AsyncGuardedTransaction(BaseGuardedTransaction):
 
 
 def oversize_reason(request: Any) -> str:
-    """Return an explanation if the multi exceeds the default request size limit, or "". Servers drop such connections."""
+    """Return an error text if a multi exceeds ZooKeeper's default request size limit, or else "".
+
+    A server does not reject such a request with an error, but closes the connection.
+    """
     size_bytes = len(Transaction(request.operations).serialize())
     if size_bytes <= JUTE_FRAME_BYTES_MAX:
         return ""

@@ -1,10 +1,10 @@
-"""A held lock: its fencing token, the detection of its loss, and guarded writes.
+"""A held lock: its fencing token, the detection of its loss, and guarded writes, which succeed only while the lock is held.
 
 - The token is the creation zxid of the lock node. Every later holder has a larger one, and any client can verify it.
-- The lock counts as held for only SAFE_SHARE of the session timeout after the last confirmed heartbeat was *sent*. The server
-  cannot expire the session sooner: it received the heartbeat later than that, and a follower forwards heartbeats within half a
-  tick. So after a pause or a lost connection, `check()` raises LockLost before another client can acquire the lock, provided that
-  both clocks run at about the same rate.
+- The lock counts as held for only two thirds (SAFE_SHARE) of the session timeout after the last confirmed heartbeat was *sent*.
+  The server cannot expire the session sooner: it received the heartbeat later than that, and a follower forwards heartbeats
+  within half a tick. So after a pause or a lost connection, `check()` raises LockLost before another client can acquire the lock,
+  provided that both clocks run at about the same rate.
 - One heartbeat confirms all locks of a session (connection/heartbeat.py). Each node also has a watch, which reports its deletion
   and is set again on every new connection.
 - Guarded writes do not depend on time. They check the lock node in the same multi, so any ZooKeeper server rejects a stale
@@ -41,9 +41,10 @@ SAFE_SHARE = 2 / 3  # of the session timeout: the rest covers a follower's half 
 
 
 class BaseHeld:
-    """The state of one acquisition, for threads and for asyncio. It is true while the lock is held."""
+    """One acquisition of a lock, and the base of `Held` and `AsyncHeld`. Its truth value is True while the lock is held."""
 
     def __init__(self, ground: RecipeContext, place: LockNode) -> None:
+        """Internal: acquire a lock to get this object."""
         self._context = ground
         self._watchdog = ground.watchdog
         self._session = ground.session
@@ -70,7 +71,7 @@ class BaseHeld:
 
     @property
     def path(self) -> str:
-        """The path of this holder's lock node, whose creation zxid is `token`. The server deletes it when the hold ends."""
+        """The path of this holder's ephemeral znode, whose creation zxid is `token`. It is deleted when the lock is released."""
         return self._node.path
 
     @property
@@ -93,9 +94,9 @@ class BaseHeld:
     def check(self) -> None:
         """Raise `LockLost` unless the lock is certainly still held, or `NotHeld` after `release()`. Sends no request.
 
-        A lock is lost when its session ends, when its node is deleted or changed, when an incompatible client joins its queue, or
-        when no server has confirmed it for two thirds of the session timeout. It may be lost right after this call, so protect
-        writes with guarded writes or with `token`.
+        A lock is lost when its session ends, when its znode is deleted or changed, when an incompatible lock library uses its
+        path, or when no server has confirmed it for two thirds of the session timeout. It may be lost right after this call, so
+        fence writes with `token`, or make them through this object's `set`, `create`, `delete` and `transaction`.
         """
         self._check_not_forked()
         if self._released:
@@ -107,7 +108,7 @@ class BaseHeld:
     def on_lost(self, callback: Callable[[], None]) -> None:
         """Call `callback()` once if the lock is lost before it is released, or if it is lost already.
 
-        The callback runs on the client's watchdog thread, or in the event loop with asyncio, and should return quickly.
+        The callback runs on a background thread of the client, or in the event loop with asyncio, and should return quickly.
         """
         with self._state_lock:
             if self._lost_reason is None:
@@ -116,7 +117,10 @@ class BaseHeld:
         self._context.call_soon(callback)
 
     def start_release(self) -> Any:
-        """For recipes: start releasing the lock, without raising if it was lost. Return kazoo's pending result or None."""
+        """Internal: start releasing the lock, without waiting for the server and without raising if the lock was lost.
+
+        Return kazoo's pending result for the deletion of the lock's znode, or None if there is nothing to wait for.
+        """
         return self._remove() if self._set_released() else None
 
     def _set_released(self) -> bool:
@@ -155,7 +159,11 @@ class BaseHeld:
     # --- detecting a loss -------------------------------------------------------------------------------------------------------
 
     def _update_lost_reason(self, time_s: float) -> str | None:
-        """Return why the lock is lost, or None. Marks it lost if its session ended or its confirmation expired by `time_s`."""
+        """Return why the lock is lost, or None if it is not.
+
+        First mark it lost if its session has ended, or if at `time_s` no server has confirmed it for two thirds of the session
+        timeout.
+        """
         if self._lost_reason is None and not self._released:
             if self.session_ended:
                 self._mark_lost("its session ended")
@@ -186,7 +194,7 @@ class BaseHeld:
             self._context.call_soon(callback)
 
     def _on_guard_failed(self) -> LockLost:
-        """Mark the lock lost because the server rejected a guarded write, and return the exception to raise."""
+        """Mark the lock lost because a fenced write found the lock's znode missing, and return the LockLost to raise."""
         self._mark_lost("the server rejected a guarded write because its znode no longer exists")
         return self._lost_error(self._lost_reason or "released")
 
@@ -199,7 +207,10 @@ class BaseHeld:
     # --- confirmation -----------------------------------------------------------------------------------------------------------
 
     def run_due_checks(self, time_s: float) -> float | None:
-        """For the watchdog: detect a loss, and renew watches and the heartbeat. Return when to check next, or None to stop."""
+        """Internal: check at the time `time_s` whether the lock is lost, renew its watches, and send a heartbeat if one is due.
+
+        The lock monitoring thread calls this. Return the time of the next call, or None once the lock is released or lost.
+        """
         if self._released or self._update_lost_reason(time_s) is not None:
             return None
         if self._session.connected:
@@ -222,16 +233,19 @@ class BaseHeld:
         self._session.client.exists_async(self.path, self._on_node_event).rawlink(on_reply)
 
     def _watch_queue(self) -> None:
-        """List the lock's contenders, and watch for the next change."""
+        """List the children of the lock's path with a watch, to detect a client with an incompatible lock library."""
         self._queue_changed = False
         self._session.client.get_children_async(self._node.parent, self._on_queue_changed).rawlink(self._check_contenders)
 
     def _on_queue_changed(self, _: Any) -> None:
-        """Note that the queue changed, or that its watch was lost with the connection."""
+        """Note that the children of the lock's path must be listed again, because they changed or their watch was lost."""
         self._queue_changed = True
 
     def _check_contenders(self, reply: Any) -> None:
-        """Mark the lock lost if an incompatible client has joined the queue, because that client holds the lock too."""
+        """Mark the lock lost if `reply`, the children of the lock's path, includes a znode of an incompatible lock library.
+
+        Such a library does not wait for this holder, so its client believes that it holds the lock too.
+        """
         if not reply.successful():
             self._queue_changed = True
             return
@@ -249,9 +263,9 @@ class BaseHeld:
         self._mark_lost(f"its queue was joined by {conflict.name}, a node {conflict.origin}; {conflict.advice}")
 
     def check_exists_reply(self, reply: Any) -> bool:
-        """For the heartbeat: return whether a reply to `exists` shows the lock node unchanged. If it does not, the lock is lost.
+        """Internal: return whether kazoo's reply to `exists` shows the lock's znode unchanged. If not, mark the lock lost.
 
-        A failed request returns False without losing the lock.
+        If the request itself failed, return False without marking the lock lost.
         """
         if not reply.successful():
             return False
@@ -263,22 +277,22 @@ class BaseHeld:
 
     @inline_watcher
     def _on_node_event(self, event: Any) -> None:
-        """Handle the lock node's watch, which also fires when the connection is lost."""
+        """Mark the lock lost if a watch event reports that its znode was deleted. The event for a lost connection is ignored."""
         if event.type == EventType.DELETED:
             self._mark_lost("its znode was deleted")
 
     # --- former names, which released programs may call -------------------------------------------------------------------------
 
     def let_go(self) -> Any:
-        """The former name of `start_release`."""
+        """The former name of `start_release`, which starts releasing the lock without waiting for the server."""
         return self.start_release()
 
     def look_after(self, time_s: float) -> float | None:
-        """The former name of `run_due_checks`."""
+        """The former name of `run_due_checks`, which periodically verifies that the lock is still held."""
         return self.run_due_checks(time_s)
 
     def is_there(self, answer: Any) -> bool:
-        """The former name of `check_exists_reply`."""
+        """The former name of `check_exists_reply`, which returns whether a reply to `exists` shows the lock's znode unchanged."""
         return self.check_exists_reply(answer)
 
 

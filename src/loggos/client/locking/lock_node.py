@@ -40,7 +40,10 @@ from loggos.client.timeouts import now_s
 
 @dataclass(slots=True)
 class LockNode:
-    """A contender's znode. `confirmed_s` is when the last request was sent whose reply proved that it exists."""
+    """The ephemeral sequential znode with which a client holds or waits for a lock.
+
+    `confirmed_s` is the latest time at which the znode is known to have existed: when the last request that found it was sent.
+    """
 
     parent: str
     name: str
@@ -64,7 +67,10 @@ def child_path(parent: str, name: str) -> str:
 
 
 async def find_nodes(driver: Driver, parent: str, guid: str) -> list[str]:
-    """Return the names of all nodes created with this GUID, in queue order, including those whose replies were lost."""
+    """Return the names of the children of `parent` that start with `guid`, in sequence order, read after a `sync`.
+
+    This finds a lock znode that was created although the reply to its creation was lost.
+    """
     client = driver.session.client
     await driver.call(client.sync_async, parent)
     try:
@@ -76,7 +82,7 @@ async def find_nodes(driver: Driver, parent: str, guid: str) -> list[str]:
 
 
 async def remove_nodes(driver: Driver, parent: str, guid: str) -> None:
-    """Delete every node created with this GUID. After OutcomeUnknown, call it again."""
+    """Delete the lock znodes under `parent` whose names start with `guid`. If this raises OutcomeUnknown, call it again."""
     for name in await find_nodes(driver, parent, guid):
         try:
             await driver.call(driver.session.client.delete_async, child_path(parent, name))
@@ -85,7 +91,7 @@ async def remove_nodes(driver: Driver, parent: str, guid: str) -> None:
 
 
 class NodeCreator:
-    """Creates exactly one lock node, in as many attempts as the connection requires."""
+    """Creates exactly one ephemeral sequential znode for a lock, even if connection losses force several attempts."""
 
     def __init__(self, driver: Driver, parent: str, identifier: bytes, naming: NodeNaming = KAZOO) -> None:
         self.driver = driver
@@ -100,9 +106,10 @@ class NodeCreator:
         self.children_reply: Any = None
 
     async def attempt(self) -> LockNode | None:
-        """Create the node, or find the one that an earlier attempt created. Return None if the session has changed.
+        """Create the lock's znode, or find the one that an earlier attempt created. Return None if the session has ended
+        meanwhile.
 
-        After OutcomeUnknown, call it again. Raises LockRefused if the server rejects the node.
+        If this raises OutcomeUnknown, call it again. Raises LockRefused if the server rejects the znode.
         """
         self.sent_s = now_s()
         self.children_reply = None
@@ -158,9 +165,9 @@ class QueueWaiter:
         self._harmless: set[str] = set()  # suspect nodes that turned out not to be contenders
 
     async def is_first(self) -> bool | None:
-        """Return whether the node is first, or None if it is gone.
+        """Return whether this client's znode is first in the lock's queue, or None if the znode has been deleted.
 
-        After OutcomeUnknown, call it again. Raises QueueMixed if the queue contains an incompatible contender.
+        If this raises OutcomeUnknown, call it again. Raises QueueMixed if an incompatible lock library uses the same path.
         """
         try:
             children = await self._children()
@@ -181,7 +188,9 @@ class QueueWaiter:
         return children
 
     async def wait(self, deadline_s: float | None) -> None:
-        """Wait until the predecessor or the connection changes, or the deadline passes."""
+        """Wait until the preceding znode in the lock's queue changes, the connection changes its state, or
+        `deadline_s` passes.
+        """
         assert self.ahead is not None
         session = self.driver.session
         wakeup = self.driver.new_wakeup()
@@ -194,9 +203,9 @@ class QueueWaiter:
             await wakeup.wait(deadline_s)
 
     async def confirm(self) -> bool | None:
-        """Confirm through the leader that the node exists. Return True, or None if it is gone.
+        """Check with `sync` and `exists` that this client's lock znode still exists. Return True, or None if it has been deleted.
 
-        This is needed after a wait, because the connected server may be a lagging follower.
+        This is needed after waiting for the lock, because the connected server may be a lagging follower.
         """
         sent_s = now_s()
         await self.driver.call(self.client.sync_async, self.node.path)
@@ -207,7 +216,9 @@ class QueueWaiter:
         return True
 
     async def _check_contenders(self, children: list[str]) -> None:
-        """Raise QueueMixed if a contender would not wait for this node, or belongs to an unknown lock implementation."""
+        """Raise QueueMixed if one of the lock's `children` belongs to a lock library that is unknown, or would
+        ignore our znode.
+        """
         for conflict in incompatible_nodes(children, self.node.naming):
             raise await self._mixed_error(conflict)
         unchecked = [suspect for suspect in suspect_nodes(children) if suspect.name not in self._harmless]

@@ -1,8 +1,8 @@
 """How each ZooKeeper client library names its lock nodes, and whose nodes it waits for.
 
-Locks from different libraries exclude each other only if they recognize each other's znode names. This client waits for every
-naming below. It cannot change what other clients do, so it rejects a queue that contains a contender that would not wait for it.
-Contenders are ordered by their sequence numbers, which come from one counter per path.
+Locks from different libraries exclude each other only if they recognize each other's znode names. This client recognizes all the
+naming schemes in this module. It cannot change what other clients do, so it rejects a queue that contains a contender that would
+not wait for it. Contenders are ordered by their sequence numbers, which come from one counter per path.
 
 This module does no I/O.
 
@@ -27,7 +27,7 @@ _SEQUENCE_SPAN: Final = 1 << 32  # the server's counter is a signed 32-bit integ
 
 @dataclass(frozen=True, slots=True)
 class NodeNaming:
-    """The naming scheme of one lock implementation. A node's name is a unique prefix, the marker and the sequence number."""
+    """How one lock library names its znodes: a unique prefix, a fixed `marker` such as "__lock__", and the sequence number."""
 
     description: str  # for error messages
     marker: str
@@ -38,15 +38,19 @@ class NodeNaming:
     is_lock_queue: bool = True  # False if the parent may legitimately contain other kinds of nodes
 
     def prefix(self, guid: uuid.UUID) -> str:
-        """Return the unique start of a node's name, by which the node is found after a lost reply."""
+        """Return the unique start of a lock znode's name, by which the znode is found if the reply to its creation is lost."""
         return guid.hex if self.names == "kazoo" else f"_c_{guid}-"
 
     def excludes(self, other: NodeNaming) -> bool:
-        """Return whether the two kinds of lock must never be held at the same time."""
+        """Return whether a lock of this kind and one of the `other` kind exclude each other, which is so unless both are read
+        locks.
+        """
         return not (self.shared and other.shared)
 
     def can_share_a_queue(self, other: NodeNaming) -> bool:
-        """Return whether `other` waits for this kind of node whenever mutual exclusion requires it."""
+        """Return whether the lock library `other` can safely use the same path: it recognizes our znodes, or
+        both are read locks.
+        """
         return self.marker in other.waits_for or not self.excludes(other)
 
 
@@ -103,7 +107,9 @@ def is_ahead(other: int, mine: int) -> bool:
 
 
 def predecessor(names: Iterable[str], mine: str) -> str | None:
-    """Return the nearest earlier contender that `mine` must wait for, or None if `mine` holds the lock."""
+    """Return the nearest earlier lock znode among `names` that the znode `mine` must wait for, or None if
+    `mine` holds the lock.
+    """
     found = parse_node_name(mine)
     assert found is not None, mine
     naming, own = found
@@ -126,7 +132,10 @@ def in_order(names: Iterable[str]) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class ForeignNode:
-    """A node in a lock's queue whose client does not wait for this client, so both could hold the lock."""
+    """A znode under a lock's path from a lock library that ignores our znodes, so that both clients could hold the lock.
+
+    `origin` and `advice` are parts of the error message.
+    """
 
     name: str
     origin: str
@@ -135,13 +144,20 @@ class ForeignNode:
 
 @dataclass(frozen=True, slots=True)
 class SuspectNode(ForeignNode):
-    """A possibly foreign node. It is confirmed if a znode exists at the lock's path with `proof` appended."""
+    """A znode under a lock's path that may belong to an incompatible lock library, which its name alone cannot show.
+
+    It does if a znode exists at the lock's path plus the suffix `proof`, such as the "-__lock__" sibling of kazoo's Semaphore.
+    """
 
     proof: str
     ephemeral: bool  # whether that znode must also be ephemeral
 
     def is_proven_by(self, stat: Any) -> bool:
-        """Return whether `stat` confirms the suspicion. It is the Stat of the znode at `proof`, or None if that is missing."""
+        """Return whether this znode really belongs to an incompatible lock library.
+
+        `stat` is the Stat of the znode that would show that, at the lock's path plus the suffix `proof`, or None if it is
+        missing.
+        """
         return stat is not None and (not self.ephemeral or is_session_owner(int(stat.ephemeralOwner)))
 
 
@@ -151,7 +167,9 @@ def is_session_owner(owner: int) -> bool:
 
 
 def incompatible_nodes(names: Collection[str], ours: NodeNaming) -> list[ForeignNode]:
-    """Return the nodes among `names` whose clients are known not to wait for the naming `ours`."""
+    """Return the znodes among `names` that belong to a known lock library that would ignore a znode named by
+    the scheme `ours`.
+    """
     found = [(name, other[0]) for name in names if (other := parse_node_name(name)) is not None]
     conflicts = [
         ForeignNode(
@@ -170,7 +188,10 @@ def incompatible_nodes(names: Collection[str], ours: NodeNaming) -> list[Foreign
 
 
 def suspect_nodes(names: Iterable[str]) -> list[SuspectNode]:
-    """Return the nodes that need a closer look: one per unknown prefix of sequential nodes, and one that is a bare GUID."""
+    """Return the children of a lock's path that may belong to an incompatible lock library, which the caller must verify.
+
+    These are one sequential znode per unknown name prefix, and one znode whose name is a bare GUID, as kazoo's Semaphore creates.
+    """
     numbered: dict[str, SuspectNode] = {}
     unnumbered: dict[str, SuspectNode] = {}
     for name in names:

@@ -1,11 +1,11 @@
 """The lock watchdog: one thread per session that monitors held locks and removes abandoned lock nodes.
 
-It keeps the heartbeat going (connection/heartbeat.py), and declares a lock lost when the lock has not been confirmed in time,
-including after this process was suspended. Each lock is checked only when it is due, so thousands of locks cost little. A node
-that could not be deleted is deleted as soon as the connection allows. User callbacks such as `on_lost` run on this thread, one at
-a time, and may use the connection.
+It sends the heartbeats that verify the locks (connection/heartbeat.py), and declares a lock lost when no server has confirmed it
+in time, including after this process was suspended. Each lock is checked only when it is due, so thousands of locks cost little.
+A node that could not be deleted is deleted as soon as the connection allows. User callbacks such as `on_lost` run on this thread,
+one at a time, and may use the connection.
 
-Must not know: what a lock protects.
+This module does not depend on what a lock protects.
 """
 
 from __future__ import annotations
@@ -33,18 +33,25 @@ _LOGGER = logging.getLogger("loggos.client")
 
 
 class Monitored(Protocol):
-    """A held lock, as the watchdog sees it."""
+    """The interface of a held lock that the lock monitoring thread checks periodically."""
 
     @property
-    def path(self) -> str: ...
+    def path(self) -> str:
+        """The path of the lock's ephemeral znode."""
 
     def run_due_checks(self, time_s: float) -> float | None:
-        """Do the work that is due at `time_s`. Return the time of the next check, or None to end monitoring."""
+        """Verify at the time `time_s` that the lock is still held.
+
+        Return the time of the next check, or None to end monitoring.
+        """
         ...
 
 
 class LockWatchdog:
-    """The watchdog of one session. Its thread starts with the first piece of work and ends after the session is closed."""
+    """A thread that monitors the held locks of one session, deletes abandoned lock znodes, and runs user callbacks.
+
+    The thread starts when it is first needed, and ends after the session is closed.
+    """
 
     def __init__(self, session: ClientSession) -> None:
         self.session = session
@@ -58,7 +65,9 @@ class LockWatchdog:
         self._thread: threading.Thread | None = None
 
     def monitor(self, monitored: Monitored, time_s: float) -> None:
-        """Start checking a lock at `time_s`. It is also checked whenever the session changes its state."""
+        """Check a held lock periodically from the time `time_s` on, and also whenever the session connects,
+        disconnects or ends.
+        """
         with self.session.changed:
             entry = (time_s, next(self._numbers), monitored)
             heapq.heappush(self._monitored, entry)
@@ -71,7 +80,10 @@ class LockWatchdog:
             return any(monitored.path == path for _, _, monitored in self._monitored)
 
     def remove_later(self, parent: str, guid: str) -> None:
-        """Delete the node with this GUID as soon as possible. Raises OverloadedError if too many deletions are waiting."""
+        """Queue the deletion of the lock znode under `parent` whose name starts with `guid`, for when the client is connected.
+
+        Raises OverloadedError if too many deletions are waiting.
+        """
         with self.session.changed:
             if self.session.closed:
                 return
@@ -95,13 +107,13 @@ class LockWatchdog:
         return removed
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Schedule a user's callback on the watchdog's thread."""
+        """Schedule a user's callback on the lock monitoring thread, which runs callbacks one at a time."""
         with self.session.changed:
             self._callbacks.append(callback)
             self._wake()
 
     def close(self) -> None:
-        """Wait for the thread to end. The session must already be closed."""
+        """Wait for the lock monitoring thread to end. The session must already be closed."""
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
             thread.join(self.session.operation_timeout_s)

@@ -1,8 +1,8 @@
-"""`with` and `async with` for locks, and the record of which caller is inside which block.
+"""Implements `with` and `async with` for locks, and records which thread or task is inside which lock's block.
 
-A thread or task that enters a lock that it already holds gets an error instead of a deadlock, or the same hold again if the lock
-is reentrant. A block inside a generator may end in another thread or task than it began in (connection/ownership.py). A task
-cannot be cancelled between acquiring the lock and entering the block, so no lock is leaked there.
+A thread or task that enters a lock that it already holds gets an error instead of a deadlock, or the same `Held` object again if
+the lock is reentrant. A block inside a generator may end in another thread or task than it began in (connection/ownership.py). A
+task cannot be cancelled between acquiring the lock and entering the block, so no lock is leaked there.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ H = TypeVar("H", bound=BaseHeld)
 
 
 class BlockTracker:
-    """Tracks the open `with` blocks of each caller at this object's path."""
+    """A base class for locks that records which threads or tasks are inside a `with` block of the lock at `path`."""
 
     path: str
     _context: RecipeContext
@@ -31,14 +31,17 @@ class BlockTracker:
         return f"<{type(self).__name__} {self.path}>"
 
     def release(self) -> None:
-        """Always raise `NotHeld`. Call `release()` on the object that `acquire()` returned instead, or use `with`."""
+        """Always raise `NotHeld`, because a lock is released through the object that `acquire()` returned, or by `with`."""
         raise NotHeld(
             f"release the lock at {self.path} through the result of acquire(): held = lock.acquire(), then held.release(); "
             "or use `with`, or `rlock`, which has a release()"
         )
 
     def _reenter(self) -> BaseHeld | None:
-        """Return the hold to reuse if the caller is already inside a block, or None to acquire. Raises LockError by default."""
+        """Decide what happens when a thread or task enters a `with` block of this lock. Return None if it must acquire the lock.
+
+        If it is already inside such a block, raise LockError. A reentrant lock overrides this to return the existing `Held`.
+        """
         if self._held_by_open_blocks():
             raise LockError(
                 f"this thread or task is already inside a `with` block of the lock at {self.path} and would deadlock: "
@@ -54,7 +57,10 @@ class BlockTracker:
         return held
 
     def _pop_block(self) -> tuple[BaseHeld, bool]:
-        """Close the innermost block. Return its hold, and whether no other block uses that hold."""
+        """Record that the caller leaves its innermost `with` block of this lock.
+
+        Return the block's `Held`, and whether the lock must be released because no outer block uses that `Held`.
+        """
         key = (self._context.driver.caller(), self.path)
         if key not in self._context.open_blocks:
             key = self._find_unowned_block()
@@ -65,7 +71,11 @@ class BlockTracker:
         return held, held not in [other for _, other in blocks]
 
     def _find_unowned_block(self) -> tuple[Hashable, str]:
-        """Return the key of a block that entered this object in another thread or task, and that this caller may close."""
+        """Return (owner, path) of an open `with` block of this lock that began in another thread or task, and that the caller may
+        end.
+
+        That is allowed if the owner has ended or is a thread-pool job. Raises NotHeld if there is no such block.
+        """
         for (caller, path), blocks in reversed(tuple(self._context.open_blocks.items())):
             if path == self.path and blocks[-1][0] is self and is_unowned(caller):
                 return caller, path
@@ -77,7 +87,7 @@ class SyncAcquirable(BlockTracker, ABC):
 
     @abstractmethod
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> Held:
-        """Wait for the lock and return the hold."""
+        """Wait for the lock, and return the `Held` object through which it is checked and released."""
 
     def __enter__(self) -> Held:
         held = self._reenter()
@@ -98,7 +108,7 @@ class AsyncAcquirable(BlockTracker, ABC):
 
     @abstractmethod
     def acquire(self, blocking: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncHeld]:
-        """Wait for the lock and return the hold."""
+        """Wait for the lock, and return the `AsyncHeld` object through which it is checked and released."""
 
     async def __aenter__(self) -> AsyncHeld:
         held = self._reenter()

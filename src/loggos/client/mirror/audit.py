@@ -1,4 +1,4 @@
-"""Decides where the copy of a partition resumes, and finds the ways in which it differs from its source."""
+"""Compares a mirrored Kafka partition with its source, to decide where copying resumes and to detect lost or foreign records."""
 
 from __future__ import annotations
 
@@ -19,14 +19,20 @@ _GROWTH_TOLERATED: Final = 1.25  # batch headers and transaction markers differ 
 
 
 class DifferenceHandler(Protocol):
-    """Receives a difference between a copy and its source. Raises KafkaFailure unless the user accepts differences."""
+    """A callback for a discrepancy between a mirrored topic and its source, such as missing records.
+
+    It raises KafkaFailure, or only warns if the user passed --accept-differences.
+    """
 
     def __call__(self, what: str, remedy: str = COPY_AGAIN) -> None: ...
 
 
 @dataclass(frozen=True)
 class TopicAudit:
-    """One topic on both clusters at the time `now_ms`."""
+    """Checks that a mirrored topic is consistent with its source, from the offsets and configs of both at the time `now_ms`.
+
+    Each discrepancy is reported to `on_difference`.
+    """
 
     source_cluster: MirrorCluster
     target_cluster: MirrorCluster
@@ -36,7 +42,11 @@ class TopicAudit:
     on_difference: DifferenceHandler
 
     def resume_point(self, number: int, history: Sequence[Checkpoint], is_added: bool) -> Checkpoint:
-        """Return the checkpoint from which to copy. `is_added` means that the partition was added since the mirror last ran."""
+        """Return the source and target offsets at which the mirroring of partition `number` resumes, as a checkpoint.
+
+        `history` holds the partition's stored checkpoints. `is_added` means that the partition was added since the mirror last
+        ran.
+        """
         name = self.source.name
         start = self.source.starts[number]
         fresh = Checkpoint(name, number, start, self.target.ends[number], self.source.id, self.target.id, is_first=True)
@@ -72,7 +82,7 @@ class TopicAudit:
         return self.target.ends[last.partition] == 0 < last.target
 
     def _target_has_record(self, number: int, offset: int) -> bool:
-        """Return whether the target has a committed record at or after this offset."""
+        """Return whether partition `number` of the target topic has a committed record at or after `offset`."""
         start = max(offset, self.target.starts[number])
         return self.target_cluster.first_record(self.target.name, number, start, self.target.ends[number]) is not None
 
@@ -94,7 +104,10 @@ class TopicAudit:
         return checkpoint
 
     def _matches_without_ids(self, history: Sequence[Checkpoint]) -> bool:
-        """Verify checkpoints that lack topic ids by comparing records. Return whether the copy can resume from the last one."""
+        """Return whether mirroring can resume from a partition's last checkpoint, although that lacks the ids of the two topics.
+
+        Without ids, a topic that was deleted and re-created is detected by comparing the last copied record with its original.
+        """
         last = history[-1]
         name = last.topic
         number = last.partition
@@ -123,7 +136,10 @@ class TopicAudit:
         return True
 
     def _check_target_start(self, history: Sequence[Checkpoint]) -> None:
-        """Find records that the target has deleted, although the source's retention still covers them."""
+        """Report a discrepancy if the target partition has deleted mirrored records that the source's retention still keeps.
+
+        `history` holds the partition's checkpoints, which map source offsets to target offsets.
+        """
         last = history[-1]
         topic_partition = (last.topic, last.partition)
         target_start = self.target.starts[last.partition]
@@ -131,7 +147,7 @@ class TopicAudit:
         if target_start == 0:
             return
         if DELETE in self.source.policies:
-            # Whole segments expire, and the clusters cut them differently: either may be the first to delete what is due.
+            # Retention deletes whole segments, whose boundaries differ, so either cluster may delete an expired record first.
             limit_bytes = int(self.source.settings["retention.bytes"])
             if limit_bytes >= 0 and self.source_cluster.size_bytes(*topic_partition) >= limit_bytes:
                 return
@@ -149,7 +165,9 @@ class TopicAudit:
             )
 
     def _was_copied_before(self, history: Sequence[Checkpoint], offset: int, target_offset: int) -> bool:
-        """Return whether the copy of the source's record at `offset` was written before `target_offset`."""
+        """Return whether the source's record at `offset` was mirrored to an offset below `target_offset` in the
+        target partition.
+        """
         after = next(checkpoint for checkpoint in history if checkpoint.source > offset)
         if translate_offset(history, after.topic, after.partition, offset) >= target_offset:
             return False
@@ -158,7 +176,10 @@ class TopicAudit:
         return after.target - sum(1 for _ in copied) < target_offset
 
     def check_size(self, target: TopicSnapshot, number: int) -> None:
-        """Find a copy that retention.bytes will cut shorter than its source, usually because only the source is compressed."""
+        """Report a discrepancy if retention.bytes will delete records from target partition `number` that the source keeps.
+
+        That usually happens because the records are compressed at the source but not at the target.
+        """
         limit_bytes = int(target.settings["retention.bytes"])
         if DELETE not in target.policies or limit_bytes < 0:
             return
@@ -175,7 +196,10 @@ class TopicAudit:
             self.on_difference(what, "Raise retention.bytes at the target at once, or continue with --accept-differences")
 
     def _check_tombstones(self, history: Sequence[Checkpoint]) -> None:
-        """Find keys whose tombstone was written and compacted away at the source since the last complete copy."""
+        """Report a discrepancy if a compacted target partition still has keys that the source has deleted.
+
+        That happens if their tombstones were written and compacted away at the source between two runs of the mirror.
+        """
         last = history[-1]
         topic_partition = (last.topic, last.partition)
         start = self.source.starts[last.partition]

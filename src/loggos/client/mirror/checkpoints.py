@@ -1,4 +1,7 @@
-"""The mirror's progress: checkpoints in a topic of the target that never expires. They also translate the offsets of groups."""
+"""The topic mirror's progress: checkpoints that each pair a source offset with a target offset.
+
+They are stored in a topic of the target cluster that never expires, and also serve to translate consumer groups' offsets.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +21,11 @@ _KEEP_FOREVER: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "reten
 
 
 class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
-    """A checkpoint: the records before offset `source` were copied to before offset `target`.
+    """Records that a partition's records before the source offset `source` were mirrored to before the target offset `target`.
 
-    Release 0.1 writes only the first four fields, and ignores the others. `is_first` voids the partition's earlier checkpoints.
-    `complete_ms` is a time at which the source had no further committed record, or 0.
+    `source_id` and `target_id` are the topic ids. `is_first` voids the partition's earlier checkpoints. `complete_ms` is a time
+    at which the source had no further committed record, or 0. Release 0.1 writes only the first four fields, and ignores the
+    others.
     """
 
     topic: str
@@ -35,7 +39,7 @@ class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Checkpoints:
-    """The checkpoints of these topics, as far as `catch_up` has read them."""
+    """Reads and caches the mirror's checkpoints, which pair source and target offsets, for `topics` from the target cluster."""
 
     def __init__(self, target: MirrorCluster, topics: Collection[str]) -> None:
         self._target = target
@@ -44,7 +48,10 @@ class Checkpoints:
         self._position = {0: 0}
 
     def create_topic(self, replication_factor: int) -> Collection[str]:
-        """Create the checkpoint topic, or correct its retention. Return the names of the target's topic settings."""
+        """Create the topic that stores the mirror's checkpoints, or make sure that its retention is unlimited.
+
+        Return the names of that topic's configs, which show what topic configs the target cluster supports.
+        """
         try:
             kafka_admin.create(self._target.admin, CHECKPOINT_TOPIC, 1, replication_factor, _KEEP_FOREVER)
         except KafkaFailure as failure:
@@ -57,13 +64,16 @@ class Checkpoints:
         return topic.settings.keys()
 
     def catch_up(self, transaction_wait_s: float) -> bool:
-        """Read to the high watermark. Return False if an open transaction is in the way: it may hide committed checkpoints."""
+        """Read the mirror's checkpoint topic up to its high watermark, and return whether that was reached.
+
+        Return False if an open transaction blocks the read for `transaction_wait_s` seconds. It may hide committed checkpoints.
+        """
         end = self._target.topic(CHECKPOINT_TOPIC).ends[0]
         for record in chain.from_iterable(self._target.read(CHECKPOINT_TOPIC, self._position, {0: end}, transaction_wait_s)):
             try:
                 checkpoint = msgspec.json.decode(record.value() or b"", type=Checkpoint)
             except msgspec.DecodeError:
-                continue  # not the mirror's; were it a damaged checkpoint, the check for unknown records would stop the copy
+                continue  # Not a checkpoint. If it is a damaged one, the check for foreign records stops the copy.
             if checkpoint.topic in self._topics:
                 self._add(checkpoint)
         return self._position[0] >= end
@@ -76,18 +86,24 @@ class Checkpoints:
         history.append(checkpoint)
 
     def history(self, topic: str, partition: int) -> Sequence[Checkpoint]:
-        """Return a partition's checkpoints, oldest first."""
+        """Return the (source offset, target offset) checkpoints that the mirror has stored for a partition, oldest first."""
         return self._histories.get((topic, partition), ())
 
     def has_checkpoint_for(self, source: TopicSnapshot, target: TopicSnapshot) -> bool:
-        """Return whether a checkpoint may describe a copy between these two topics."""
+        """Return whether a stored checkpoint shows that `target` was mirrored from `source`.
+
+        A checkpoint without topic ids counts.
+        """
         histories = [self.history(source.name, number) for number in range(len(target.ends))]
         lasts = [history[-1] for history in histories if history]
         return any(last.source_id in ("", source.id) and last.target_id in ("", target.id) for last in lasts)
 
 
 def translate_offset(checkpoints: Sequence[Checkpoint], topic: str, partition: int, offset: int) -> int:
-    """Translate a source offset to the target offset of the same record, or of an earlier one where the source has gaps."""
+    """Translate an offset of a source partition to the offset of the same record in its mirror, using the `checkpoints`.
+
+    If the source's offsets have gaps, the result may be that of an earlier record, so a consumer never skips one.
+    """
     mine = [checkpoint for checkpoint in checkpoints if (checkpoint.topic, checkpoint.partition) == (topic, partition)]
     position = next((index for index, checkpoint in enumerate(mine) if checkpoint.source >= offset), None)
     if position is None:

@@ -1,4 +1,4 @@
-"""The source or the target of a mirror: its topics' metadata, and bounded reads of their records."""
+"""Access to the source or target Kafka cluster of a topic mirror: its topics' metadata, and reads of offset ranges."""
 
 from __future__ import annotations
 
@@ -47,8 +47,11 @@ _CONSUMER: Final = {
 
 @dataclass(frozen=True)
 class TopicSnapshot:
-    """A topic at one moment. `id` is empty before Kafka 2.8. `starts` and `ends` (the high watermarks) are indexed by partition.
-    `settings` are the effective ones, and `overrides` those among them that are set on the topic."""
+    """The offsets and configs of a Kafka topic at one moment.
+
+    `id` is empty before Kafka 2.8. `starts` and `ends` hold each partition's log start offset and high watermark. `settings` are
+    the effective configs, and `overrides` those among them that are set on the topic.
+    """
 
     name: str
     id: str
@@ -64,7 +67,10 @@ class TopicSnapshot:
 
 
 class MirrorCluster:
-    """Connections to one cluster. `group` only names the consumer, which never joins a group."""
+    """An admin client and a consumer for the source or the target cluster of a topic mirror.
+
+    `group` is the group.id that librdkafka requires. The consumer assigns partitions itself, and never joins that group.
+    """
 
     def __init__(self, servers: str, group: str, clock: Callable[[], float] = monotonic) -> None:
         self.servers = servers
@@ -84,21 +90,27 @@ class MirrorCluster:
 
     @property
     def admin(self) -> Kafka:
-        """Connections for administrative requests. They are renewed, because brokers close those that idle during a long copy."""
+        """The Kafka admin client.
+
+        It reconnects once a minute, because brokers close connections that are idle during a long copy.
+        """
         if self._clock() - self._connected_s > _CONNECTION_AGE_S:
             self.reconnect()
         return self._admin
 
     def reconnect(self) -> None:
-        """Replace the administrative connections."""
+        """Close the Kafka admin client's connections and create another client, which may also use the brokers
+        discovered so far.
+        """
         self._admin.__exit__(None, None, None)
         self._admin = Kafka(",".join([self.servers, *self._known_brokers]))
         self._connected_s = self._clock()
 
     def _retry(self, request: Callable[[], R]) -> R:
-        """Repeat a request that got no response, so that a copy survives a broker's restart as librdkafka does.
+        """Return `request()`, repeating it while no broker responds, so that mirroring survives a broker's restart.
 
-        All requests share one timeout. Otherwise a cluster that stays down would cost it again for every topic.
+        The timeout counts from the first unanswered request, across calls. Otherwise a cluster that stays down would cost a whole
+        timeout for every topic.
         """
         while True:
             try:
@@ -170,7 +182,11 @@ class MirrorCluster:
         )
 
     def await_topic(self, name: str, is_ready: Callable[[TopicSnapshot], bool] = lambda topic: True) -> TopicSnapshot:
-        """Describe a topic once it is ready. Brokers learn of a change after the controller, and elect leaders in seconds."""
+        """Return a topic's offsets and configs, polling until all its partitions have leaders and `is_ready(topic)` is true.
+
+        After a topic is created or altered, the brokers can take seconds to catch up with the controller. Raises KafkaFailure
+        after 30 s.
+        """
         deadline = monotonic() + TIMEOUT_S
         while monotonic() < deadline:
             try:
@@ -184,10 +200,11 @@ class MirrorCluster:
         raise KafkaFailure(f"{name} at {self.servers} lacks a leader or its new settings after {TIMEOUT_S:.0f} s: try again")
 
     def read(self, name: str, positions: dict[int, int], ends: Mapping[int, int], transaction_wait_s: float = 0) -> Chunks:
-        """Yield chunks of the committed records from `positions` to `ends`, by partition, and advance `positions`.
+        """Yield lists of a topic's committed records, from the offsets `positions` to the offsets `ends`, both given by
+        partition.
 
-        An empty chunk stands for a pause. A position stays short of its end if an open transaction blocks it for `transaction_wait_s`.
-        Only one read may run at a time.
+        `positions` is advanced in place. An empty list means that a poll returned nothing. A partition's position stays short of
+        its end if an open transaction blocks it for `transaction_wait_s` seconds. Only one read may run at a time.
         """
         left = {number: ends[number] for number in positions if positions[number] < ends[number]}
         if not left:
@@ -219,11 +236,11 @@ class MirrorCluster:
             self._consumer.unassign()
 
     def records(self, name: str, partition: int, start: int, end: int) -> Iterator[Any]:
-        """Yield the committed records of one partition in this range, up to the first open transaction."""
+        """Yield the committed records of one partition from offset `start` to `end`, stopping at the first open transaction."""
         return chain.from_iterable(self.read(name, {partition: start}, {partition: end}))
 
     def first_record(self, name: str, partition: int, start: int, end: int) -> Any:
-        """Return the first committed record in this range, or None."""
+        """Return the first committed record of a partition between the offsets `start` and `end`, or None."""
         with closing(self.read(name, {partition: start}, {partition: end})) as chunks:
             return next(chain.from_iterable(chunks), None)
 
@@ -233,9 +250,9 @@ class MirrorCluster:
         return any(self.first_record(topic.name, number, start, end) is not None for number, (start, end) in spans)
 
     def is_all_uncommitted(self, name: str, partition: int, start: int, end: int) -> bool:
-        """Return whether this range has only records of transactions that do not end in it.
+        """Return whether a partition has only transactional records, and no commit or abort marker, from offset `start` to `end`.
 
-        librdkafka does not expose that, so this reads the batch headers.
+        Such a range holds no committed record yet. librdkafka does not expose that, so this fetches and reads the batch headers.
         """
         metadata = self._metadata(name)
         leader = self._leader(metadata, partition)
@@ -260,7 +277,11 @@ class MirrorCluster:
 
 
 def _advance(messages: list[Any], positions: dict[int, int], end: int | None, blocked: set[int]) -> list[Any]:
-    """Return the wanted records among consecutive messages of one partition. `end` is None once the partition is read."""
+    """Return the records below the offset `end` among polled `messages` of one partition, and advance its entry in `positions`.
+
+    `blocked` is updated to contain the partition if the consumer has reached its last stable offset. `end` is None if the
+    partition has already been read to its end.
+    """
     errors = [error for error in map(Message.error, messages) if error is not None]
     for error in errors:
         if error.code() != KafkaError._PARTITION_EOF:

@@ -1,4 +1,4 @@
-"""One run of the mirror: prepares and copies each topic, then moves the groups."""
+"""One run of the topic mirror: creates and copies each topic at the target cluster, then copies consumer groups' offsets."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Report = Callable[[str], None]
 
 
 class MirrorResult(NamedTuple):
-    """The result of a run. `checked` counts the partitions whose copy was verified."""
+    """How many records, topics and consumer groups one run of the topic mirror copied, and how many partitions it `checked`."""
 
     records: int
     topics: int
@@ -36,9 +36,10 @@ class MirrorResult(NamedTuple):
 
 
 class Mirror:
-    """Copies `topics` (all but internal ones, if empty) between two lists of brokers. `report` receives progress and warnings.
+    """Copies Kafka topics and consumer group offsets from the bootstrap servers `source` to those of `target`.
 
-    With `accept_differences`, a copy that differs from its source continues with a warning.
+    If `topics` is empty, all but internal topics are copied. `report` receives progress and warnings. A target topic that is
+    inconsistent with its source is an error, or with `accept_differences` only a warning.
     """
 
     def __init__(
@@ -71,10 +72,10 @@ class Mirror:
         ]
 
     def run(self, replication_factor: int = 0) -> MirrorResult:
-        """Copy the records that the source has at this moment. `replication_factor` is the replication factor of new topics; 0 is the
-        target's default.
+        """Copy the records that the source has at this moment, and the offsets of its consumer groups.
 
-        Raises KafkaFailure, after copying the other topics and moving their groups, if a topic could not be copied faithfully.
+        `replication_factor` applies to the topics that are created, and 0 selects the target's default. If a topic cannot be
+        copied faithfully, the other topics and their groups are still copied, and then KafkaFailure is raised.
         """
         self._copied.clear()
         audits: dict[str, TopicAudit] = {}
@@ -128,7 +129,9 @@ class Mirror:
         raise KafkaFailure(f"cannot read the checkpoints in {CHECKPOINT_TOPIC} at {self._target}: {reason}. Run the mirror again")
 
     def _create(self, source: TopicSnapshot, cluster: MirrorCluster, replication_factor: int, supported: Collection[str]) -> None:
-        """Create the target topic if it is missing."""
+        """Create the topic `source` on the target `cluster` if it is missing, with those of its configs that are `supported`
+        there.
+        """
         name = source.name
         try:
             cluster.topic_id(name)
@@ -141,7 +144,11 @@ class Mirror:
                 self._report(f"{name}: the setting {key}={source.overrides[key]} is not copied")
 
     def _adjust(self, source: TopicSnapshot, cluster: MirrorCluster, checkpoints: Checkpoints) -> TopicSnapshot:
-        """Add missing partitions to the target topic, and override the defaults that would lose or change records."""
+        """Add missing partitions to the target topic, and override the broker defaults that would delete or change copied
+        records.
+
+        Return the target topic's resulting offsets and configs.
+        """
         name = source.name
         count = len(source.ends)
         target = cluster.await_topic(name)
@@ -167,7 +174,10 @@ class Mirror:
     def _copy(
         self, source: MirrorCluster, target: MirrorCluster, prepared: TopicSnapshot, checkpoints: Checkpoints
     ) -> TopicAudit:
-        """Copy one topic, and return its state before the copy."""
+        """Copy the new records of one topic, and return the offsets and configs that it had on both clusters before the copy.
+
+        `prepared` describes the target topic.
+        """
         name = prepared.name
 
         def on_commit(records: int) -> None:
@@ -195,7 +205,11 @@ class Mirror:
     def _copy_group_offsets(
         self, source: MirrorCluster, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints
     ) -> tuple[int, list[KafkaFailure]]:
-        """Commit each group's translated offsets, unless it has read further at the target. Return a count and the failures."""
+        """Translate each consumer group's committed offsets, and commit them at the target unless the group has read further
+        there.
+
+        Return the number of groups whose offsets were committed, and the errors of those that failed.
+        """
         moved = 0
         failures = []
         for row in kafka_admin.groups(source.admin):
@@ -225,6 +239,9 @@ class Mirror:
 
 
 def _translated(audit: TopicAudit, checkpoints: Checkpoints, partition: int, offset: int) -> int:
-    """Translate a group's offset. One before the target's start would make a consumer reset, by default to the end."""
+    """Translate a consumer group's source offset to the target partition, but not to below that partition's log start offset.
+
+    A lower offset would make a consumer apply auto.offset.reset, which by default skips to the end.
+    """
     name = audit.target.name
     return max(translate_offset(checkpoints.history(name, partition), name, partition, offset), audit.target.starts[partition])

@@ -1,4 +1,4 @@
-"""Decides which settings the copy of a topic needs in order to keep the same records, with their timestamps, for as long."""
+"""Decides which configs a mirrored topic needs in order to keep the same records and timestamps for as long as its source."""
 
 from __future__ import annotations
 
@@ -29,12 +29,14 @@ ESSENTIAL: Final = {_TIMESTAMP_TYPE, "cleanup.policy", *_RETENTION}
 
 
 def copied_overrides(source: TopicSnapshot, supported: Collection[str]) -> dict[str, str]:
-    """Return the overrides with which the copy is created."""
+    """Return the source topic's own configs that its mirror is created with: those `supported` by the target and safe to copy."""
     return {name: value for name, value in source.overrides.items() if name in supported and name not in _NOT_COPIED}
 
 
 def required_changes(source: TopicSnapshot, target: TopicSnapshot) -> dict[str, str]:
-    """Return the settings that the target must change so that it accepts and keeps whatever the source does."""
+    """Return the configs that the target topic must change, so that it accepts and retains every record that the source topic
+    does.
+    """
     changes = {}
     if target.settings[_TIMESTAMP_TYPE] != CREATE_TIME:
         changes[_TIMESTAMP_TYPE] = CREATE_TIME

@@ -1,4 +1,6 @@
-"""Copies one topic from its checkpoints to the end that the source had when it was audited."""
+"""Mirrors the records of one topic, from where the last run stopped to the end offsets that the source had when
+this run began.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +23,17 @@ TRANSACTION_BYTES: Final = 32 << 20  # bounds the memory, and the duration of a 
 
 
 class TopicCopy:
-    """The copy of one topic. `checkpoints` must have been read after `writer` fenced its predecessors."""
+    """Copies the new records of one topic from the source cluster to the target, in Kafka transactions.
+
+    `checkpoints`, the stored progress, must have been read after the producer `writer` fenced earlier runs of the mirror.
+    """
 
     def __init__(self, audit: TopicAudit, writer: MirrorWriter, checkpoints: Checkpoints) -> None:
         self._audit = audit
         self._writer = writer
         self._name = audit.source.name
         histories = [checkpoints.history(self._name, number) for number in range(len(audit.source.ends))]
-        # The first transaction of a copy has a checkpoint for every partition, so one without was added since.
+        # The first transaction of a copy has a checkpoint for every partition, so a partition without one was added later.
         ids = (audit.source.id, audit.target.id)
         is_begun = any(history and (history[-1].source_id, history[-1].target_id) == ids for history in histories)
         self._checkpoints = [audit.resume_point(number, history, is_begun) for number, history in enumerate(histories)]
@@ -44,7 +49,10 @@ class TopicCopy:
         self.overdue = 0  # copied records that the target's retention may delete at once
 
     def run(self, transaction_wait_s: float, on_commit: Callable[[int], None]) -> None:
-        """Copy the records, and report the size of each transaction. Wait up to `transaction_wait_s` for open source transactions."""
+        """Copy the topic's records, calling `on_commit` with the number of records in each committed transaction.
+
+        An open transaction at the source is waited for up to `transaction_wait_s` seconds.
+        """
         audit = self._audit
         if self._unsaved:
             self._writer.begin((), ())
@@ -63,7 +71,7 @@ class TopicCopy:
             and not audit.source_cluster.is_all_uncommitted(self._name, number, positions[number], ends[number])
         ]
         if behind:
-            # These checkpoints pass trailing markers and aborted records, whose deletion would otherwise look like a loss.
+            # Advance past trailing transaction markers and aborted records. Their deletion would otherwise look like data loss.
             self._writer.begin((), ())
             self._commit([self._final(number, positions[number], number not in blocked) for number in behind])
         if blocked:
@@ -91,7 +99,10 @@ class TopicCopy:
         self._commit(checkpoints)
 
     def _timestamps(self, records: Sequence[Any]) -> list[int]:
-        """Return the timestamps with which to write these records, and count the overdue ones."""
+        """Return the timestamps with which to write `records` to the target topic.
+
+        Records that are already older than the target's retention.ms are counted in `overdue`, for a warning.
+        """
         timestamps = [timestamp for _, timestamp in map(Message.timestamp, records)]
         if 0 in timestamps:  # librdkafka would replace it with the current time
             record = records[timestamps.index(0)]
@@ -103,7 +114,9 @@ class TopicCopy:
         return timestamps
 
     def _check_gap(self, number: int, end: int) -> None:
-        """Look for foreign records between the mirror's last write and this offset."""
+        """Report a discrepancy if another producer wrote to target partition `number` between the mirror's last write and offset
+        `end`.
+        """
         if end <= self._next_offsets[number]:
             return
         start = max(self._checkpoints[number].target, self._audit.target.ends[number])
@@ -119,7 +132,10 @@ class TopicCopy:
             self._checkpoints[checkpoint.partition] = checkpoint
 
     def _check_ids(self) -> None:
-        """Check that neither topic was re-created. Clients follow a topic's name, so they would continue without an error."""
+        """Raise KafkaFailure if the source or target topic was deleted and re-created during the copy, as its topic id shows.
+
+        Kafka clients address a topic by name, so they would continue without an error.
+        """
         audit = self._audit
         for cluster, topic in ((audit.source_cluster, audit.source), (audit.target_cluster, audit.target)):
             if cluster.topic_id(self._name) != topic.id:
@@ -137,7 +153,10 @@ class TopicCopy:
 
 
 def _batches(chunks: Iterable[list[Any]]) -> Iterator[list[Any]]:
-    """Join chunks of records into transactions. An empty chunk stands for a pause of the source, and ends one."""
+    """Join lists of polled records into larger lists, each of which is written in one Kafka transaction.
+
+    An empty list means that the source has no record ready, and ends the current transaction's list early.
+    """
     batch: list[Any] = []
     size = 0
     for chunk in chunks:

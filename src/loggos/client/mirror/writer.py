@@ -1,4 +1,6 @@
-"""Writes the records of one topic to the target, in transactions that also hold their checkpoints."""
+"""Writes the mirrored records of one topic to the target cluster, in Kafka transactions that also record the
+mirror's progress.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +19,9 @@ BATCH_BYTES: Final = 1_000_000  # librdkafka's default
 
 
 class MirrorWriter:
-    """A transactional producer for one target topic. Creating it fences every earlier mirror of the topic, and ends its open
-    transaction.
+    """A transactional producer for one topic of the mirror's target cluster.
+
+    Creating it fences the producer of any earlier run for that topic, and ends that producer's open transaction.
     """
 
     def __init__(self, target: MirrorCluster, name: str, batch_bytes: int = BATCH_BYTES, codec: str = "none") -> None:
@@ -78,7 +81,9 @@ class MirrorWriter:
         return offsets
 
     def commit(self, checkpoints: Sequence[Checkpoint]) -> None:
-        """Commit the transaction with these checkpoints."""
+        """Write `checkpoints`, the source and target offsets reached, in the open Kafka transaction, and commit
+        the transaction.
+        """
         for checkpoint in checkpoints:
             self._producer.produce(CHECKPOINT_TOPIC, msgspec.json.encode(checkpoint), partition=0)
         self._producer.commit_transaction(TIMEOUT_S)

@@ -14,6 +14,7 @@ class BaseBarrier:
     """The implementation that `Barrier` and `AsyncBarrier` share."""
 
     def __init__(self, ground: RecipeContext, path: str) -> None:
+        """Internal: use `Cluster.barrier` to get a barrier."""
         self.path = path
         self._driver = ground.driver
         self._client = ground.session.client

@@ -1,7 +1,7 @@
 """A shared integer. Every `add` that returns was applied exactly once, even if replies were lost (exactly_once.py).
 
-The znode holds the number in decimal, as kazoo's Counter does, and its children are write markers. kazoo's Counter is not used,
-because it retries after a lost connection and may then count twice.
+The znode holds the number in decimal, as kazoo's Counter does, and its ephemeral children let each client find out whether its
+last addition was applied. kazoo's Counter is not used, because it retries after a lost connection and may then count twice.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ class BaseCounter:
     """The implementation that `Counter` and `AsyncCounter` share."""
 
     def __init__(self, steps: Driver, path: str, initial: int = 0) -> None:
+        """Internal: use `Cluster.counter` to get a counter."""
         self.path = path
         self._driver = steps
         self._client = steps.session.client

@@ -1,8 +1,9 @@
 """A reusable double barrier: a fixed number of parties enter together and leave together, round after round.
 
-Each party creates an ephemeral child of the barrier's znode. The party that finds enough children starts a round by writing their
-names into the barrier's znode, and its version decides between concurrent attempts. The named parties have then entered. The
-round ends when all their nodes are gone, whether they left or died.
+Each party creates an ephemeral child of the barrier's znode. The party that finds enough children starts a round, which is one
+use of the barrier, by writing their names into the barrier's znode. That write is conditional on the znode's version, so only one
+of several concurrent attempts succeeds. The named parties have then entered. The round ends when all their nodes are gone,
+whether they left or died.
 
 All parties must use this class. The double barriers of kazoo and Curator have no rounds, so they let a fast party enter again
 with the parties of the previous round.
@@ -33,12 +34,15 @@ _PARTY: Final = NodeNaming("a party of a barrier", "__party__", (), names="kazoo
 
 
 def _decode_parties(data: bytes) -> list[str]:
-    """Decode the names of the parties in the latest round."""
+    """Decode the data of a double barrier's znode: the znode names of the participants that last entered the barrier together."""
     return msgspec.json.decode(data, type=list[str]) if data else []
 
 
 class _PartyQueue(LockQueue):
-    """The parties that wait at the barrier, as a `LockQueue`."""
+    """The participants that wait to enter a double barrier.
+
+    It reuses the lock recipe's code to create and clean up their znodes.
+    """
 
     timeout_prefix = "not all parties entered the barrier at {}"
 
@@ -64,7 +68,10 @@ class _PartyQueue(LockQueue):
 
 
 class _RoundWaiter(QueueWaiter):
-    """Waits until this party is named in a round, and starts the round if enough parties are present."""
+    """Waits until the double barrier's znode lists this participant as having entered.
+
+    If enough participants are waiting and the previous ones have all left, it writes that list itself.
+    """
 
     def __init__(self, driver: Driver, node: LockNode, parties: int) -> None:
         super().__init__(driver, node)
@@ -116,6 +123,7 @@ class BaseDoubleBarrier:
     """The implementation that `DoubleBarrier` and `AsyncDoubleBarrier` share."""
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, parties: int, timeout: float | None = None) -> None:
+        """Internal: use `Cluster.double_barrier` to get a double barrier."""
         if not 1 <= parties <= BARRIER_PARTIES_MAX:
             raise ClientError(f"invalid number of parties {parties}: use 1 to {BARRIER_PARTIES_MAX:,}")
         self.path = path
@@ -130,7 +138,9 @@ class BaseDoubleBarrier:
         return await self._queue.acquire(self.timeout if timeout_s is None else parse_timeout(timeout_s), BaseHeld)
 
     async def _depart(self, held: BaseHeld, timeout_s: float | None) -> None:
-        """Leave the barrier, and wait until all other parties of the round have left."""
+        """Leave the barrier by deleting the znode of `held`, and wait until all participants that entered with this one have
+        left.
+        """
         seconds = self.timeout if timeout_s is None else parse_timeout(timeout_s)
         deadline_s = None if seconds is None else now_s() + seconds
         parties = await with_retry(self._driver, self.path, self._read_round, f"the barrier at {self.path} could not be read")
@@ -147,7 +157,11 @@ class BaseDoubleBarrier:
                 raise BarrierTimeout(f"other parties are still in the barrier at {self.path} after {seconds:g} s; this one left")
 
     async def _remove_own_node(self, held: BaseHeld) -> None:
-        """Delete this party's node. Raises LockLost if it was already gone; a merely overdue heartbeat does not matter here."""
+        """Delete this participant's znode. Raises LockLost if the znode is already gone or its session has ended.
+
+        Unlike the release of a lock, this does not fail merely because the client was out of contact with the servers for a
+        while.
+        """
         ended = held.session_ended
         removal = held.start_release()
         try:
@@ -167,7 +181,7 @@ class BaseDoubleBarrier:
             return []
 
     async def _first_present(self, names: list[str]) -> str | None:
-        """Return the first of `names` whose node still exists, or None."""
+        """Return the first of the participants' znode `names` that still exists under the barrier's path, or None."""
         try:
             present = set(await self._driver.call(self._client.get_children_async, self.path))
         except NoNodeError:
@@ -175,7 +189,7 @@ class BaseDoubleBarrier:
         return next((name for name in names if name in present), None)
 
     async def _wait_for_change(self, name: str, deadline_s: float | None) -> bool:
-        """Wait until this party's node or the connection changes. Return False if the deadline passes first."""
+        """Wait until another participant's znode `name` or the connection changes. Return False if the deadline passes first."""
         session = self._driver.session
         wakeup = self._driver.new_wakeup()
         path = child_path(self.path, name)
@@ -193,13 +207,14 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
         with cluster.double_barrier("/barriers/step", parties=3):
             compute()  # starts when 3 parties have entered; the block ends when all have finished
 
-    It can be reused for any number of rounds. Threads may share the object, and each counts as a party. A party whose block
-    raises an exception leaves without waiting for the others.
+    It can be reused any number of times. Threads may share the object, and each counts as a party. A party whose block raises an
+    exception leaves without waiting for the others.
     """
 
     @accepts_timeout_s
     def enter(self, timeout: float | None = None) -> None:
-        """Wait until `parties` parties have entered. `timeout` is in seconds, and defaults to the barrier's own.
+        """Wait until the barrier's required number of parties has entered. `timeout` is in seconds, and defaults to the barrier's
+        own.
 
         On a timeout this party withdraws and raises `BarrierTimeout`, or `Unreachable` if no server responded.
         """
@@ -208,7 +223,7 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
 
     @accepts_timeout_s
     def leave(self, timeout: float | None = None) -> None:
-        """Leave, and wait until all parties of this round have left or died. `timeout` is as for `enter`.
+        """Leave, and wait until all parties that entered with this one have left or died. `timeout` is as for `enter`.
 
         Raises `BarrierTimeout` if others remain after the timeout, `LockLost` if this party's session ended inside the barrier,
         and `NotHeld` if the caller has not entered.
@@ -233,12 +248,15 @@ class AsyncDoubleBarrier(BaseDoubleBarrier, BlockTracker):
     """
 
     async def enter(self) -> None:
-        """Wait until `parties` parties have entered. Raises as `DoubleBarrier.enter` does."""
+        """Wait until the barrier's required number of parties has entered. Raises as `DoubleBarrier.enter` does."""
         self._reenter()
         self._push_block(await self._arrive(None))
 
     async def leave(self) -> None:
-        """Leave, and wait until all parties of this round have left or died. Raises as `DoubleBarrier.leave` does."""
+        """Leave, and wait until all parties that entered with this one have left or died.
+
+        Raises as `DoubleBarrier.leave` does.
+        """
         await self._depart(self._pop_block()[0], None)
 
     async def __aenter__(self) -> AsyncDoubleBarrier:

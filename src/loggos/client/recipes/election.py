@@ -1,8 +1,8 @@
 """Leader election: candidates queue for a lock, and its holder leads until it resigns or its session ends.
 
-A leadership is a held lock (locking/held.py), so it has a term (the token), `check()`, `on_lost` and guarded writes. At any index
-of the log, the guarded writes of at most one leader are accepted. A process can mistake itself for the leader only if it does not
-call `check()`.
+A leadership is a held lock (locking/held.py), so it has `check()`, `on_lost`, a fencing token that serves as the term, and writes
+that are fenced by the lock. At any moment, the servers accept the fenced writes of at most one leader. A process can mistake
+itself for the leader only if it does not call `check()`.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class Election:
             while leadership:
                 schedule()
 
-    A leadership is a `Held` whose `token` is the term. A thread is not interrupted when it loses the leadership, so it must call
-    `check()` and use guarded writes.
+    A leadership is a held lock (`Held`) whose fencing `token` is the term. A thread is not interrupted when it loses the
+    leadership, so it must call `check()`, and write znodes through the leadership's `set`, `create`, `delete` and `transaction`.
     """
 
     def __init__(self, lock: Lock) -> None:
@@ -150,13 +150,17 @@ class AsyncElection:
 
 
 def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> None:
-    """Log why an interrupted leader becomes a candidate again, or raise `error` if it came from another connection."""
+    """Decide whether a leader whose task raised `error` may become a candidate again: log that it does, or re-raise `error`.
+
+    A connection error is re-raised if the election's session has not disconnected since it had `disconnects` disconnects, because
+    the error must then have come from another connection.
+    """
     if not isinstance(error, LockLost | OutcomeUnknown) and lock.disconnect_count == disconnects:
         raise error
     _LOGGER.info("the leader at %s was interrupted and is a candidate again: %s", lock.path, error)
 
 
 async def wait_for_free_space(lock: BaseLock, error: NotReadOnlyCallError) -> None:
-    """Pause before the next candidacy. Servers with full disks reject new candidates until space is freed."""
+    """Log that the servers rejected this election candidate because their disks are full, and pause before the next try."""
     _LOGGER.warning("cannot join the election at %s, retrying: %s", lock.path, error)
     await lock.wait_for_state_change(now_s() + FOLLOW_RETRY_S)

@@ -4,7 +4,7 @@ Each write is a multi that also updates a *write marker*, an ephemeral znode of 
 version shows whether the multi was applied. The outcome stays unknown only if the session ended and took the marker with it, or
 if no server responds before the deadline. Then OutcomeUnknown is raised, and nothing is retried.
 
-Must not know: what is written.
+This module does not depend on what is written.
 """
 
 from __future__ import annotations
@@ -20,13 +20,20 @@ from loggos.client.locking.guarded import first_failure
 
 
 class WriteRejection(NamedTuple):
-    """A write that was not applied. `cause` is the error of the caller's failed operation, or None if a retry is due."""
+    """The result of a multi that was certainly not applied.
+
+    `cause` is the error of the operation that failed, or None if only the connection or session was lost and the caller should
+    retry.
+    """
 
     cause: KazooException | None
 
 
 class WriteMarker:
-    """The marker znode for a sequence of writes, of which only one may be in flight."""
+    """An ephemeral znode that is updated in the same multi as each write, so its version shows whether a write was applied.
+
+    That resolves the outcome after a lost reply. Only one write per marker may be in flight.
+    """
 
     def __init__(self, driver: Driver, parent: str) -> None:
         self._driver = driver
@@ -37,7 +44,11 @@ class WriteMarker:
         self._epoch = -1
 
     async def prepare(self) -> None:
-        """Create the marker if necessary, before the write's inputs are read. Raises NoNodeError without a parent."""
+        """Create the ephemeral znode whose version tracks this client's writes, unless the current session has created it
+        already.
+
+        Call this before reading the data on which the write depends. Raises NoNodeError if the parent znode is missing.
+        """
         epoch = self._driver.session.epoch
         if self._path is None or self._epoch != epoch:
             path = f"{self._parent}/{uuid.uuid4().hex}"
@@ -47,9 +58,10 @@ class WriteMarker:
             self._epoch = epoch
 
     async def commit(self, request: Any, failure: str, deadline_s: float | None = None) -> WriteRejection | None:
-        """Commit kazoo's transaction `request` together with the marker. Return None if it was applied.
+        """Commit kazoo's transaction `request`, adding an update of the marker znode whose version shows if it was applied.
 
-        Raises OutcomeUnknown, with a message that starts with `failure`, if the outcome cannot be determined.
+        Return None if it was applied, and a WriteRejection if it was not. If that cannot be determined after a lost reply, raise
+        OutcomeUnknown with a message that starts with the text `failure`.
         """
         assert self._path is not None, "`prepare` must be called first"
         request.set_data(self._path, b"", self._version)
@@ -70,13 +82,20 @@ class WriteMarker:
         return WriteRejection(failed[1])
 
     def drop(self) -> None:
-        """Discard the marker, so that the next write creates another."""
+        """Delete the ephemeral znode that tracks this client's writes, because its version is unknown.
+
+        The next write creates another.
+        """
         path, self._path = self._path, None
         if path is not None and self._driver.session.connected:
             self._client.delete_async(path)  # otherwise it is deleted when the session ends
 
     async def _was_applied(self, failure: str, deadline_s: float | None) -> bool:
-        """Return whether the marker's version has advanced, which means that the last write was applied."""
+        """After a lost reply, return whether the last write was applied, which it was if the marker znode's version has advanced.
+
+        Raises OutcomeUnknown, with a message that starts with the text `failure`, if that znode is gone or cannot be read in
+        time.
+        """
         while await self._driver.wait_connected(deadline_s):
             try:
                 await self._driver.call(self._client.sync_async, self._path)

@@ -31,6 +31,7 @@ class BaseLease:
     """The implementation that `Lease` and `AsyncLease` share."""
 
     def __init__(self, ground: RecipeContext, path: str, seconds: float, holder: str) -> None:
+        """Internal: use `Cluster.lease` to get a lease."""
         if seconds <= 0:
             raise ClientError(f"invalid lease duration of {seconds:g} s: use a time above 0")
         self.path = path
@@ -61,7 +62,10 @@ class BaseLease:
             return True
 
     async def _read(self) -> tuple[_LeaseRecord | None, int, bool]:
-        """Return the stored record or None, the znode's version, and whether the lease has expired."""
+        """Read the lease's znode.
+
+        Return its holder and duration (None if it is missing), its version, and whether it has expired.
+        """
         await self._driver.call(self._client.sync_async, self.path)
         try:
             data, stat = await self._driver.call(self._client.get_async, self.path)
@@ -74,7 +78,7 @@ class BaseLease:
         return record, int(stat.version), await self._now_ms() - int(stat.mtime) >= record.seconds * 1000
 
     async def _now_ms(self) -> int:
-        """Return the cluster time in milliseconds, as the creation time of a temporary znode."""
+        """Return the servers' current time in milliseconds, by creating a temporary znode and reading its ctime."""
         path, stat = await self._driver.call(
             self._client.create_async, f"{self.path}/now-", b"", ephemeral=True, sequence=True, include_data=True
         )

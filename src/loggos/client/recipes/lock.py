@@ -1,7 +1,7 @@
-"""A fair, fenced lock. It is exclusive, or shared if its nodes have a reader's naming.
+"""A fair distributed lock with fencing tokens. It is exclusive, or the shared side of a read-write lock.
 
-Contenders are served in log order. An acquisition that fails, times out or is interrupted leaves no node behind. The lock is not
-reentrant (see reentrant_lock.py).
+Clients get the lock in the order in which their znodes were created. An acquisition that fails, times out or is interrupted
+leaves no znode behind. The lock is not reentrant (see reentrant_lock.py).
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ class BaseLock:
     def __init__(
         self, ground: RecipeContext, path: str, identifier: bytes, timeout: float | None = None, naming: NodeNaming = KAZOO
     ) -> None:
+        """Internal: use `Cluster.lock` to get a lock."""
         self.path = path
         self.timeout = parse_timeout(timeout)
         self._context = ground
@@ -31,20 +32,24 @@ class BaseLock:
 
     @property
     def disconnect_count(self) -> int:
-        """The number of times that the session has lost its connection."""
+        """Internal: the number of times that the client has lost its connection to a server."""
         return self._context.session.disconnects
 
     async def wait_for_state_change(self, deadline_s: float) -> None:
-        """For elections: wait until `deadline_s` on the client's clock, or until the session changes its state."""
+        """Internal: sleep until the monotonic time `deadline_s`, or until the client connects, disconnects or
+        loses its session.
+        """
         await self._context.driver.new_wakeup().wait(deadline_s)
 
     @property
     def breaks(self) -> int:
-        """The former name of `disconnect_count`."""
+        """The former name of `disconnect_count`, the number of times that the client has lost its connection."""
         return self.disconnect_count
 
     async def pause(self, deadline_s: float) -> None:
-        """The former name of `wait_for_state_change`."""
+        """The former name of `wait_for_state_change`, which sleeps until `deadline_s` or until the connection
+        changes its state.
+        """
         await self.wait_for_state_change(deadline_s)
 
     async def _contenders(self) -> list[Contender]:

@@ -1,13 +1,14 @@
 """A durable work queue. An entry that was taken but not finished returns to the queue when its consumer's session ends.
 
-Entries are sequential znodes under `entries`, so within a priority they are in log order. Each is put exactly once, even if
-replies are lost (exactly_once.py).
+Entries are sequential znodes under `entries`, so within a priority they are in the order of their creation. Each is put exactly
+once, even if replies are lost (exactly_once.py).
 
 To claim an entry, a consumer sends one multi. It rewrites the entry, conditional on the version at which the entry was free, and
 creates an ephemeral node under `taken`. So only one of several consumers succeeds, and the version counts the attempts.
 
-Consumers choose from their last listing, and list again when it is used up. Under contention they pick at random among the first
-few entries. Idle consumers wait in a lock queue, so a new entry wakes only one of them.
+A consumer caches the list of free entries, and lists them again when it has tried them all. Under contention it picks at random
+among the first few. Idle consumers queue for a lock, and only its holder watches the entries, so a new entry wakes only one of
+them.
 
 kazoo's LockingQueue is not used, because it may delete an entry that another consumer has taken over.
 """
@@ -57,6 +58,7 @@ class BaseQueue(Generic[T]):
     """The implementation that `Queue` and `AsyncQueue` share."""
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, kind: Any) -> None:
+        """Internal: use `Cluster.queue` to get a queue."""
         self.path = path
         self._context = ground
         self._driver = ground.driver
@@ -112,7 +114,7 @@ class BaseQueue(Generic[T]):
             self._markers.append(marker)
 
     async def _with_parent(self, parent: str, request: Callable[[], Any]) -> Any:
-        """Return the result of `request`, creating `parent` and retrying once if it is missing."""
+        """Return the result of `request()`. If it raises NoNodeError, create the znode `parent` and retry once."""
         try:
             return await request()
         except NoNodeError:
@@ -155,7 +157,11 @@ class BaseQueue(Generic[T]):
         return QueueEmpty(f"no entry became available in the queue at {self.path} within {seconds:g} s")
 
     async def _next(self, make_item: ItemFactory, deadline_s: float | None, wakeup: Wakeup | None) -> Any:
-        """Claim and return the next free entry. If there is none, return None, after setting watches if `wakeup` is given."""
+        """Claim the next queue entry that no consumer is working on, and return it as an item built by `make_item`.
+
+        If there is none, return None. If `wakeup` is given, watches are set first, so that this event fires when an entry becomes
+        free.
+        """
         while True:
             try:
                 while (name := self._choose()) is not None:
@@ -177,7 +183,11 @@ class BaseQueue(Generic[T]):
                 ) from None
 
     def _choose(self) -> str | None:
-        """Remove and return one of the first candidates of the most urgent priority, or return None."""
+        """Remove and return the name of the next entry to try from the cached list of unclaimed entries, or None if that is
+        empty.
+
+        Under contention, the choice is random among the first few entries of the most urgent priority.
+        """
         first = self._candidates[: self._spread]
         same_priority = [name for name in first if name[:_PRIORITY_DIGITS] == first[0][:_PRIORITY_DIGITS]]
         try:
@@ -186,7 +196,7 @@ class BaseQueue(Generic[T]):
             return None
 
     async def _refresh_candidates(self, with_watch: bool) -> bool:
-        """List the free entries, and return whether there are any."""
+        """List and cache the queue's entries that no consumer has claimed, and return whether there are any."""
         watch = self._driver.session.on_watch_event if with_watch else None
         requests = [(parent, self._client.get_children_async(parent, watch)) for parent in (self._taken, self._entries)]
         found = []
@@ -231,7 +241,10 @@ class BaseQueue(Generic[T]):
         return make_item(self._context, node, entry, value, int(stat.version) + 1)
 
     async def _is_taken(self, name: str, claims_reply: Any) -> bool:
-        """Return whether the entry is claimed. `claims_reply` is kazoo's pending list of all claims."""
+        """Return whether a consumer has claimed the queue entry `name`.
+
+        `claims_reply` is kazoo's pending listing of the claim znodes.
+        """
         try:
             return any(other.startswith(f"{name}.") for other in await self._driver.wait_for_reply(claims_reply))
         except NoNodeError:  # the empty container was deleted
@@ -239,7 +252,11 @@ class BaseQueue(Generic[T]):
             return False
 
     async def _claim(self, entry: str, data: bytes, version: int, claim: str) -> Any:
-        """Create the claim node and return its Stat, or return None if another consumer was first."""
+        """Claim a queue entry for this consumer by creating the ephemeral znode `claim`, provided that `entry` still has
+        `version`.
+
+        Return the Stat of that ephemeral znode, or None if another consumer was first.
+        """
         request = self._client.transaction()
         request.set_data(entry, data, version)
         request.create(claim, self._identifier, ephemeral=True)

@@ -1,4 +1,7 @@
-"""A claimed queue entry. It is held like a lock, and can be finished atomically with the consumer's own writes."""
+"""A work queue entry that a consumer has claimed.
+
+The claim is an ephemeral znode, and behaves like a held lock. The entry can be removed atomically with the consumer's own writes.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +32,18 @@ class BaseItem(BaseHeld, Generic[T]):
     """The implementation that `Item` and `AsyncItem` share."""
 
     def __init__(self, ground: RecipeContext, place: LockNode, entry: str, value: T, attempt: int) -> None:
+        """Internal: use `Queue.get` to get an item."""
         super().__init__(ground, place)
         self.value = value
         self.attempt = attempt  # 1 for the first consumer; higher after crashes, failures and lost sessions
         self._entry = entry
 
     async def _done(self) -> None:
-        """Delete the entry. Raises LockLost if the claim was lost, and OutcomeUnknown if another consumer may have deleted it."""
+        """Delete the processed entry from the queue.
+
+        Raises LockLost if this consumer's claim on the entry was lost, and OutcomeUnknown if another consumer may have deleted
+        it.
+        """
         transaction = _BaseFinishTransaction(self._context.driver, self, self._entry, self._set_released)
         try:
             await transaction._commit()
@@ -68,7 +76,7 @@ class BaseItem(BaseHeld, Generic[T]):
 
 
 class _BaseFinishTransaction(BaseGuardedTransaction):
-    """A guarded transaction that also deletes the queue entry and its claim."""
+    """A multi that also deletes a queue entry, and that applies only while this consumer's claim on the entry is valid."""
 
     def __init__(self, driver: Driver, held: BaseHeld, entry: str, on_finished: Callable[[], object]) -> None:
         super().__init__(driver, held)
@@ -84,19 +92,25 @@ class _BaseFinishTransaction(BaseGuardedTransaction):
 
 
 class FinishTransaction(_BaseFinishTransaction, GuardedTransaction):
-    """A `GuardedTransaction` that also finishes a queue entry. `Item.finish` returns one."""
+    """A transaction that applies a consumer's writes and removes its queue entry atomically. `Item.finish` returns one.
+
+    It fails if the consumer has lost its claim on the entry.
+    """
 
 
 class AsyncFinishTransaction(_BaseFinishTransaction, AsyncGuardedTransaction):
-    """An `AsyncGuardedTransaction` that also finishes a queue entry. `AsyncItem.finish` returns one."""
+    """An asyncio transaction that applies a consumer's writes and removes its queue entry atomically.
+
+    `AsyncItem.finish` returns one. It fails if the consumer has lost its claim on the entry.
+    """
 
 
 class Item(BaseItem[T], Held):
     """A queue entry that this consumer has claimed. `Queue.get` returns one.
 
     `value` is the entry's value. `attempt` is 1 at the first delivery and increases with each redelivery. Leaving the `with`
-    block finishes the entry, and an exception or `release()` returns it to the queue. An item is a `Held`, so its guarded writes
-    are rejected once the claim is lost.
+    block removes the entry from the queue, and an exception or `release()` returns it to the queue. The claim behaves like a held
+    lock (`Held`), so writes through the item's `set`, `create` and `delete` are rejected once the claim is lost.
     """
 
     def done(self) -> None:
@@ -108,7 +122,9 @@ class Item(BaseItem[T], Held):
         run_sync(self._done())
 
     def finish(self) -> FinishTransaction:
-        """Return a guarded transaction that also finishes the entry, so that its writes take effect exactly once."""
+        """Return a transaction that also removes this entry from the queue, so that the writes added to it take effect exactly
+        once.
+        """
         return FinishTransaction(self._context.driver, self, self._entry, self._set_released)
 
     def __enter__(self) -> Item[T]:
@@ -122,14 +138,19 @@ class Item(BaseItem[T], Held):
 
 
 class AsyncItem(BaseItem[T], AsyncHeld):
-    """The asyncio counterpart of `Item`. If the claim is lost, its `async with` block is cancelled and raises `LockLost`."""
+    """A queue entry that this consumer has claimed: the asyncio counterpart of `Item`.
+
+    If the claim is lost, for example with the session, the item's `async with` block is cancelled and raises `LockLost`.
+    """
 
     async def done(self) -> None:
         """Finish the entry, which removes it from the queue. Raises as `Item.done` does."""
         await self._done()
 
     def finish(self) -> AsyncFinishTransaction:
-        """Return a guarded transaction that also finishes the entry, so that its writes take effect exactly once."""
+        """Return a transaction that also removes this entry from the queue, so that the writes added to it take effect exactly
+        once.
+        """
         return AsyncFinishTransaction(self._context.driver, self, self._entry, self._set_released)
 
     async def __aenter__(self) -> AsyncItem[T]:

@@ -1,7 +1,7 @@
 """A lock that its holder may acquire again, like `threading.RLock` and Curator's `InterProcessMutex`.
 
 It belongs to the thread or task that acquired it. A caller inside the `with` block of any lock with the same cluster and path
-gets the same hold again, with the same token. The outermost block releases it.
+gets the same `Held` object again, with the same fencing token. The outermost block releases it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ class AsyncReentrantLock(AsyncLock):
 
 
 def innermost_held(blocks: list[BaseHeld]) -> BaseHeld | None:
-    """Return the hold of the innermost open block, or None if there is no block. Raises LockLost if the lock was lost."""
+    """Return the last of `blocks`, the `Held` objects of the caller's nested acquisitions of a lock, or None if there is none.
+
+    Raises LockLost if the lock was lost.
+    """
     if not blocks:
         return None
     blocks[-1].check()

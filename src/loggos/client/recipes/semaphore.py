@@ -1,11 +1,11 @@
 """A fair semaphore that admits a limited number of holders at once.
 
 Each holder has a lease: an ephemeral sequential znode that is valid while fewer than `leases` nodes precede it. That alone
-guarantees the limit. Waiters first queue for a gate lock, and only the gate's holder creates a lease and waits for it. So a
-released lease wakes one waiter instead of all.
+guarantees the limit. Waiters first queue for an ordinary lock, called the gate, and only its holder creates a lease and waits for
+it. So a released lease wakes one waiter instead of all.
 
-The leases and the gate are where kazoo's `Semaphore` or Curator's `InterProcessSemaphoreV2` keeps them, and those count in the
-same way.
+The leases and the gate use the same paths as kazoo's `Semaphore` or Curator's `InterProcessSemaphoreV2`, so clients of those
+libraries can share the semaphore.
 
 Sources: `recipe/lock.py` of kazoo 2.11, InterProcessSemaphoreV2.java of Curator 5.9.
 """
@@ -36,7 +36,11 @@ _LEASE: Final = re.compile(r"lease(?:-|__)(-?\d{10})$")
 
 
 class SemaphoreLayout(NamedTuple):
-    """Where one semaphore implementation keeps its gate and leases, as suffixes of its path, and how it names their nodes."""
+    """The znode paths and names that one library's semaphore uses, such as kazoo's or Curator's.
+
+    `gate` and `leases` are suffixes of the semaphore's path: that of the lock for which waiters queue first, and that of the
+    parent of the holders' znodes.
+    """
 
     gate: str
     gate_naming: NodeNaming
@@ -53,13 +57,16 @@ LAYOUTS: Final = {
 
 
 def _sequence_number(name: str) -> int | None:
-    """Return a lease's sequence number. kazoo's leases have none: it creates one only when a slot is free."""
+    """Return the sequence number in the name of a semaphore's lease znode, or None if it has none.
+
+    kazoo's lease znodes have none. It creates one only when a slot is free, so such a znode always counts as a holder.
+    """
     match = _LEASE.search(name)
     return None if match is None else int(match.group(1))
 
 
 class _LeaseQueue(LockQueue):
-    """The leases as a `LockQueue` in which the first `max_leases` nodes are all holders."""
+    """The lease znodes of a semaphore, as a lock queue in which the first `max_leases` znodes are all holders."""
 
     timeout_prefix = "no lease of the semaphore at {} was free"
 
@@ -75,7 +82,9 @@ class _LeaseQueue(LockQueue):
 
 
 class _LeaseWaiter(QueueWaiter):
-    """Waits until fewer than `max_leases` leases precede this one."""
+    """Waits until fewer than `max_leases` lease znodes precede this client's, which means that it holds a slot
+    of the semaphore.
+    """
 
     def __init__(self, driver: Driver, node: LockNode, max_leases: int) -> None:
         super().__init__(driver, node)
@@ -114,6 +123,7 @@ class BaseSemaphore:
     def __init__(
         self, ground: RecipeContext, path: str, identifier: bytes, leases: int, timeout: float | None = None, names: str = "kazoo"
     ) -> None:
+        """Internal: use `Cluster.semaphore` to get a semaphore."""
         if leases < 1:
             raise ClientError(f"invalid number of leases {leases}: use 1 or more")
         if names not in LAYOUTS:
@@ -155,7 +165,10 @@ class Semaphore(BaseSemaphore, SyncAcquirable):
         return run_sync(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), Held))
 
     def holders(self) -> list[Contender]:
-        """Return the clients that have a lease node, in order. If all leases are taken, the last entry may be the next waiter."""
+        """Return the clients that hold the semaphore, in order.
+
+        If all its leases are taken, the last entry may be the next waiter.
+        """
         return run_sync(read_with_retry(self._context.driver, self._lease_queue.contenders, self.path))
 
     def _reenter(self) -> None:
@@ -171,7 +184,10 @@ class AsyncSemaphore(BaseSemaphore, AsyncAcquirable):
         return AwaitableContext(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), AsyncHeld))
 
     async def holders(self) -> list[Contender]:
-        """Return the clients that have a lease node, in order. If all leases are taken, the last entry may be the next waiter."""
+        """Return the clients that hold the semaphore, in order.
+
+        If all its leases are taken, the last entry may be the next waiter.
+        """
         return await read_with_retry(self._context.driver, self._lease_queue.contenders, self.path)
 
     def _reenter(self) -> None:

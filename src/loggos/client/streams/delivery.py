@@ -10,7 +10,7 @@ from loggos.client.streams.records import Sent
 
 
 class Delivery:
-    """Set once by any thread, and awaited by one caller.
+    """The pending outcome of sending one Kafka record. Any thread may complete it once, and one caller may wait for it.
 
     A Future for every record would cost more than sending it, so one is created only for a caller that has to wait.
     """
@@ -24,24 +24,27 @@ class Delivery:
         self._waiter: Future[None] | None = None
 
     def succeed(self, sent: Sent) -> None:
-        """Complete the delivery with the record's position."""
+        """Mark the record as acknowledged by the broker, at the partition and offset in `sent`."""
         self._sent = sent
         self._finish()
 
     def fail(self, error: LoggosError) -> None:
-        """Complete the delivery with an error."""
+        """Mark the sending of the record as failed with `error`."""
         self.error = error
         self._finish()
 
     def finished(self) -> Future[None]:
-        """Return a future that completes with the delivery. Cancelling it does not affect the record."""
+        """Return a future that completes when the record is acknowledged or has failed.
+
+        Cancelling it does not affect the record.
+        """
         waiter = self._waiter = Future()
         if self.is_done:  # checked after the waiter is in place, so that one of the two threads completes it
             self._finish()
         return waiter
 
     def result(self) -> Sent:
-        """Return where the record is, or raise why it failed. The delivery must be done."""
+        """Return the partition and offset of the sent record, or raise the error with which it failed. `is_done` must be true."""
         if self.error is not None:
             raise self.error
         assert self._sent is not None

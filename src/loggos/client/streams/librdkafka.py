@@ -1,4 +1,6 @@
-"""The confluent-kafka package, which is optional, and the settings that all of this package's Kafka clients share."""
+"""Imports the optional confluent-kafka package, and holds the librdkafka settings that producers, consumers and admin clients
+share.
+"""
 
 from __future__ import annotations
 

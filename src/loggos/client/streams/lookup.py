@@ -24,7 +24,7 @@ _PASSIVE: Final = {"allow.auto.create.topics": False, "topic.metadata.refresh.in
 
 
 class LookupTimeout(TopicError):
-    """No broker answered a lookup in time."""
+    """No Kafka broker answered a request for a topic's metadata in time."""
 
 
 class TopicState(NamedTuple):
@@ -35,7 +35,10 @@ class TopicState(NamedTuple):
 
 
 class TopicLookup:
-    """An admin client for one thread. `servers` returns the bootstrap servers; setting `closed` ends any wait."""
+    """Looks up the ids, partition counts and size limits of Kafka topics with an admin client. It is not thread-safe.
+
+    `servers()` returns the bootstrap servers. Setting the event `closed` interrupts a pending lookup.
+    """
 
     def __init__(self, servers: Callable[[], str], settings: Mapping[str, Any], closed: threading.Event) -> None:
         self._find_servers = servers
@@ -45,7 +48,7 @@ class TopicLookup:
         self.servers = ""  # those that the admin client was started with
 
     def state(self, topic: str, timeout_s: float = LOOKUP_S) -> TopicState | None:
-        """Return the topic's id and partition count, or None if it does not exist. Raises NoAnswer or TopicError."""
+        """Return the topic's id and partition count, or None if it does not exist. Raises LookupTimeout or TopicError."""
         try:
             futures = self._client().describe_topics(TopicCollection([topic]), request_timeout=timeout_s)
             found = self._result(futures[topic], timeout_s)
@@ -72,16 +75,17 @@ class TopicLookup:
         return None if entry is None else int(entry.value)
 
     def auto_create(self, topic: str) -> None:
-        """Ask for the topic as a producer does, so that brokers that create topics on first use create it.
+        """Request the topic's metadata as a producer does, so that a broker with auto.create.topics.enable creates the topic.
 
-        A client of its own asks: one that may create topics would bring a deleted topic back with its next metadata refresh.
+        A temporary client sends the request. A long-lived client that may create topics would re-create a deleted topic with its
+        next metadata refresh.
         """
         admin = new_client(AdminClient, self.servers, {"log_level": 0, **self._settings})
         with suppress(KafkaException):  # if the topic is still missing, the record's delivery report shows it
             admin.list_topics(topic, timeout=LOOKUP_S)
 
     def close(self) -> None:
-        """Close the connections. The next look-up opens others."""
+        """Close the admin client's connections. The next lookup reconnects."""
         self._admin = None
 
     def _client(self) -> Any:

@@ -3,8 +3,8 @@
 In a group, a record counts as processed when the next one is requested: if the program ends in between, the record is delivered
 again. Offsets are committed every few seconds and on close.
 
-The reader compares the topic's id as it goes. Partitions that are added later, and a topic that is created again, are read from
-their beginning whatever `start` says, because all their records are newer than the reader.
+The reader periodically checks the topic's id and partition count. Partitions that are added later, and a topic that is created
+again, are read from their beginning even with `start="latest"`, because all their records are newer than the reader.
 """
 
 from __future__ import annotations
@@ -41,7 +41,9 @@ WAIT_S: Final = 0.2  # how soon a waiting reader notices that it is closed
 METADATA_S: Final = 30.0  # how long the brokers may take to answer at the start
 JOIN_S: Final = 15.0  # a read does not time out before it has fetched from each of its partitions, or this time has passed
 BACKLOG_S: Final = 15.0  # how long after its time-out a read still waits for records that are known to be stored
-RECORD_CHECK_S: Final = 0.4  # between id checks while records arrive; librdkafka pauses 0.5 s when a topic is re-created
+# How often the topic's id is checked while records arrive. This is below librdkafka's pause after a failed fetch (0.5 s), so the
+# first record of a re-created topic is always checked.
+RECORD_CHECK_S: Final = 0.4
 IDLE_CHECK_S: Final = 2.0
 CHECK_TIMEOUT_S: Final = 2.0
 CHECK_BACKOFF_S: Final = 10.0  # the pause after an id check timed out, so that checks do not delay arriving records
@@ -60,7 +62,9 @@ _logger = logging.getLogger("loggos.client")
 
 
 class TopicReader(Generic[T]):
-    """Without a `group`, reads every partition and commits nothing. `start` applies where the group has no offset.
+    """Reads the records of a Kafka topic one at a time, as a member of the consumer `group` or, without one, from all partitions.
+
+    Without a group, no offsets are committed. `start` ("earliest" or "latest") applies where there is no committed offset.
 
     The constructor does no I/O. `interrupt` and `close` may be called from any thread.
     """
@@ -96,9 +100,10 @@ class TopicReader(Generic[T]):
         self._last: Any = None  # the message that the caller is processing
 
     def next(self, timeout: float | None, is_last_wait: bool = True) -> Record[T] | None:
-        """Return the next record, or None after `timeout` seconds of silence or once the reader is closed.
+        """Return the next record, or None if none arrives within `timeout` seconds or the reader is closed.
 
-        The last wait before a read ends is extended while stored records are still being fetched.
+        `is_last_wait` means that the caller stops reading on None. The wait is then extended while the brokers are known to have
+        records that have not been fetched yet.
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         with self._lock:
@@ -111,11 +116,14 @@ class TopicReader(Generic[T]):
                 raise TopicError(f"{self._topic} cannot be read: {error.args[0].str()}") from None
 
     def interrupt(self) -> None:
-        """Make a waiting `next` return, without waiting for it."""
+        """Make a call of `next` that is blocked in another thread return None. This method does not wait for that."""
         self._closed.set()
 
     def close(self) -> None:
-        """Commit what was processed and leave the group. The record that was returned last does not count as processed."""
+        """Commit the processed records' offsets and leave the consumer group.
+
+        The record returned last does not count as processed.
+        """
         self.interrupt()
         with self._lock:
             self._close_consumer()
@@ -144,9 +152,10 @@ class TopicReader(Generic[T]):
         return None
 
     def _has_backlog(self) -> bool:
-        """Whether the last fetch from some partition reported records that have not arrived yet. This does no I/O.
+        """Return whether the consumer's position in some partition is below the last known high watermark. This does no I/O.
 
-        Silence does not mean the end: librdkafka pauses fetching for a second whenever its queue is full.
+        An empty poll does not prove that all records were read: librdkafka pauses fetching for a second whenever its queue is
+        full.
         """
         for position in self._consumer.position(self._consumer.assignment()):
             # With an open transaction, the readable records end below the high watermark.
@@ -158,17 +167,25 @@ class TopicReader(Generic[T]):
         return False
 
     def _is_awaiting_first_fetch(self) -> bool:
-        """Return whether records may be waiting in a partition from which nothing was fetched yet."""
+        """Return whether the consumer still waits for its assignment or for its first fetch from a partition,
+        for at most 15 s.
+        """
         is_waiting = self._unfetched is None or bool(self._unfetched)
         return is_waiting and time.monotonic() < self._first_fetch_deadline
 
     def _await_first_fetch(self, partitions: set[int] | None) -> None:
-        """Hold off the time-out until these partitions have answered. None stands for those that the group will assign."""
+        """Keep the read from timing out until the first fetch from each of `partitions` has returned, for at most 15 s.
+
+        None stands for the partitions that the consumer group is about to assign.
+        """
         self._unfetched = partitions
         self._first_fetch_deadline = time.monotonic() + JOIN_S
 
     def _is_record(self, message: Any) -> bool:
-        """Return False for an error that the consumer recovers from. Raises KafkaException for any other."""
+        """Return True if a polled message is a record, and False if it is an error event that the consumer recovers from.
+
+        Raises KafkaException for any other error.
+        """
         error = message.error()
         if self._unfetched and (error is None or error.code() == KafkaError._PARTITION_EOF):
             self._unfetched.discard(message.partition())
@@ -208,7 +225,10 @@ class TopicReader(Generic[T]):
     # --- the consumer --------------------------------------------------------------------------------------------------------
 
     def _start_consumer(self, deadline: float) -> bool:
-        """Start the consumer. Return False if the reader is closed first, or if no broker answers a group by `deadline`."""
+        """Wait for the topic's metadata, create the Kafka consumer, and return True.
+
+        Return False if the reader is closed first or, when reading in a consumer group, if no broker responds by `deadline`.
+        """
         began = time.monotonic()
         for attempt in itertools.count():
             if self._closed.wait(WAIT_S if attempt else 0.0):
@@ -255,7 +275,10 @@ class TopicReader(Generic[T]):
         self._await_first_fetch(set(numbers))
 
     def _on_assign(self, consumer: Any, assignment: list[Any]) -> None:
-        """Commit where the group starts. Otherwise "latest" would skip the records that arrive during each later rebalance."""
+        """Handle a partition assignment. With `start="latest"`, commit the starting offset of each partition that has none.
+
+        Otherwise each later rebalance would jump to the end again, and skip the records that had arrived meanwhile.
+        """
         self._assigned_at = time.monotonic()
         self._unfetched = {position.partition for position in assignment}
         if self._start != "latest" or not assignment:
@@ -271,7 +294,10 @@ class TopicReader(Generic[T]):
             _logger.warning("group %s could not commit its start in %s: %s", self._group, self._topic, error.args[0].str())
 
     def _check_topic(self, max_age_s: float) -> None:
-        """Look for added partitions and for a topic that was created again, unless the last check is recent."""
+        """Adapt the consumer if the topic has gained partitions, or was deleted and re-created.
+
+        Does nothing if the last check was less than `max_age_s` seconds ago.
+        """
         if time.monotonic() - self._checked_at < max_age_s:
             return
         try:

@@ -1,9 +1,9 @@
-"""The producers of one Cluster. `Sender.offer` never blocks, so threads and event loops share it.
+"""Manages the Kafka producers of one client. `RecordSender.offer` never blocks, so threads and event loops can share it.
 
-Topics with equal settings share one idempotent producer. A maintenance thread does all that takes time:
+Topics with equal settings share one idempotent producer. A maintenance thread does all the slow work:
 
-- It prepares a topic's route: it finds the brokers, the topic's id and its size limit. librdkafka does not split a batch that a
-  broker rejects as too large, so the batch size has to fit the topic.
+- Before a topic's first record is sent, it finds the brokers, the topic's id and its max.message.bytes. librdkafka does not split
+  a batch that a broker rejects as too large, so the batch size has to fit the topic.
 - It replaces a producer that had a fatal error, or one of whose topics was deleted. No record is accepted for that producer
   meanwhile, which keeps the order. Records that could not reach the deleted topic are sent again, before any other. Every other
   record that the old producer did not deliver fails with NotSent, because it may have been written.
@@ -28,8 +28,8 @@ from loggos.client.streams.records import NotSent, Sent, TopicError
 POLL_S: Final = 0.1
 CHECK_S: Final = 2.0  # how often the id of a topic with unacknowledged records is checked
 FLUSH_S: Final = 30.0  # how long closing or replacing a producer waits for its records
-GRACE_S: Final = 3.0  # the same for records whose topic was deleted
-REQUEST_AGE_MAX_S: Final = 1.0  # a route is prepared only while a sender has asked for it this recently
+GRACE_S: Final = 3.0  # how long replacing a producer waits for records whose topic was deleted
+REQUEST_AGE_MAX_S: Final = 1.0  # a topic's metadata is looked up only if a caller tried to send this recently
 BATCH_OVERHEAD_BYTES: Final = 100  # the headers of a batch with one record, rounded up
 _DEFAULTS: Final = {
     "acks": "all",
@@ -68,7 +68,10 @@ class PolledProducer:
         self._thread.start()
 
     def mark_broken(self, reason: str) -> None:
-        """Stop using this producer, and ask the maintenance thread to replace it."""
+        """Stop using this producer, and signal the background thread that replaces broken producers.
+
+        `reason` goes into error messages.
+        """
         if not self.is_broken:
             self.stop_reason = reason
             self.is_broken = True
@@ -84,14 +87,17 @@ class PolledProducer:
                 self.client.purge()
 
     def stop(self) -> None:
-        """Fail the records that are left, and end the producer's threads and connections."""
+        """Fail the records that the producer has not delivered, and end its threads and connections."""
         self._is_polling = False
         self._thread.join()
         self.client = None
 
 
 class TopicRoute:
-    """The producer and metadata for one topic with one set of client settings. `producer` is None until it is prepared."""
+    """The Kafka producer and the metadata for sending to one topic with one set of librdkafka settings.
+
+    `producer` is None until a background thread has looked up the topic's metadata.
+    """
 
     def __init__(self, topic: str, settings: Mapping[str, Any]) -> None:
         self.topic = topic
@@ -104,8 +110,8 @@ class TopicRoute:
         self.reported = 0  # written by the producer's thread
         self.order_lock = asyncio.Lock()  # held by the task whose record waits, so that tasks keep the order of their calls
         self.requested_at = 0.0
-        self.failure: LoggosError | None = None  # why preparing failed
-        self.delay_reason = ""  # why preparing takes long
+        self.failure: LoggosError | None = None  # why looking up the topic or creating its producer failed
+        self.delay_reason = ""  # why the lookup of the topic has not finished
         self.is_topic_deleted = False
         self.is_limit_outdated = False
         self.to_resend: list[tuple[Delivery, bytes | None, bytes | None]] = []  # (delivery, key, value) after a deletion
@@ -117,7 +123,7 @@ class TopicRoute:
 
     @property
     def batch_bytes(self) -> int:
-        """The batch size for this topic, which is at most its `max.message.bytes`."""
+        """The producer's batch.size for this topic, in bytes, which is at most the topic's `max.message.bytes`."""
         return min(self.max_message_bytes or BATCH_BYTES, BATCH_BYTES)
 
     def may_be_too_large(self, size: int) -> bool:
@@ -126,9 +132,9 @@ class TopicRoute:
 
 
 class RecordSender:
-    """Sends the records of all topics of one cluster.
+    """Sends Kafka records for all topics of one client, through shared producers.
 
-    `servers` returns the bootstrap servers, and may block. Tests pass their own `producer` and `lookup` classes.
+    `servers()` returns the bootstrap servers, and may block. Tests pass their own `producer` and `lookup` classes.
     """
 
     def __init__(self, servers: Callable[[], str], producer: Callable[..., Any] = Producer, lookup: Any = TopicLookup) -> None:
@@ -146,13 +152,16 @@ class RecordSender:
         self._thread.start()
 
     def route(self, topic: str, settings: Mapping[str, Any]) -> TopicRoute:
-        """Return the shared route for this topic and these settings."""
+        """Return the shared object that holds the producer and metadata for sending to `topic` with these librdkafka settings."""
         route = TopicRoute(topic, settings)
         with self._lock:
             return self._routes.setdefault((topic, route.settings_key), route)
 
     def offer(self, route: TopicRoute, key: bytes | None, value: bytes | None) -> Delivery | None:
-        """Queue a record and return its outcome, or return None if the caller has to offer it again a little later."""
+        """Queue a record for the topic of `route` without blocking, and return its pending outcome.
+
+        Return None if the producer is not ready or its queue is full. The caller must then try again a little later.
+        """
         with self._lock:
             if not self._is_accepting:
                 raise TopicError(f"cannot send to {route.topic}: the cluster is closed")
@@ -202,7 +211,10 @@ class RecordSender:
     def _produce(
         self, route: TopicRoute, producer: PolledProducer, delivery: Delivery, key: bytes | None, value: bytes | None
     ) -> bool:
-        """Return False if the producer cannot take the record at present. The caller holds the lock."""
+        """Pass a record to librdkafka, whose delivery report will complete `delivery`. The caller must hold `self._lock`.
+
+        Return False if the producer cannot take the record at present, because its queue is full or it must be replaced.
+        """
         try:
             producer.client.produce(route.topic, value, key, on_delivery=partial(_report, route, producer, delivery))
         except BufferError:
@@ -337,7 +349,10 @@ def _fail_records_to_resend(route: TopicRoute, error: LoggosError) -> None:
 
 
 def _report(route: TopicRoute, producer: PolledProducer, delivery: Delivery, error: Any, message: Any) -> None:
-    """Handle a delivery report, in the producer's thread."""
+    """Handle librdkafka's delivery report for one record, in the producer's polling thread.
+
+    It completes `delivery`, or queues the record to be sent again if its topic was deleted.
+    """
     if error is None:
         route.reported += 1
         delivery.succeed(Sent(message.partition(), message.offset()))

@@ -31,7 +31,10 @@ CLOSE_READER_S: Final = 5.0  # how long a task waits for its reader to leave the
 
 
 class BrokerAccess:
-    """The brokers of one Cluster. Without `servers`, `find` returns them when needed. `settings` go to every Kafka client."""
+    """The Kafka bootstrap servers, producers and librdkafka `settings` that all topics of one client share.
+
+    If `servers` is empty, `find()` is called to discover them when they are needed.
+    """
 
     def __init__(self, servers: str, find: Callable[[], str], settings: Mapping[str, Any], sender: Any = RecordSender) -> None:
         self.settings = dict(settings)
@@ -44,7 +47,11 @@ class BrokerAccess:
         self._lock = threading.Lock()
 
     def servers(self) -> str:
-        """Return the bootstrap servers. This blocks: the session's node is asked each time, since an earlier one may be down."""
+        """Return the Kafka bootstrap servers: the configured ones, or else all that were discovered so far.
+
+        Discovery blocks. It asks the connected ZooKeeper server on every call, because a broker that was found earlier may be
+        down.
+        """
         if self._given:
             return self._given
         try:
@@ -60,7 +67,10 @@ class BrokerAccess:
         return ",".join(self._found)
 
     def sender(self) -> RecordSender:
-        """Return the sender of all topics."""
+        """Return the object that manages the Kafka producers of all topics, creating it on first use.
+
+        Raises TopicError once closed.
+        """
         with self._lock:
             if self._is_closed:
                 raise TopicError("cannot send: the cluster is closed")
@@ -77,7 +87,7 @@ class BrokerAccess:
 
 
 class _Outcomes:
-    """The outcomes of one `send_all`, collected in the order of its values."""
+    """Tracks which records of one `Topic.send_all` call were acknowledged and which failed first, in the order of sending."""
 
     def __init__(self) -> None:
         self.pending: deque[Delivery] = deque()
@@ -93,7 +103,10 @@ class _Outcomes:
         self.add(delivery)
 
     def next_to_wait_for(self, pending_max: int) -> Delivery | None:
-        """Collect the known outcomes. Return the delivery to wait for if more than `pending_max` remain."""
+        """Count the sends that have completed.
+
+        If more than `pending_max` are still pending, return the oldest, and otherwise None.
+        """
         while self.pending and self.pending[0].is_done:
             error = self.pending.popleft().error
             if error is None:
@@ -122,6 +135,7 @@ class _BaseTopic(Generic[T]):
         partitioner: str | None = None,
         settings: Mapping[str, Any] | None = None,
     ) -> None:
+        """Internal: use `Cluster.topic` to get a topic."""
         if partitioner is not None and partitioner not in PARTITIONERS:
             raise ClientError(f"unknown partitioner {partitioner!r}: use 'crc32' (librdkafka) or 'murmur2' (Java, kafka-python)")
         self.name = name
@@ -147,7 +161,10 @@ class _BaseTopic(Generic[T]):
         return _key_bytes(key), self._codec.encode_unbounded(value)
 
     def _pending_max(self, key: bytes | None, value: bytes | None) -> int:
-        """How many records may be in flight after this one: none if it is likely to fail, so that nothing overtakes it."""
+        """Return how many sends may be unacknowledged before `send_all` continues after this record.
+
+        That is 0 if the record is probably too large for the topic, so that no later record is written if this one is rejected.
+        """
         return 0 if self._route.may_be_too_large(len(key or b"") + len(value or b"")) else TOPIC_IN_FLIGHT_MAX
 
     def _check_waiting(self, began: float, timeout_s: float | None) -> None:
@@ -273,7 +290,10 @@ class Topic(_BaseTopic[T]):
 
 
 async def _next_record(reader: TopicReader[T], thread: ThreadPoolExecutor, timeout_s: float | None) -> Record[T] | None:
-    """Call `reader.next` in bounded waits: the interpreter joins the thread at exit, even if the task was never cancelled."""
+    """Return `reader.next()`, run in `thread`, or None if no record arrives within `timeout_s` seconds.
+
+    The wait is split into short calls, because the interpreter joins the thread at exit and would hang on a long one.
+    """
     loop = asyncio.get_running_loop()
     deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
     while True:

@@ -4,7 +4,7 @@ A single background task reads and publishes the state, so it never goes back in
 each new session starts with a `sync`. A lost connection or session only delays updates. Subscribers may miss intermediate states,
 but never the latest one.
 
-Must not know: what the state means.
+This module does not depend on what the cached state means.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ _LOGGER = logging.getLogger("loggos.client")
 
 @dataclass(frozen=True, slots=True)
 class CacheEntry(Generic[S]):
-    """A published state. `number` counts distinct states from 1, and `read` is the number of the last read that returned it."""
+    """One cached `state` of some watched znodes.
+
+    `number` starts at 1 and increases whenever the state changes. `read` is the serial number of the last read that returned it.
+    """
 
     number: int
     read: int
@@ -39,7 +42,10 @@ class CacheEntry(Generic[S]):
 
 
 class WatchedCache(Generic[S]):
-    """Caches the result of `read(driver, wakeup)`, which must set watches that notify `wakeup`. Thread-safe."""
+    """A thread-safe local cache of some znodes, which a background task reads again whenever a watch fires.
+
+    The task calls `read(driver, wakeup)`, which must return the state to cache and set watches that call `wakeup.notify`.
+    """
 
     def __init__(self, context: RecipeContext, path: str, read: Callable[[Driver, Wakeup], Awaitable[S]]) -> None:
         self.path = path
@@ -54,13 +60,16 @@ class WatchedCache(Generic[S]):
         context.background.spawn(self._refresh_loop())
 
     def current(self) -> S:
-        """Return the latest state. Raises ConnectError once the cluster is closed, because the state would silently go stale."""
+        """Return the cached state of the watched znodes.
+
+        Raises ConnectError once the client is closed, since it would be stale.
+        """
         self._context.session.check_usable()
         assert self._entry is not None, "`wait_loaded` must be called first"
         return self._entry.state
 
     def watch(self, callback: Callable[[S], object]) -> None:
-        """Call `callback` with the current state, and after every change."""
+        """Call `callback` with the cached state of the watched znodes, at once and after every change."""
         subscriber = _Subscriber(self, callback)
         self._subscribers.append(subscriber)
         self._context.call_soon(subscriber.deliver)
@@ -68,7 +77,10 @@ class WatchedCache(Generic[S]):
     # --- waiting ----------------------------------------------------------------------------------------------------------------
 
     async def wait_loaded(self) -> None:
-        """Wait for the first state. Raises ConnectError after the operation timeout, and Refused if the read is rejected."""
+        """Wait until the watched znodes have been read for the first time.
+
+        Raises ConnectError after the operation timeout, and Refused if the server rejects the read.
+        """
         deadline_s = now_s() + self._context.session.operation_timeout_s
         if not await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: True), deadline_s):
             raise ConnectError(
@@ -77,21 +89,24 @@ class WatchedCache(Generic[S]):
             )
 
     def states(self) -> Iterator[S]:
-        """For threads: yield the current state and then the latest one after each change, until the cluster closes."""
+        """Yield the cached state of the watched znodes, and then block for each change, until the client is closed."""
         number = 0
         while (entry := run_sync(self._next(number))) is not None:
             number = entry.number
             yield entry.state
 
     async def async_states(self) -> AsyncIterator[S]:
-        """Yield the same states as `states`, for asyncio."""
+        """Yield the cached state of the watched znodes, and then await each change, until the client is closed."""
         number = 0
         while (entry := await self._next(number)) is not None:
             number = entry.number
             yield entry.state
 
     async def _next(self, number: int) -> CacheEntry[S] | None:
-        """Wait for an entry whose number is above `number`. Return None if the cluster is closed."""
+        """Wait until the cache holds a later state than the one with the serial `number`, and return it.
+
+        Return None once closed.
+        """
         try:
             await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.number > number), None)
         except ConnectError:
@@ -159,7 +174,7 @@ def check_callback(callback: Callable[..., object]) -> None:
 
 
 class _Subscriber(Generic[S]):
-    """One callback, and the number of the last state that it received."""
+    """A user's callback for changes of a cache, with the serial number of the last state that it received, to avoid repeats."""
 
     def __init__(self, cache: WatchedCache[S], callback: Callable[[S], object]) -> None:
         self._cache = cache

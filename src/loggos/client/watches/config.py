@@ -41,6 +41,7 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
     """The read side of `Config` and `AsyncConfig`: a read-only mapping of the settings, served from the local cache."""
 
     def __init__(self, ground: RecipeContext, path: str, kind: Any) -> None:
+        """Internal: use `Cluster.config` to get a configuration."""
         self.path = path
         self._context = ground
         self._schema: ConfigSchema[T] = ConfigSchema(kind)
@@ -70,10 +71,11 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
         return self._cache.current().error
 
     def watch(self, callback: Callable[[T], object]) -> Callable[[T], object]:
-        """Call `callback(value)` with the current settings and after every change. Returns `callback`, so it can decorate.
+        """Call `callback(value)` with the current settings and after every change. Returns `callback`, so this works as a
+        decorator.
 
-        Intermediate values may be skipped, but the latest valid one never is. The callback runs on the client's watchdog thread,
-        or in the event loop with asyncio, and should return quickly. Raises `ClientError` for a coroutine function.
+        Intermediate values may be skipped, but the latest valid one never is. The callback runs on a background thread of the
+        client, or in the event loop with asyncio, and should return quickly. Raises `ClientError` for a coroutine function.
         """
         check_callback(callback)
 

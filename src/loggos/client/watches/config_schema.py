@@ -3,7 +3,7 @@
 Validation is strict, so a quoted number is not a number. It includes constraints such as `Meta(ge=1)` and `__post_init__`. Keys
 that the type does not declare are preserved, because another release of the program may use them.
 
-Must not know: where the objects are stored.
+This module does not depend on where the objects are stored.
 """
 
 from __future__ import annotations
@@ -63,16 +63,19 @@ class ConfigSchema(Generic[T]):
         return {name: getattr(value, name) for name in self._keys}
 
     def updated(self, raw: dict[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-        """Return `raw` with `changes` applied. Raises ShapeError if the type has no such setting."""
+        """Return a copy of the stored JSON object `raw` with `changes` applied. Raises ShapeError for an unknown setting."""
         return raw | {self._key(name): value for name, value in changes.items()}
 
     def without(self, raw: dict[str, Any], names: tuple[str, ...]) -> dict[str, Any]:
-        """Return `raw` without the named settings, so that their defaults apply."""
+        """Return a copy of the stored JSON object `raw` without the named settings, so that their defaults apply."""
         gone = [self._key(name) for name in names]
         return {key: value for key, value in raw.items() if key not in gone}
 
     def replaced(self, raw: dict[str, Any], value: T) -> dict[str, Any]:
-        """Return `raw` with all settings taken from `value`, keeping the keys that the type does not declare."""
+        """Return a copy of the stored JSON object `raw` with all settings from `value`.
+
+        Keys that its type does not declare are kept.
+        """
         if self._any_key:
             assert isinstance(value, Mapping)
             return dict(value)
@@ -81,7 +84,7 @@ class ConfigSchema(Generic[T]):
         return {key: old for key, old in raw.items() if key not in known} | whole
 
     def write(self, raw: dict[str, Any]) -> bytes:
-        """Encode `raw` as indented JSON. Raises ShapeError if it is not serializable or fails validation."""
+        """Encode the settings dict `raw` as indented JSON. Raises ShapeError if it is not serializable or fails validation."""
         try:
             data = msgspec.json.format(msgspec.json.encode(raw), indent=2)
         except (TypeError, ValueError) as error:

@@ -54,6 +54,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
     """The read side of `Members` and `AsyncMembers`: a sequence of members, oldest first, served from the local cache."""
 
     def __init__(self, ground: RecipeContext, path: str, kind: Any) -> None:
+        """Internal: use `Cluster.members` to get the members of a group."""
         self.path = path
         self._codec = ValueCodec[T](kind)
         self._context = ground
@@ -67,10 +68,11 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
         return self._cache.current()
 
     def watch(self, callback: Callable[[tuple[Member[T], ...]], object]) -> Callable[[tuple[Member[T], ...]], object]:
-        """Call `callback(members)` with the current members and after every change. Returns `callback`, so it can decorate.
+        """Call `callback(members)` with the current members and after every change. Returns `callback`, so this works as a
+        decorator.
 
-        Intermediate states may be skipped. The callback runs on the client's watchdog thread, or in the event loop with asyncio,
-        and should return quickly. Raises `ClientError` for a coroutine function.
+        Intermediate states may be skipped. The callback runs on a background thread of the client, or in the event loop with
+        asyncio, and should return quickly. Raises `ClientError` for a coroutine function.
         """
         check_callback(callback)
         self._cache.watch(callback)
@@ -149,15 +151,18 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
             return None
 
     def _on_member_event(self, event: Any) -> None:
-        """Mark a member as stale when its watch fires, or all members when the connection is lost."""
+        """Handle the watch on a member's znode: mark its cached data as stale, or that of all members if the
+        connection was lost.
+        """
         self._stale.add(event.path if event.type in (EventType.CHANGED, EventType.DELETED) else None)
         self._wakeup.notify()
 
 
 class BaseMembership(Generic[T]):
-    """What `Membership` and `AsyncMembership` share."""
+    """The implementation that `Membership` and `AsyncMembership` share."""
 
     def __init__(self, presence: PersistentNode, roster: BaseMembers[T]) -> None:
+        """Internal: use `Members.join` to get a membership."""
         self.id = presence.path.rsplit("/", 1)[1]  # equal to `Member.id` as other clients see it
         self._node = presence
         self._members = roster

@@ -1,8 +1,7 @@
 """An ephemeral znode that is created again after a lost session or a deletion, like Curator's PersistentNode.
 
-Callers record the desired data, and one background task reconciles the tree with it. A caller waits until its change was applied.
-
-Must not know: what the znode is for.
+Callers set the desired data, and one background task creates, updates or deletes the znode to match. A caller waits until its
+change was applied. This module does not depend on what the znode is for.
 """
 
 from __future__ import annotations
@@ -19,7 +18,10 @@ from loggos.client.locking.context import RecipeContext
 
 
 class PersistentNode:
-    """One self-restoring ephemeral znode. Call `start`, then `update` any number of times. `update(None)` is final."""
+    """An ephemeral znode that is created again whenever it is deleted or its session is lost.
+
+    Call `start`, then `update` any number of times. `update(None)` deletes the znode for good.
+    """
 
     def __init__(self, context: RecipeContext, path: str) -> None:
         self.path = path
@@ -45,7 +47,10 @@ class PersistentNode:
             raise ConnectError(f"{self.path} was not created: no server responded; check the cluster, then try again")
 
     async def update(self, data: bytes | None) -> None:
-        """Set the data, or delete the znode if `data` is None, and wait for it. While disconnected, return and apply it later."""
+        """Set the znode's data, or delete the znode if `data` is None, and wait until the server has applied that.
+
+        While disconnected, return at once. The change is then applied after reconnecting.
+        """
         if data is not None:
             self._context.session.check_usable()
             if self._data is None:

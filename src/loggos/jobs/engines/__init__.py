@@ -1,4 +1,7 @@
-"""The engines that run task attempts. An engine makes no scheduling decisions, and keeps no state that a job needs to resume."""
+"""Execution engines, which run the attempts at a job's tasks: in local processes, on Dask, or in the calling process.
+
+An engine makes no scheduling decisions, and keeps no state that a job needs to resume.
+"""
 
 from __future__ import annotations
 
@@ -12,25 +15,31 @@ EndedAttempts = list[tuple[AttemptKey, AttemptResult | AttemptFailure]]
 
 
 class Engine(ABC):
-    """Runs task attempts. If `shuffles` is true, the engine has its own shuffle and accepts a whole step as one task."""
+    """The interface of an execution backend that runs attempts at map and reduce tasks.
+
+    If `shuffles` is true, the backend has its own shuffle, and accepts all map and reduce tasks of a step as a single task.
+    """
 
     shuffles = False
 
     @abstractmethod
     def free(self) -> list[FreeSlot]:
-        """Return one slot for each further attempt that the engine can run."""
+        """Return the free task slots: one (worker, names of its host) pair for each further attempt that can run."""
 
     @abstractmethod
     def start(self, task: TaskAttempt, worker: str) -> str:
-        """Start an attempt, and return a description of its worker for display."""
+        """Start a task attempt, preferably on `worker`, and return a description of the worker that runs it, for display."""
 
     @abstractmethod
     def wait(self, seconds: float) -> EndedAttempts:
-        """Wait up to about `seconds`, and return the attempts that have ended."""
+        """Wait up to about `seconds` for task attempts to end.
+
+        Return ((task name, attempt number), result or failure) for each.
+        """
 
     @abstractmethod
     def stop(self, key: AttemptKey) -> None:
-        """Cancel an attempt."""
+        """Cancel the running attempt whose `key` is (task name, attempt number)."""
 
     @abstractmethod
     def close(self) -> None:

@@ -1,10 +1,11 @@
-"""The engine for Dask clusters. Dask's workers need Loggos installed, and access to the job's input and working directory.
+"""Runs a job's tasks on a Dask cluster. Its workers need Loggos installed, and access to the job's input and working directory.
 
-With Dask's P2P shuffle, a step is one graph and one commit. Frames cross the shuffle as an Arrow column, with the same bytes that
-shuffle files would hold. Dask may run a task twice, so counters travel with the data and are counted once.
+With Dask's P2P shuffle, all map and reduce tasks of a step form one Dask graph and are committed together. Map output crosses the
+shuffle as an Arrow column, with the same bytes that shuffle files would hold. Dask may run a task twice, so counters travel with
+the data and are counted once.
 
-With `shuffle=files`, each task is submitted separately, as on the local engine, so less work is lost when the scheduler fails. In
-both modes, mappers prefer the hosts that store their blocks.
+With `shuffle=files`, each task is submitted separately and map output is stored in files, so less work is lost when Dask's
+scheduler fails. In both modes, mappers prefer the hosts that store their input blocks.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ Row = tuple[int, int, int, int, bytes]  # partition, map, run, frame, payload
 
 
 class _Failed(Exception):
-    """Carries an AttemptFailure out of a Dask graph."""
+    """The exception that carries a task's AttemptFailure out of a Dask graph."""
 
 
 def _supervised(task: TaskAttempt) -> AttemptResult | AttemptFailure:
@@ -92,7 +93,7 @@ def _preferring(workers: list[str]) -> dict[str, Any]:
 
 
 def _preferred_workers(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
-    """Return the workers on the hosts of the task's block. `hosts` maps each worker to its host.
+    """Return the Dask workers that run on a host that stores the map task's input block. `hosts` maps each worker to its host.
 
     If all workers qualify, none is returned, because Dask holds back a task until a worker is free only if it has no preference.
     """
@@ -101,7 +102,8 @@ def _preferred_workers(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
 
 
 def _submit_step(client: Any, whole: TaskAttempt) -> Any:
-    """Submit a whole step and return its future.
+    """Submit all map and reduce tasks of a step to Dask, and return the future of their merged result. `whole` describes the
+    step.
 
     Mappers are submitted separately, because a data frame's graph loses their placement. The graph has a higher priority and
     holds the only references to them, so each mapper's output is shuffled and freed before many more mappers run.
@@ -130,7 +132,7 @@ def _graph(whole: TaskAttempt, maps: list[Any]) -> Any:
 
 
 class DaskEngine(Engine):
-    """Runs attempts on a Dask cluster. If `address` is empty, it starts a LocalCluster."""
+    """Runs task attempts on the Dask cluster whose scheduler is at `address`. If that is empty, it starts a LocalCluster."""
 
     def __init__(self, address: str, shuffles: bool, workers: int = 0) -> None:
         self._address = address
@@ -151,7 +153,10 @@ class DaskEngine(Engine):
             ) from None
 
     def free(self) -> list[FreeSlot]:
-        """Return the free worker threads. If the scheduler was lost, reconnect once no attempt is pending."""
+        """Return one task slot per free Dask worker thread.
+
+        If Dask's scheduler was lost, reconnect once no attempt is pending.
+        """
         with suppress(*_LOST):
             if self._client.status == "running":
                 busy = [worker for _, worker in self._futures.values()]
@@ -166,6 +171,7 @@ class DaskEngine(Engine):
         return []
 
     def start(self, task: TaskAttempt, worker: str) -> str:
+        """Submit a task attempt to Dask, preferably to `worker`, and return the worker's name for display."""
         client = self._client
         future = None
         with suppress(*_LOST):
@@ -177,6 +183,10 @@ class DaskEngine(Engine):
         return "dask" if task.kind == WHOLE else worker
 
     def wait(self, seconds: float) -> EndedAttempts:
+        """Wait up to `seconds` for task attempts to end, and return their results.
+
+        If Dask's scheduler is lost, all of them fail.
+        """
         until_s = time.monotonic() + seconds
         while True:
             is_lost = self._client.status != "running"
@@ -196,8 +206,10 @@ class DaskEngine(Engine):
         return result
 
     def stop(self, key: AttemptKey) -> None:
+        """Cancel the task attempt whose `key` is (task name, attempt number)."""
         self._futures.pop(key, None)  # Dask cancels a future that has no references.
 
     def close(self) -> None:
+        """Cancel all task attempts, and close the Dask client."""
         self._futures.clear()
         self._client.close()

@@ -1,4 +1,7 @@
-"""Creates an engine from its name. This module imports little, so that a worker can start while the rest is still loading."""
+"""Creates the execution engine that a job names: local, inline or dask.
+
+This module imports little, so that the first worker process can start while the rest of Loggos is still being imported.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ _DASK: Final = re.compile(r"dask(?:://([^?]*))?(?:\?shuffle=(p2p|files))?")
 
 
 def create_engine(name: str, workers: int) -> Engine:
-    """Return the engine with this name. `workers` is 0 for the engine's default. Raises JobError if the engine is unavailable."""
+    """Return the task execution engine called `name`: "local", "inline", "dask" or "dask://HOST:PORT".
+
+    `workers` is the number of workers, or 0 for the default. Raises JobError if the engine is unknown or not installed.
+    """
     if workers < 0:
         raise JobError(f"cannot run {workers} workers: use 1 or more")
     if name == "local":

@@ -1,6 +1,4 @@
-"""The engine for tests and debuggers, which runs attempts one at a time in the calling process. It cannot stop an attempt that
-hangs.
-"""
+"""Runs task attempts one at a time in the calling process, for tests and debuggers. An attempt that hangs cannot be stopped."""
 
 from __future__ import annotations
 
@@ -13,18 +11,21 @@ from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
 
 
 class InlineEngine(Engine):
-    """Runs each attempt inside `wait`."""
+    """Runs task attempts in the calling thread: `start` only stores the task, and the next call of `wait` runs it."""
 
     _task: TaskAttempt | None = None
 
     def free(self) -> list[FreeSlot]:
+        """Return the single task slot, or no slot while a task is waiting to run."""
         return [] if self._task else [("inline", ())]
 
     def start(self, task: TaskAttempt, worker: str) -> str:
+        """Store a task attempt for the next call of `wait` to run, and return `worker`."""
         self._task = task
         return worker
 
     def wait(self, seconds: float) -> EndedAttempts:
+        """Run the task that `start` stored and return its result. If there is none, sleep for `seconds`."""
         task = self._task
         self._task = None
         if task is None:
@@ -32,7 +33,9 @@ class InlineEngine(Engine):
         return [(key_of(task), Attempt(task).run())] if task else []
 
     def stop(self, key: AttemptKey) -> None:
+        """Discard the task attempt that is waiting to run."""
         self._task = None
 
     def close(self) -> None:
+        """Discard the task attempt that is waiting to run, if any. There are no other resources."""
         self._task = None

@@ -1,6 +1,7 @@
-"""Runs an attempt in a child process of another system's worker, such as Dask's.
+"""Runs a task attempt in a child process of another system's worker, such as Dask's.
 
-A thread that hangs cannot be stopped, and one that exits or exhausts memory would end the worker along with its other tasks.
+In a thread of that worker, a task that hangs could not be stopped, and one that exits or exhausts memory would end the worker
+along with its other tasks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The default engine, which runs attempts in worker processes on this machine.
+"""The default way to run a job's task attempts: in a pool of worker processes on this machine.
 
 Workers are started on demand and reused. A worker that dies, makes no progress or exceeds its memory limit fails its attempt and
 is replaced, while the others continue.
@@ -82,9 +82,9 @@ class _Worker:
         return ""
 
     def collect_failure(self, task: TaskAttempt, reason: str) -> AttemptFailure:
-        """Clean up after the worker and return its failure.
+        """Clean up after a worker process that failed during `task`, and return an AttemptFailure with its stack and last record.
 
-        If `reason` is given, the worker is still alive and is stopped first.
+        If `reason` is given, the process is still alive, having exceeded a limit, and is stopped first.
         """
         if reason:
             self.process.send_signal(signal.SIGUSR1)
@@ -113,7 +113,10 @@ class _Worker:
 
 
 class LocalEngine(Engine):
-    """Runs attempts in worker processes. `workers` defaults to one per core, and `memory_limit_bytes` is each one's memory limit."""
+    """Runs task attempts in worker processes on this machine.
+
+    `workers` defaults to one per core. `memory_limit_bytes` applies to each, and defaults to a share of the physical memory.
+    """
 
     def __init__(self, workers: int = 0, memory_limit_bytes: int = 0) -> None:
         self._workers_max = workers or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
@@ -125,15 +128,21 @@ class LocalEngine(Engine):
         self._polled_s = time.monotonic() + POLL_INTERVAL_S
 
     def free(self) -> list[FreeSlot]:
+        """Return one task slot for each worker process that is idle or may still be started."""
         return [("", self._hosts)] * (self._workers_max - sum([each.task is not None for each in self._workers]))
 
     def start(self, task: TaskAttempt, worker: str) -> str:
+        """Send a task attempt to an idle worker process, starting one if necessary. Return the process as "host:pid"."""
         if (idle := next((each for each in self._workers if each.task is None), None)) is None:
             self._workers.append(idle := _Worker())
         idle.assign(task)
         return f"{self._hosts[-1]}:{idle.process.pid}"
 
     def wait(self, seconds: float) -> EndedAttempts:
+        """Wait up to `seconds` for task attempts to end, and return their results.
+
+        A worker process that has exceeded its timeout or its memory limit is killed, and its attempt fails.
+        """
         busy = [(each, each.task) for each in self._workers if each.task is not None]
         ready = wait([each.connection for each, _ in busy], seconds)
         ended: EndedAttempts = [(key_of(task), self._result(each, task)) for each, task in busy if each.connection in ready]
@@ -155,10 +164,12 @@ class LocalEngine(Engine):
         return result
 
     def stop(self, key: AttemptKey) -> None:
+        """Kill the worker process that runs the attempt whose `key` is (task name, attempt number)."""
         for each in [each for each in self._workers if each.task is not None and key_of(each.task) == key]:
             self._workers.remove(each)
             each.end()
 
     def close(self) -> None:
+        """Kill all worker processes."""
         while self._workers:
             self._workers.pop().end()

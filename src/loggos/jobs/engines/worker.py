@@ -1,8 +1,9 @@
-"""A worker process of the local engine. It receives tasks and returns results over a socket, and exits when its coordinator does.
+"""A local worker process that runs map and reduce tasks. It receives them over a socket from the parent process, which
+coordinates the job, and exits when the parent does.
 
-The heartbeat is in shared memory, so the coordinator can read it even if the worker hangs or has died. It consists of a progress
-counter (u64), a size (u32), and in MessagePack the failure to record if the worker dies. The worker writes its stack to a file
-when it crashes or receives SIGUSR1.
+The worker's heartbeat is in shared memory, so the parent can read it even if the worker hangs or has died. It consists of a
+progress counter (u64), a size (u32), and in MessagePack the failure to record if the worker dies. The worker writes its stack to
+a file when it crashes or receives SIGUSR1.
 """
 
 from __future__ import annotations
@@ -36,7 +37,11 @@ _COLLECTED_AFTER: Final = 200_000
 
 
 def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
-    """Send heartbeats while a slow mapper advances between records, and kill the process group when the coordinator exits."""
+    """Run the worker's monitor thread: send a heartbeat whenever the task in `running` has advanced to another record.
+
+    `lifeline` is a pipe that closes when the parent process exits. Then the temporary directory `scratch` is deleted, and the
+    worker's process group is killed.
+    """
     last = 0
     with selectors.PollSelector() as parent:
         parent.register(lifeline, selectors.EVENT_READ)
@@ -54,7 +59,11 @@ def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
 
 
 def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scratch: str) -> None:
-    """Run attempts until the coordinator closes the socket. All arguments except `scratch` are inherited file descriptors."""
+    """Run the task attempts that arrive on `socket`, until the parent process closes it.
+
+    `scratch` is the worker's temporary directory. The other arguments are inherited file descriptors: `lifeline` is a pipe that
+    closes when the parent exits, `heartbeat_file` is shared with the parent, and `stack_file` receives the stack on a crash.
+    """
     gc.set_threshold(_COLLECTED_AFTER)
     from loggos.jobs.attempt import Attempt
     from loggos.jobs.shipping import enter_job_environment

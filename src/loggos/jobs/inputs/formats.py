@@ -1,4 +1,4 @@
-"""The input formats, which read a range as records, blocks of bytes or Arrow batches.
+"""A job's input formats, which read part of a file or topic as parsed records, as chunks of bytes or as Arrow batches.
 
 An unreadable record is returned as a `BadRecord`, which the job may skip.
 """
@@ -88,7 +88,10 @@ _PARSERS: Final[dict[str, Callable[[bytes], Any]]] = {"text": _text, "jsonl": _j
 
 
 class InputReader:
-    """Reads input ranges in one format. `warn` receives a message for each part of a file that is left out."""
+    """Reads parts of input files or topics in one format, like Hadoop's RecordReader.
+
+    `warn` receives a message for each part of a file that is left out. `secret` verifies a previous step's pickled output.
+    """
 
     def __init__(self, format: str, encoding: str, secret: bytes, warn: Callable[[str], None] = lambda _: None) -> None:
         self._csv = csv_options(format)
@@ -100,11 +103,14 @@ class InputReader:
         self._last_valid_block: list[str] = []  # the last block that decoded without errors
 
     def has_bad_record(self, records: list[Any]) -> bool:
-        """Return whether a block of records contains a BadRecord."""
+        """Return whether a list from `records` contains a BadRecord, the placeholder for a record that could not be parsed."""
         return records is not self._last_valid_block and BadRecord in map(type, records)
 
     def blocks(self, input_range: InputRange) -> Iterator[bytes]:
-        """Yield blocks of bytes that contain whole records. Raises JobError unless the records are lines or have a fixed size."""
+        """Yield the input in chunks of unparsed bytes that end at record boundaries.
+
+        Raises JobError unless the records are lines or have a fixed size.
+        """
         if topics.is_topic(input_range.url):
             return (b"\n".join([*values, b""]) for values in topics.values(input_range))
         if self.record_bytes:
@@ -138,7 +144,10 @@ class InputReader:
         return list(map(_PARSERS[self._format], filter(bytes.strip, lines) if self._format == "jsonl" else lines))
 
     def batches(self, input_range: InputRange) -> Iterator[Any]:
-        """Yield Arrow batches, and each BadRecord separately. Records that are not dicts form the single column "record"."""
+        """Yield the input as Arrow record batches. Records that are not dicts form a single column called "record".
+
+        A record that cannot be parsed is yielded on its own, as a BadRecord.
+        """
         if self._format == "parquet":
             yield from _parquet(input_range)
             return
@@ -164,7 +173,10 @@ def slices(table: Any) -> Iterator[Any]:
 
 
 def _with_partition_columns(batch: Any, input_range: InputRange) -> Any:
-    """Add the Hive partition columns. A column in the file takes precedence over a directory of the same name."""
+    """Add the Hive partition columns of a Parquet file to one of its Arrow batches.
+
+    A column that is stored in the file takes precedence over a partition directory of the same name.
+    """
     pa = arrow()
     for column in input_range.partition:
         if column.name not in batch.schema.names:
@@ -174,7 +186,10 @@ def _with_partition_columns(batch: Any, input_range: InputRange) -> Any:
 
 
 def _parquet(input_range: InputRange) -> Iterator[Any]:
-    """Yield the batches of a range. Row groups are assigned to ranges as if they all had the same size."""
+    """Yield the Arrow batches of the Parquet row groups that belong to a byte range of a file.
+
+    A row group's offset is estimated as if all row groups of the file had the same size.
+    """
     invalid = arrow().ArrowInvalid
     from pyarrow.parquet import ParquetFile
 

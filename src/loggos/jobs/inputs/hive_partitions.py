@@ -14,7 +14,7 @@ _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")  # fits 64 bits; "007" sta
 
 
 def partition_columns(paths: Sequence[str]) -> list[tuple[PartitionColumn, ...]]:
-    """Return the columns of each file, given its path below the table's directory.
+    """Return the Hive partition columns of each file, from its path below the table's directory, such as year=2025/a.parquet.
 
     All files get the same columns with the same types. A column is an integer if all its values are, and text otherwise.
     """

@@ -36,7 +36,7 @@ def _version(info: dict[str, Any]) -> str:
 
 
 def check_unchanged(input_range: InputRange) -> None:
-    """Raise InputError if the file has changed since the job was planned."""
+    """Raise InputError if an input file's size or modification time has changed since the job's splits were computed."""
     if input_range.version and _version(resolve_url(input_range.url)[0].info(input_range.path)) != input_range.version:
         raise InputError(f"{input_range.path} has changed since the job began: run it again, with --snapshot on loggos://")
 
@@ -53,9 +53,11 @@ def _ancestors(path: str) -> list[str]:
 
 
 def _pin_snapshot(fs: Any, path: str, job: str) -> str:
-    """Snapshot the nearest snapshottable ancestor, and return the corresponding path inside the snapshot.
+    """Take a snapshot, named after the job, of the nearest snapshottable directory that contains the input `path`.
 
-    If there is no such ancestor, the input's own directory is made snapshottable.
+    Return the corresponding path inside the snapshot.
+
+    If no such directory exists, the input's own directory is made snapshottable.
     """
     if not has_protocol(fs, "loggos"):
         raise JobError(
@@ -73,7 +75,7 @@ def _pin_snapshot(fs: Any, path: str, job: str) -> str:
 
 
 def unpin(spec: JobSpec) -> None:
-    """Delete the snapshots that pinned a job's input."""
+    """Delete the file system snapshots that were taken to keep a job's input unchanged (--snapshot)."""
     for fs, path in [resolve_url(url) for url in spec.inputs if spec.settings.snapshot and url.startswith("loggos://")]:
         for directory in _ancestors(path):
             with suppress(NotADirectoryError):
@@ -82,7 +84,10 @@ def unpin(spec: JobSpec) -> None:
 
 
 def _is_data(name: str, format: str) -> bool:
-    """As in Spark, a Parquet partition is data also if its column's name begins with "_"."""
+    """Return whether a file or directory name is job input, and not hidden by a leading "." or "_".
+
+    As in Spark, a Parquet partition directory such as `_year=2025` is input despite its underscore.
+    """
     is_partition = format == "parquet" and "=" in name
     return not name.startswith("." if is_partition else ("_", "."))
 
@@ -107,7 +112,10 @@ def _files(spec: JobSpec, url: str, format: str) -> Iterator[_File]:
 
 
 def _copy_if_in_memory(file: _File, work: FsDirectory, number: int) -> _File:
-    """Copy a memory:// file into the working directory, where workers can read it. Other files are returned unchanged."""
+    """Copy a memory:// input file into the job's working directory `work`, where workers can read it, and return the copy.
+
+    Any other file is returned unchanged. `number` keeps the copies of different inputs apart.
+    """
     fs = resolve_url(file.url)[0]
     if not has_protocol(fs, "memory"):
         return file
@@ -127,8 +135,9 @@ def _host_aliases(host: str) -> tuple[str, ...]:
 
 
 def _ranges(file: _File, format: str, encoding: str, range_bytes: int) -> Iterator[InputRange]:
-    """Divide a file into ranges of `range_bytes` bytes, if it is splittable. CSV is not, because a quoted field may contain a line
-    break.
+    """Divide an input file into ranges of `range_bytes` bytes, or yield a single range if the file is not splittable.
+
+    CSV is not splittable, because a quoted field may contain a line break.
     """
     fs = resolve_url(file.url)[0]
     path = file.info["name"]
@@ -146,7 +155,10 @@ def _ranges(file: _File, format: str, encoding: str, range_bytes: int) -> Iterat
 
 
 def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Split]:
-    """Combine consecutive ranges into splits of up to `split_bytes`. Each range counts as at least FILE_COST_BYTES."""
+    """Combine consecutive file ranges into input splits of up to `split_bytes`, like Hadoop's CombineFileInputFormat.
+
+    Each range counts as at least FILE_COST_BYTES, which stands for the cost of opening a file.
+    """
     splits = list[list[InputRange]]()
     remaining = 0
     for each in ranges:
@@ -161,7 +173,8 @@ def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Sp
 def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn, ...]]:
     """Return each file's Hive partition columns.
 
-    As in pyarrow and Spark, only the directories below the input count. Several inputs count from their common directory.
+    As in pyarrow and Spark, only directory names below the input path are parsed. With several inputs, that is their common
+    parent.
     """
     root = posixpath.commonprefix([_fixed_part(*resolve_url(url)).rstrip("/").split("/") for url in spec.inputs])
     paths = [file.info["name"].replace(f"/.snapshot/{spec.id}", "").split("/") for file in files]
@@ -169,7 +182,7 @@ def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn
 
 
 def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
-    """One range for each `count` lines, and one task for each range, as with Hadoop's NLineInputFormat."""
+    """Return input splits of `count` lines each, as Hadoop's NLineInputFormat does. Beyond MAPS_MAX splits, they are combined."""
     ranges: list[InputRange] = []
     for file in files:
         path = file.info["name"]
@@ -186,7 +199,10 @@ def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
 
 
 def compute_splits(spec: JobSpec, format: str, work: FsDirectory, lines_per_split: int = 0) -> tuple[Split, ...]:
-    """Return the splits of a job's first step. Raises JobError if an input is missing or does not suit the format."""
+    """Return the splits of a job's input, one per map task. `work` is the job's working directory.
+
+    Raises JobError if an input is missing or does not suit the format.
+    """
     settings = spec.settings
     formats.check(format, settings.encoding)
     if format not in formats.LINES and any(map(topics.is_topic, spec.inputs)):

@@ -1,7 +1,7 @@
-"""Reads text files as blocks of whole lines, with any compression, encoding and line ends.
+"""Reads text files in chunks of whole lines, with any compression, encoding and line ends.
 
-A range contains the lines that begin in it. A file is splittable only if it need not be decompressed or transcoded from its
-start.
+As in Hadoop, a line belongs to the byte range in which it begins. A file is splittable only if it need not be decompressed or
+transcoded from its start.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ def compression_of(head: bytes) -> str:
 
 
 class TextLayout(NamedTuple):
-    """How a text file is stored.
+    """A text file's encoding and line ends, as detected from its first bytes.
 
-    `encoding` is "" unless the file needs transcoding. `bom_bytes` is the size of its byte-order mark.
+    `encoding` is "" unless the file must be transcoded to UTF-8. `bom_bytes` is the size of its byte-order mark.
     """
 
     encoding: str
@@ -54,14 +54,20 @@ class TextLayout(NamedTuple):
 
 
 def layout_of(head: bytes, configured: str) -> TextLayout:
-    """Detect the layout of a file from its first bytes. `configured` is the encoding that the user named, or ""."""
+    """Detect a text file's encoding and line ends from its first bytes.
+
+    `configured` is the encoding that the user named, or "".
+    """
     encoding, bom_bytes = encoding_of(head, configured)
     return TextLayout("" if encoding == "utf-8" else encoding, bom_bytes, has_cr_line_ends(head, encoding), not encoding)
 
 
 @contextmanager
 def open_decompressed(input_range: InputRange) -> Iterator[tuple[IO[bytes], bytes]]:
-    """Open and decompress a file. Yields the file and its first bytes, with the position after those bytes."""
+    """Open an input file, decompressing it if necessary, as a context manager.
+
+    It yields the file object and the first decompressed bytes, which have already been read from it.
+    """
     with ExitStack() as stack:
         file = stack.enter_context(resolve_url(input_range.url)[0].open(input_range.path, "rb"))
         compression = compression_of(head := file.read(HEAD_BYTES))
@@ -98,7 +104,7 @@ def _whole(file: IO[bytes], head: bytes) -> Iterator[bytes]:
 
 
 def _read_range(file: IO[bytes], input_range: InputRange, bom_bytes: int) -> Iterator[bytes]:
-    """Yield the bytes of the lines that begin in the range. The last line may extend beyond the range's end."""
+    """Yield the bytes of the lines that begin in a byte range of a file. The last line may extend beyond the range's end."""
     at = max(input_range.start - 1, bom_bytes)
     is_skipping_first_line = input_range.start > 0
     file.seek(at)
@@ -141,7 +147,7 @@ def _too_long(input_range: InputRange) -> InputError:
 
 
 def exact_lines(input_range: InputRange, encoding: str) -> Iterator[str]:
-    """Yield the lines of a whole file with their own line ends, which belong to the cell inside a quoted CSV cell."""
+    """Yield the lines of a whole file with their original line ends, because a line end inside a quoted CSV field is data."""
     with open_decompressed(input_range) as (file, head):
         rest = ""
         try:
@@ -158,7 +164,10 @@ def exact_lines(input_range: InputRange, encoding: str) -> Iterator[str]:
 
 
 def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> Iterator[bytes]:
-    """Yield blocks of UTF-8 lines that each end with a line feed. With `is_text`, a binary file raises InputError."""
+    """Yield the input in chunks of whole UTF-8 lines, each ending in a line feed.
+
+    With `is_text`, a binary file raises InputError.
+    """
     with open_decompressed(input_range) as (file, head):
         layout = layout_of(head, encoding)
         rest = b""
@@ -175,7 +184,7 @@ def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> It
 
 
 def fixed_size_records(input_range: InputRange, size: int) -> Iterator[bytes]:
-    """Yield blocks of whole records of `size` bytes each. Raises InputError if the file ends inside a record."""
+    """Yield the input in chunks of whole records of `size` bytes each. Raises InputError if the file ends inside a record."""
     with open_decompressed(input_range) as (file, head):
         start = input_range.start + -input_range.start % size
         end = input_range.end + -input_range.end % size

@@ -56,7 +56,10 @@ def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
 
 
 def values(input_range: InputRange) -> Iterator[list[bytes]]:
-    """Yield the record values of an offset range, in blocks whose boundaries do not depend on how they were fetched."""
+    """Yield the values of the Kafka records in an offset range, in lists of bounded size.
+
+    The lists depend only on the records and not on how they were fetched, so that every attempt at a task sees the same ones.
+    """
     topic, _, partition = input_range.path.rpartition("/")
     block: list[bytes] = []
     size = 0

@@ -1,6 +1,6 @@
-"""The ledger backend on a cluster. Each entry is a znode, /loggos/jobs/ID/POSITION, so Apache ZooKeeper works as well.
+"""Stores the progress logs (ledgers) of jobs on a cluster. Each entry is a znode, /loggos/jobs/ID/POSITION.
 
-Entries do not depend on a session, so a coordinator survives a restart of the whole cluster.
+Apache ZooKeeper works as well. The entries are persistent znodes, so a running job survives a restart of the whole cluster.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _READ_BATCH_MAX: Final = 500  # reads in flight
 
 
 class ClusterBackend:
-    """A LedgerBackend on znodes. Requests are retried for CLUSTER_TIMEOUT_S, and then raise JobError."""
+    """Stores the progress logs of jobs as znodes. Requests are retried for CLUSTER_TIMEOUT_S, and then raise JobError."""
 
     def __init__(self, cluster: str, connect_s: float = 10) -> None:
         self.cluster = cluster
@@ -59,9 +59,13 @@ class ClusterBackend:
             return []
 
     def jobs(self) -> list[str]:
+        """Return the ids of the jobs whose progress is stored on this cluster."""
         return self._children(ROOT)
 
     def read(self, job: str, first: int) -> list[bytes]:
+        """Return the encoded entries of a job's progress log from position `first` on, reading their znodes in
+        pipelined batches.
+        """
         if not first:
             self._call(self._client.sync_async, ROOT)
         if self._running not in (None, (job, self._client.client_id)):
@@ -76,6 +80,10 @@ class ClusterBackend:
         return found
 
     def write(self, job: str, position: int, data: bytes) -> bool:
+        """Create the znode for the entry at `position` of a job's progress log.
+
+        Return False if another entry is already there.
+        """
         path = f"{ROOT}/{job}/{position}"
         try:
             self._call(self._client.create_async, path, data, makepath=not position)
@@ -86,14 +94,16 @@ class ClusterBackend:
         return True
 
     def mark_running(self, job: str) -> None:
+        """Create an ephemeral znode that shows that this process is running the job."""
         self._call(self._client.create_async, f"{ROOT}/{job}/by-", ephemeral=True, sequence=True, makepath=True)
         self._running = job, self._client.client_id
 
     def has_coordinator(self, job: str) -> bool:
+        """Return whether a live process is running the job, as shown by its ephemeral znode."""
         return any(name.startswith("by-") for name in self._children(f"{ROOT}/{job}"))
 
     def delete(self, job: str) -> None:
-        """Delete a job's entries, the last one first, so that an interrupted deletion leaves a valid ledger."""
+        """Delete the znodes of a job's progress log, the last entry first, so that an interrupted deletion leaves a valid log."""
         names = sorted(self._children(f"{ROOT}/{job}"), key=lambda name: (len(name), name), reverse=True)
         for path in [*[f"{ROOT}/{job}/{name}" for name in names], f"{ROOT}/{job}"]:
             with suppress(NoNodeError):
@@ -107,5 +117,6 @@ class ClusterBackend:
         raise JobError(f"the cluster at {self.cluster} serves no topics: name brokers, as in kafka://HOST:9092/NAME")
 
     def close(self) -> None:
+        """End the ZooKeeper session."""
         self._client.stop()
         self._client.close()

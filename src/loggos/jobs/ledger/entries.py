@@ -1,4 +1,4 @@
-"""The entries of a job's ledger, and the state that results from applying them in order.
+"""The entries of a job's progress log (its ledger), and the job state that results from applying them in order.
 
 If a task is committed twice, the first commit counts. Only committed attempts contribute counters.
 """
@@ -23,11 +23,14 @@ class JobStatus(StrEnum):
 
 
 class _Entry(msgspec.Struct, frozen=True, tag=True):
-    """The base of all ledger entries. An entry's tag and field names are stored, so they must never change."""
+    """The base class of all entries of a job's progress log. Their tags and field names are stored, so they must never change."""
 
 
 class JobClaimed(_Entry, frozen=True, tag="Claimed"):
-    """A coordinator has started or resumed the job. Any earlier coordinator stops when it reads this entry."""
+    """Records that the process `by` has started or resumed the job.
+
+    Any process that ran it earlier stops on reading this entry.
+    """
 
     spec: JobSpec
     by: str
@@ -36,7 +39,10 @@ class JobClaimed(_Entry, frozen=True, tag="Claimed"):
 
 
 class StepPlanned(_Entry, frozen=True, tag="Planned"):
-    """A step has been planned. `file` is the name of its StepPlan in the job's working directory."""
+    """Records that the input splits and the number of reducers of a map-reduce step are fixed.
+
+    `file` names the file in the job's working directory that holds them, as a StepPlan.
+    """
 
     step: int
     name: str
@@ -53,20 +59,20 @@ class AttemptStarted(_Entry, frozen=True, tag="Began"):
 
 
 class TaskCommitted(_Entry, frozen=True, tag="Committed"):
-    """An attempt has succeeded, and its output is durable."""
+    """Records that an attempt at a task has succeeded and that its output is durable. `done` is the attempt's result."""
 
     task: str
     done: AttemptResult
 
 
 class AttemptFailed(_Entry, frozen=True, tag="Failed"):
-    """An attempt has failed."""
+    """Records that an attempt at a task has failed, and why."""
 
     failure: AttemptFailure
 
 
 class MapOutputLost(_Entry, frozen=True, tag="Lost"):
-    """The commits of these tasks are revoked, because a map task's output is unreadable."""
+    """Records that a map task's output is unreadable, so that `tasks` count as uncommitted and must run again."""
 
     tasks: tuple[str, ...]
 
@@ -83,7 +89,11 @@ LedgerEntry = JobClaimed | StepPlanned | AttemptStarted | TaskCommitted | Attemp
 
 
 class JobState:
-    """The state of a job. `claim` is the latest claim, and `is_decided` is true once publishing has started."""
+    """The state of a job, built by replaying the entries of its progress log.
+
+    `claim` is the entry of the process that last started or resumed the job. `is_decided` is true once the commit of the final
+    output has begun, after which the job cannot be killed.
+    """
 
     claim: JobClaimed
 
@@ -98,11 +108,11 @@ class JobState:
 
     @property
     def spec(self) -> JobSpec:
-        """The job's specification, as of the latest claim."""
+        """The job's inputs, output and settings, as given when the job was last started or resumed."""
         return self.claim.spec
 
     def apply(self, entry: LedgerEntry) -> None:
-        """Update the state with the next entry."""
+        """Update the job's state with the next entry of its progress log."""
         match entry:
             case JobClaimed():
                 self.claim = entry
@@ -125,7 +135,11 @@ class JobState:
                 self.is_decided |= entry.status is JobStatus.PUBLISHING
 
     def commits_of(self, step: int, kind: str = "") -> list[AttemptResult]:
-        """Return a step's committed results in task order. If the step was committed as a whole, that is the only result."""
+        """Return the results of the committed tasks of step number `step`, in task order. `kind` selects MAP or REDUCE tasks
+        only.
+
+        If all tasks of the step ran as one Dask graph, there is a single result for them all.
+        """
         if (whole := self.commits.get(task_name(step, WHOLE, 0))) is not None:
             return [whole]
         names = sorted([name for name in self.commits if name.startswith(f"{step + 1}-{kind}")], key=lambda n: (len(n), n))
@@ -137,7 +151,7 @@ class JobState:
         return total if task_name(step, WHOLE, 0) in self.commits else len(self.commits_of(step)), total
 
     def all_commits(self) -> list[AttemptResult]:
-        """Return the committed results of all steps."""
+        """Return the results of all committed tasks of the job, step by step."""
         return [done for step in self.plans for done in self.commits_of(step)]
 
     # The former names, which a callback of `Job.run` may call.
@@ -145,5 +159,5 @@ class JobState:
     all = all_commits
 
     def counters(self) -> Counters:
-        """Return the counters, summed over all committed results."""
+        """Return the job's counters, summed over all committed tasks."""
         return sum_counters([done.counters for done in self.all_commits()])

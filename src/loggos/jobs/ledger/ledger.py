@@ -1,7 +1,7 @@
-"""Reads and appends the entries of one job's ledger.
+"""Reads and appends the entries of a job's ledger, the durable log of its progress.
 
-An append succeeds only at the next free position, so a writer has always read all earlier entries. This fences a former
-coordinator, and decides the race between a kill and publishing.
+An append succeeds only at the next free position, so a writer has always read all earlier entries. This fences a process that ran
+the job earlier, and decides the race between killing a job and committing its output.
 
 Entries determine which code runs on which files, so they are signed with a key that only the job's user has.
 """
@@ -28,7 +28,10 @@ _DECODER: Final[msgspec.msgpack.Decoder[LedgerEntry]] = msgspec.msgpack.Decoder(
 
 
 class LedgerBackend(Protocol):
-    """Stores the entries of ledgers. `cluster` is the cluster's address, or "" for a backend on this machine."""
+    """The interface of a store for the progress logs (ledgers) of jobs.
+
+    `cluster` is the address of the cluster that stores them, or "" if they are stored on this machine.
+    """
 
     cluster: str
 
@@ -36,28 +39,28 @@ class LedgerBackend(Protocol):
         """Return the ids of the stored jobs."""
 
     def read(self, job: str, first: int) -> list[bytes]:
-        """Return a job's entries from position `first` on."""
+        """Return the encoded entries of a job's progress log, starting at position `first` (counted from 0)."""
 
     def write(self, job: str, position: int, data: bytes) -> bool:
-        """Store an entry durably. Returns False if the position is taken."""
+        """Durably store an entry at `position` of a job's progress log. Return False if another entry is already there."""
         ...
 
     def mark_running(self, job: str) -> None:
-        """Mark the job as having a live coordinator, until this backend is closed or its process exits."""
+        """Advertise that this process is running the job, until this backend is closed or the process exits."""
         ...
 
     def has_coordinator(self, job: str) -> bool:
-        """Return whether a live coordinator has marked the job."""
+        """Return whether a live process is running the job, which it has advertised with `mark_running`."""
 
     def delete(self, job: str) -> None:
-        """Delete a job's entries."""
+        """Delete a job's progress log."""
 
     def close(self) -> None:
-        """Release the connection and the marks."""
+        """Close the connection to the store, which also ends the effect of `mark_running`."""
 
 
 def jobs_directory() -> Path:
-    """Return this user's directory for ledgers and the signing key, creating it if necessary."""
+    """Return this user's local directory for the progress logs of jobs and the key that signs them, creating it if necessary."""
     state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state"
     path = Path(os.environ.get("LOGGOS_JOBS") or Path(state, "loggos/jobs")).absolute()
     try:
@@ -68,7 +71,7 @@ def jobs_directory() -> Path:
 
 
 def signing_key() -> bytes:
-    """Return this user's signing key, creating it atomically on first use."""
+    """Return this user's secret key for signing job state and intermediate data, creating it atomically on first use."""
     if not (path := jobs_directory() / "job.key").exists():
         with tempfile.NamedTemporaryFile(dir=path.parent, buffering=0) as draft, suppress(FileExistsError):
             draft.write(secrets.token_bytes(32))
@@ -78,10 +81,10 @@ def signing_key() -> bytes:
 
 
 class Ledger:
-    """One job's ledger and the state that it produces.
+    """The durable progress log of one job, and in `state` the job state that its entries produce.
 
-    With `is_trusted`, an entry with another user's signature raises JobError, unless it is a kill. Without it, the ledger must
-    only be used for display. `on_entry` is called for each entry that this object appends.
+    With `is_trusted`, an entry with another user's signature raises JobError, unless the entry kills the job. Without it,
+    signatures are not checked, so the state must only be displayed. `on_entry` is called for each entry that this object appends.
     """
 
     STATE: ClassVar[type[JobState]] = JobState
@@ -104,7 +107,7 @@ class Ledger:
         self.catch_up()
 
     def catch_up(self) -> None:
-        """Read and apply the entries that others have appended."""
+        """Read the entries that other processes have appended to the job's progress log, and apply them to `state`."""
         for data in self.backend.read(self.job, self.length):
             try:
                 entry = _DECODER.decode(data[frames.SIGNATURE_BYTES :])
@@ -116,7 +119,10 @@ class Ledger:
             self.length += 1
 
     def append(self, entry: LedgerEntry, check: Callable[[], None]) -> None:
-        """Append an entry durably. `check` runs on the state just before the entry, and raises to prevent the append."""
+        """Durably append an entry to the job's progress log.
+
+        `check()` is called once all earlier entries are applied to `state`, and can prevent the append by raising an exception.
+        """
         data = frames.sign(self.secret, msgspec.msgpack.encode(entry))
         if len(data) > ENTRY_BYTES_MAX:
             raise JobError(

@@ -1,6 +1,6 @@
-"""The ledger backend for jobs without a cluster: one SQLite file in the user's jobs directory.
+"""Stores the progress logs (ledgers) of jobs that run without a cluster, in one SQLite file in the user's state directory.
 
-The file also records which cluster holds the ledger of each other job that was started on this machine.
+For each job that was started on this machine but keeps its log on a cluster, the file records that cluster's address.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from loggos.jobs.records import JobError
 
 
 class LocalBackend:
-    """A LedgerBackend on SQLite. A file lock marks a live coordinator."""
+    """Stores the progress logs of jobs in SQLite. The process that runs a job holds a file lock, to show that it is alive."""
 
     cluster = ""
 
@@ -36,20 +36,25 @@ class LocalBackend:
             raise JobError(f"{self._home}/ledger.db cannot be used: {error}; free space there, or set LOGGOS_JOBS") from None
 
     def jobs(self) -> list[str]:
+        """Return the ids of the jobs whose progress is stored on this machine."""
         return [job for (job,) in self._execute("SELECT job FROM entries WHERE place = 0")]
 
     def read(self, job: str, first: int) -> list[bytes]:
+        """Return the encoded entries of a job's progress log, starting at position `first`."""
         return [
             data for (data,) in self._execute("SELECT data FROM entries WHERE job = ? AND place >= ? ORDER BY place", job, first)
         ]
 
     def write(self, job: str, position: int, data: bytes) -> bool:
+        """Insert the entry at `position` of a job's progress log. Return False if an entry is already there."""
         return self._execute("INSERT OR IGNORE INTO entries VALUES (?, ?, ?)", job, position, data).rowcount == 1
 
     def mark_running(self, job: str) -> None:
+        """Take a file lock that shows that this process is running the job. It is held until `close`."""
         fcntl.flock(self._open.enter_context((self._home / f"{job}.lock").open("a")), fcntl.LOCK_SH)
 
     def has_coordinator(self, job: str) -> bool:
+        """Return whether a live process is running the job, as shown by its file lock."""
         with (self._home / f"{job}.lock").open("a") as file:
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -58,17 +63,21 @@ class LocalBackend:
         return False
 
     def delete(self, job: str) -> None:
+        """Delete everything that this machine stores about a job's progress."""
         self._execute("DELETE FROM entries WHERE job = ?", job)
         self._execute("DELETE FROM elsewhere WHERE job = ?", job)
         (self._home / f"{job}.lock").unlink(missing_ok=True)
 
     def remember_cluster(self, job: str, cluster: str) -> None:
-        """Record which cluster holds a job's ledger."""
+        """Record the address of the cluster that stores a job's progress log, so that the job can be found by its id alone."""
         self._execute("INSERT OR REPLACE INTO elsewhere VALUES (?, ?)", job, cluster)
 
     def cluster_jobs(self) -> dict[str, str]:
-        """Return the cluster address of each job that `remember_cluster` recorded."""
+        """Return a dict from job id to cluster address, for the jobs that were started here and store their progress on a
+        cluster.
+        """
         return dict(self._execute("SELECT job, cluster FROM elsewhere ORDER BY rowid").fetchall())
 
     def close(self) -> None:
+        """Close the SQLite database, and release the file locks of the jobs that this process runs."""
         self._open.close()

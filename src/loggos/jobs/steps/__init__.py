@@ -1,1 +1,3 @@
-"""The kinds of step, which are Python functions, Hadoop Streaming commands and a sort, and the shuffles that they use."""
+"""The kinds of map-reduce step (Python functions, Hadoop Streaming commands, the built-in sort) and the
+shuffles that they use.
+"""

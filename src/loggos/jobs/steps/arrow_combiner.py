@@ -1,4 +1,4 @@
-"""Combines a mapper's Arrow tables of keys and values without converting them to Python objects.
+"""Applies a sum, min or max combiner to a mapper's Arrow tables of keys and values, without converting them to Python objects.
 
 This applies only where the result equals Python's: the keys must compare as they do in Python, and sums must not overflow.
 Arrow's own `group_by` is not used, because it wraps around at 64 bits and imports pandas, which costs a worker as much time as
@@ -19,7 +19,10 @@ _KEYS: Final = ("string", "large_string", "binary", "large_binary", "integer", "
 
 
 def normalize(table: Any) -> Any:
-    """Return the table with the columns "key" and "value", without dictionary encoding and without rows whose value is null."""
+    """Return a mapper's two-column Arrow table with the column names "key" and "value".
+
+    Dictionary encoding is removed, and so are the rows whose value is null.
+    """
     pa = arrow()
     columns = [each.cast(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in table.columns]
     table = pa.Table.from_arrays(columns, ["key", "value"])
@@ -27,7 +30,9 @@ def normalize(table: Any) -> Any:
 
 
 def can_be_folded(table: Any) -> bool:
-    """Return whether `fold` supports the table's column types, and numpy is installed."""
+    """Return whether a key-value Arrow table can be combined with numpy: its column types are supported, and
+    numpy is installed.
+    """
     types = arrow().types
     keys, values = table.columns
     has_keys = not keys.null_count and any(getattr(types, f"is_{kind}")(keys.type) for kind in _KEYS)
@@ -35,14 +40,17 @@ def can_be_folded(table: Any) -> bool:
 
 
 def _numbers(column: Any) -> Any:
-    """Return a column as a numpy array. `to_numpy` would import pandas."""
+    """Return an Arrow column as a numpy array. Arrow's own `to_numpy` is avoided, because it imports pandas, which is slow."""
     import numpy as np
 
     return np.from_dlpack(column)
 
 
 def fold(tables: list[Any], combine: Callable[..., Any], chunk_keys: int) -> Iterator[tuple[list[Any], list[Any]]]:
-    """Combine non-empty tables of one schema. Yields the distinct keys in order with their results, `chunk_keys` at a time."""
+    """Group the rows of key-value Arrow tables by key, and reduce each key's values with `combine` (sum, min or max).
+
+    Yield (keys, results) lists in key order, with up to `chunk_keys` keys each. The tables must be non-empty and have one schema.
+    """
     import numpy as np
     import pyarrow.compute as pc
 

@@ -1,7 +1,7 @@
 """Runs a step whose mapper, combiner and reducer are commands, as in Hadoop Streaming.
 
-A command reads and writes lines, reports counters on stderr, gets settings from its environment, and finds side files in its
-working directory. Commands are split into words and run without a shell.
+A command reads and writes lines, reports counters on stderr, gets settings from its environment, and finds the files given with
+-files in its working directory. Commands are split into words and run without a shell.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ COMPRESS: Final = "mapreduce.output.fileoutputformat.compress"
 
 @dataclass
 class CommandStep(Step):
-    """A Hadoop Streaming step. An empty command passes its lines through.
+    """A map-reduce step whose mapper, combiner and reducer are commands, as in Hadoop Streaming. "" is the identity command.
 
     `conf` holds the -D options. `partitioning` and `comparing` hold the -k options of the partitioner and the comparator.
     """
@@ -63,6 +63,7 @@ class CommandStep(Step):
     format = "bytes"
 
     def is_script(self, name: str, head: bytes) -> bool:
+        """Return whether a file that was shipped with -files is a script, judging by its `name` and its first bytes, `head`."""
         commands = filter(None, (self.mapper, self.combiner, self.reducer))
         programs = {shlex.split(command)[0].removeprefix("./") for command in commands}
         return name in programs or name.endswith(_SCRIPT_SUFFIXES) or head.startswith(b"#!")
@@ -82,6 +83,9 @@ class CommandStep(Step):
         return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
     def map(self, attempt: Attempt) -> None:
+        """Run one map task: pipe its input through the mapper command, then partition, sort, combine and spill
+        the output lines.
+        """
         keyed = self._key_fields("map")
         order = self._order()
         with self._runner(attempt) as runner:
@@ -95,7 +99,10 @@ class CommandStep(Step):
                     attempt.spill(partition, order.frames(part, 0, len(part)))
 
     def _input(self, attempt: Attempt, input_range: InputRange) -> Iterable[bytes]:
-        """With NLineInputFormat, Hadoop sends each line after its key, which is its offset in the file, and a tab."""
+        """Return the mapper command's input for part of a file, in chunks of lines.
+
+        With NLineInputFormat, each line is preceded by its byte offset in the file and a tab, as in Hadoop.
+        """
         self._reject_container(input_range)
         if not self.lines_per_split or self.conf.get("stream.map.input.ignoreKey", "").lower() == "true":
             return attempt.reader.blocks(input_range)
@@ -109,7 +116,10 @@ class CommandStep(Step):
         return [b"".join(keyed)]
 
     def _reject_container(self, input_range: InputRange) -> None:
-        """A class such as SequenceFileAsTextInputFormat reads text files here, but it cannot decode its own kind of file."""
+        """Raise JobError if the job names a custom -inputformat class and the file is a SequenceFile, or is Avro, Parquet or LZO.
+
+        Loggos accepts a class such as SequenceFileAsTextInputFormat for text files, but runs no Java to decode binary formats.
+        """
         name = self.conf.get("inputformat", "TextInputFormat")
         if name.rpartition(".")[2] == "TextInputFormat" or topics.is_topic(input_range.url):
             return
@@ -131,6 +141,7 @@ class CommandStep(Step):
         return [b"\n".join([*lines, b""]) for lines in parts]
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        """Run one reduce task: merge the sorted map outputs `runs`, and pipe their lines through the reducer command."""
         lines = self._order().merged(runs, attempt, attempt.settings.spill_bytes // 32)
         with self._runner(attempt) as runner:
             self._emit(attempt, map(self._key_fields("reduce").with_tab, runner.pipe(self.reducer, lines)))
@@ -169,7 +180,7 @@ class _CommandFailed(JobError):
 
 
 class _CommandRunner:
-    """Runs one task's commands in its temporary directory."""
+    """Runs the mapper, combiner or reducer commands of one Hadoop Streaming task, in the task's temporary directory."""
 
     def __init__(self, step: CommandStep, attempt: Attempt, directory: str) -> None:
         self._step = step
@@ -200,10 +211,10 @@ class _CommandRunner:
             raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
 
     def run_mapper(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
-        """Pipe the blocks through the mapper.
+        """Pipe chunks of input lines through the mapper command, and yield its output.
 
-        A command reads ahead, so the line on which it failed is unknown. A careful attempt finds that line by bisecting the last
-        input.
+        A command reads ahead, so the line on which it failed is unknown. When a failed task is retried and the command fails
+        again, that line is found by running the command on halves of its most recent input.
         """
         fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
         try:
@@ -221,7 +232,10 @@ class _CommandRunner:
             raise FatalRecordError(str(ended)) from None
 
     def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
-        """Yield the blocks without the lines that must be skipped, and keep their numbered lines in `fed`."""
+        """Yield chunks of input without the lines that crashed earlier attempts.
+
+        Each chunk's (line number, line) pairs are appended to `fed`, so that the line that causes a failure can be found.
+        """
         attempt = self._attempt
         fatal_records = {failure.number: failure for failure in self._attempt.task.fatal_records}
         for block in blocks:
@@ -237,7 +251,7 @@ class _CommandRunner:
         return True
 
     def pipe(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
-        """Run a command on the blocks, and yield its output in blocks of whole lines."""
+        """Run a command with `blocks` as its stdin, and yield its stdout in chunks of whole lines."""
         if not command:
             yield from blocks
             return

@@ -1,4 +1,7 @@
-"""Runs a step that a user wrote as a class (see model.py). It tracks the current record, so that a failure can identify it."""
+"""Runs the map and reduce functions of a class that is decorated with `@loggos.job`.
+
+It tracks which input record is being processed, so that a failure can identify the record.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ _WRITTEN_MAX: Final = 256  # items that are encoded at once
 
 
 class FunctionStep(Step):
-    """A step that is defined by a user's class. The constructor raises JobError if the class is invalid."""
+    """A map-reduce step whose functions are the methods of a user's class.
+
+    The constructor raises JobError if the class is invalid.
+    """
 
     def __init__(self, kind: type) -> None:
         self.kind = kind
@@ -58,9 +64,11 @@ class FunctionStep(Step):
             raise JobError(f"the job {self.name} {found[-1]}")
 
     def map(self, attempt: Attempt) -> None:
+        """Run one map task with the methods of the user's class."""
         _FunctionTask(self, attempt).map()
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        """Run one reduce task on the sorted map outputs `runs`, with the methods of the user's class."""
         _FunctionTask(self, attempt).reduce(runs)
 
 
@@ -69,7 +77,10 @@ def _is_table(given: object) -> bool:
 
 
 def _items(given: Any) -> Any:
-    """Convert a function's return value to an iterable of records. An Arrow table is returned unchanged."""
+    """Convert the return value of a user's map or reduce function to an iterable of records.
+
+    An Arrow table is returned unchanged.
+    """
     if type(given) in (GeneratorType, list) or _is_table(given):
         return given
     if isinstance(given, Mapping):
@@ -87,7 +98,7 @@ def _read_back(file: IO[bytes], count: int) -> Iterator[Any]:
 
 
 class _FunctionTask:
-    """Runs one map or reduce task of a FunctionStep."""
+    """Runs one map or reduce task by calling the methods of the user's job class."""
 
     def __init__(self, step: FunctionStep, attempt: Attempt) -> None:
         self._step = step
@@ -138,8 +149,9 @@ class _FunctionTask:
                 yield from reader.records(input_range)
 
     def _separate_tables(self, given: Iterator[Any], tables: list[Any]) -> Iterator[Any]:
-        """Yield the mapper's results, but divert the Arrow tables that will be shuffled into `tables`, where they
-        stay columnar.
+        """Yield the results of a mapper, except for Arrow tables of keys and values, which are appended to `tables`.
+
+        That lets them be combined without conversion to Python objects. In a map-only job, a table's rows are yielded instead.
         """
         for each in given:
             if not _is_table(each):
@@ -178,9 +190,10 @@ class _FunctionTask:
             self._flush()
 
     def _call_on_each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
-        """Return an iterator over the function's result for each record.
+        """Return an iterator over the results of a user's map or reduce function for each of `records`.
 
-        The current record is derived from the position of the list iterator, so tracking it costs nothing until it is needed.
+        An error report must name the record being processed. That record is derived from the position of the list iterator, so
+        tracking it costs nothing until it is needed.
         """
         attempt = self._attempt
         left = iter(records)
@@ -206,7 +219,10 @@ class _FunctionTask:
         yield from ()
 
     def _call_guarded(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
-        """Process one record atomically. If it fails and may be skipped, its output, counters and named writes are discarded."""
+        """Call a user's map or reduce function on one record, which is at position `number` of the task, and return its output.
+
+        If the call fails and the job may skip bad records, all its output and counter updates are discarded, and () is returned.
+        """
         attempt = self._attempt
         if number in self._fatal_records and attempt.try_skip(self._fatal_records[number]):
             return ()
@@ -233,7 +249,10 @@ class _FunctionTask:
             self._may_roll_back = False
 
     def _materialize(self, items: Iterator[Any]) -> Iterable[Any]:
-        """Run one record to its end. If it yields more than a batch, the earlier batches wait in a temporary file."""
+        """Consume all output that a user's function yields for one input record, and return it as an iterable.
+
+        Any exception is thus raised before the output is used. Output beyond about 1 MiB is buffered in a temporary file.
+        """
         held = self._validate(list(islice(items, _FEW)))
         if len(held) < _FEW:
             return held
@@ -262,7 +281,7 @@ class _FunctionTask:
         return items
 
     def _emit(self, given: Iterable[Iterable[Any]]) -> None:
-        """Write records to the main output, which is intermediate data unless this is the last step."""
+        """Write records to the task's output file: encoded in the output format in a job's last step, and otherwise pickled."""
         attempt = self._attempt
         items = chain.from_iterable(given)
         if not attempt.task.is_last:

@@ -16,8 +16,9 @@ _BACKWARD: Final = bytes(range(255, -1, -1))
 
 
 def field_key_function(options: str, separator: bytes) -> Callable[[bytes], list[Any]]:
-    """Return a function that maps a key to the parts that the options select, in comparable form. Raises JobError for a bad
-    option.
+    """Return a function that extracts the fields that -k `options` select from a key, as a list to sort or partition by.
+
+    Raises JobError for an invalid option.
 
     The syntax is that of sort(1): -kFIELD[.CHAR][nr][,FIELD[.CHAR][nr]]. -n and -r apply to every -k that has no flags.
     """
@@ -45,7 +46,7 @@ def field_key_function(options: str, separator: bytes) -> Callable[[bytes], list
 
 
 class KeyFields:
-    """Splits a command's output lines into a key, which is the first `count` fields, and a value."""
+    """Splits the output lines of a Hadoop Streaming command into a key, which is the first `count` fields, and a value."""
 
     def __init__(self, separator: bytes, count: int) -> None:
         self._separator = separator
@@ -53,7 +54,7 @@ class KeyFields:
         self._is_plain = (separator, count) == (b"\t", 1)
 
     def with_tab(self, block: bytes) -> bytes:
-        """Return the lines with a tab after each key, even if no value follows."""
+        """Rewrite each line in `block` as key, tab, value. The tab is added even if the line has no value."""
         lines = block.split(b"\n")[:-1]
         count = self._count
         join = self._separator.join
@@ -63,7 +64,7 @@ class KeyFields:
         return b"".join([b"%b\t%b\n" % (join(fields[:count]), join(fields[count:])) for fields in split])
 
     def key(self, line: bytes) -> bytes:
-        """Return the key of a line that `with_tab` has normalized."""
+        """Return the key of a line that has the form key, tab, value, as `with_tab` writes it."""
         if self._is_plain or self._separator != b"\t":
             return line.partition(b"\t")[0]
         return b"\t".join(line.split(b"\t", self._count)[:-1])

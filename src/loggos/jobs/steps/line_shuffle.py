@@ -1,6 +1,7 @@
-"""The shuffle for lines and fixed-size records, which stay bytes throughout.
+"""The shuffle's sort and merge for lines and fixed-size records, which stay unparsed bytes throughout.
 
-Runs are cut by binary search, and are merged by sorting one window of all runs at a time.
+To merge sorted map outputs, a reducer takes the records up to a common key from each, which it finds by binary search. It sorts
+that window of records in memory, and repeats.
 """
 
 from __future__ import annotations
@@ -34,8 +35,9 @@ def concatenate_blocks(blocks: Iterable[bytes], size: int) -> Iterator[bytes]:
 
 
 class RecordOrder:
-    """Sorts and merges records by their bytes, or by `key`. `width` is the record size, or 0 for lines, whose ends are not
-    compared.
+    """Sorts and merges records that are concatenated in byte strings, comparing their bytes or `key(record)`.
+
+    `width` is the size of a record in bytes, or 0 for lines. A line's final line feed is not compared.
     """
 
     def __init__(self, width: int = 0, key: Callable[[bytes], Any] | None = None) -> None:
@@ -44,16 +46,16 @@ class RecordOrder:
         self._has_numpy = find_spec("numpy") is not None
 
     def records(self, data: bytes) -> list[bytes]:
-        """Split data into records, without line ends."""
+        """Split bytes into fixed-size records, or into lines without their line feeds."""
         width = self._width
         return [data[at : at + width] for at in range(0, len(data), width)] if width else data.split(b"\n")[:-1]
 
     def joined(self, records: list[bytes]) -> bytes:
-        """Concatenate records, adding line ends to lines."""
+        """Concatenate records into one byte string. If the records are lines, each gets a line feed."""
         return b"".join(records) if self._width else b"\n".join([*records, b""])
 
     def sorted(self, data: bytes) -> bytes:
-        """Return the data with its records in order."""
+        """Sort the lines or fixed-size records in `data`, and return them concatenated."""
         width = self._width or data.find(b"\n") + 1
         can_use_numpy = (
             self._has_numpy and self._key is None and len(data) > FRAME_BYTES and width > _WORD and not len(data) % width
@@ -78,14 +80,17 @@ class RecordOrder:
         return low
 
     def frames(self, data: bytes, start: int, end: int, frame_bytes: int = FRAME_BYTES) -> Iterator[bytes]:
-        """Cut a range of the data into frames of about `frame_bytes`, at record boundaries."""
+        """Cut `data[start:end]` into chunks of about `frame_bytes`, each of which ends at a record boundary."""
         while start < end:
             stop = self._record_at(data, min(start + frame_bytes, end) - 1)[1]
             yield data[start:stop]
             start = stop
 
     def merged(self, runs: list[Run], attempt: Attempt, window_bytes: int) -> Iterator[bytes]:
-        """Return the records of all runs in order. About `window_bytes` of them are sorted at a time."""
+        """Merge `runs`, which are sorted streams of map output, and return an iterator over chunks of their records in order.
+
+        About `window_bytes` of records are sorted in memory at a time.
+        """
         window_bytes = max(window_bytes, BLOCK_BYTES)
 
         def as_one_run(group: list[Run]) -> Iterator[bytes]:
@@ -112,7 +117,10 @@ class RecordOrder:
         return window if is_sorted else self.sorted(window)
 
     def _pieces(self, runs: list[Run], frame_bytes: int) -> Iterator[list[memoryview]]:
-        """Yield the next records of each run, up to a bound that no later record lies below."""
+        """Read sorted streams of map output in step, and yield lists with the next piece of each stream.
+
+        No record in a later list sorts before any record of an earlier one, so sorting each list on its own merges the streams.
+        """
         heads = dict.fromkeys(runs, b"")
         while True:
             for run, data in list(heads.items()):

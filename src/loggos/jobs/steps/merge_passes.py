@@ -1,7 +1,7 @@
-"""Merges a reducer's runs in several passes, so that its memory does not grow with their number.
+"""A multi-pass merge of a reducer's sorted map outputs (runs), so that its memory does not grow with their number.
 
-A merge holds one frame of each run. Where those frames exceed the spill limit, neighbouring runs are first merged into longer
-ones in a temporary file. Their order is kept, and with it the order of a key's values.
+A merge holds one chunk of each run in memory. If those chunks exceed the job's `spill_bytes`, neighbouring runs are first merged
+into longer ones in a temporary file. The order of the runs is kept, and with it the order of a key's values.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ Merge = Callable[[list[Run]], Iterable[bytes]]
 
 
 def reduce_run_count(runs: list[Run], attempt: Attempt, merge: Merge, memory_of: Callable[[bytes], int]) -> list[Run]:
-    """Return runs with the same records, so few that one frame of each fits the spill limit.
+    """Merge groups of sorted map outputs (`runs`) on disk until few enough remain for a final merge, and return those.
 
-    `merge` returns the frames of one run that replaces several. `memory_of` estimates the bytes that a merge needs for a frame.
+    They are few enough when one chunk of each fits in the job's `spill_bytes`. `merge(group)` yields the chunks of a merged
+    group, and `memory_of(chunk)` estimates the bytes of memory that a chunk takes during a merge.
     """
     limit = max(attempt.settings.spill_bytes, _FAN_IN_MIN * BLOCK_BYTES)
     file: IO[bytes] | None = None  # one for the whole pass: a file per run could exceed the limit on descriptors

@@ -1,8 +1,11 @@
-"""The shuffle for key-value pairs. A mapper collects them in a dict, combines them, and spills them as sorted runs. A reducer
-merges the runs one window at a time.
+"""The shuffle for key-value pairs of Python objects.
 
-A frame holds a list of keys and a parallel list with each key's values, or with its single value if there is a combiner. Values
-keep the order of their splits and records. Spills depend only on the data, so even sums of floats are equal on every engine.
+A mapper collects pairs in a dict, combines them, and spills them as sorted runs. A reducer merges those runs, one key range at a
+time. A run is stored as pickled chunks (frames). Each holds a list of keys and a parallel list with each key's values, or with
+its single value if there is a combiner.
+
+A key's values keep the order of their input splits and records. Spills depend only on the data, so even sums of floats are the
+same wherever the job runs.
 """
 
 from __future__ import annotations
@@ -40,7 +43,10 @@ _FEW: Final = 4  # Up to this many partitions, one pass in C for each is faster 
 
 
 def stable_key_bytes(key: Any) -> bytes:
-    """Return bytes that are equal for equal keys in every process. Raises JobError for an unsupported key."""
+    """Return bytes to hash when partitioning by `key`. Unlike `hash()`, they are the same for equal keys in every process.
+
+    Raises JobError for an unsupported type of key.
+    """
     if isinstance(key, str):
         return key.encode(errors="surrogatepass")
     if isinstance(key, bytes):
@@ -57,14 +63,17 @@ def stable_key_bytes(key: Any) -> bytes:
 
 
 def require_pair(item: Any) -> Any:
-    """Return the item. Raises JobError unless it is a key-value pair."""
+    """Return an item of a mapper's output unchanged. Raises JobError unless it is a key-value pair."""
     if not isinstance(item, tuple | list) or len(item) != 2:
         raise JobError(f"the mapper gave {item!r:.80}: yield key, value")
     return item
 
 
 def _first_checked(given: Iterator[Iterable[Any]]) -> Iterable[Iterable[Any]]:
-    """Check that the first item is a pair. Unpacking rejects other items later, but would accept a string such as "de"."""
+    """Return a mapper's output after checking that its first item is a key-value pair. Raises JobError if it is not.
+
+    Tuple unpacking rejects most wrong items later, but would accept a two-letter string such as "de" as a key and a value.
+    """
     for items in map(iter, given):
         for first in items:
             return chain(([require_pair(first)], items), given)
@@ -79,7 +88,10 @@ def _ordered(items: Iterable[Any], key: Callable[[Any], Any] | None = None) -> l
 
 
 def _merge_into(held: dict[Any, Any], keys: Collection[Any], values: Iterable[Any], combine: Combine | None) -> None:
-    """Merge distinct keys and their values into `held` in one pass. The cost is about one cache miss per key."""
+    """Add distinct keys and their values to the dict `held`.
+
+    If a key is already there, the two values are reduced with `combine`, or concatenated as lists if that is None.
+    """
     if not held:
         held.update(zip(keys, values, strict=True))
     elif combine is sum:
@@ -109,7 +121,7 @@ def _split_by_partition(numbers: list[int], keys: list[Any], values: list[Any]) 
 
 
 def _in_order(held: dict[Any, Any], chunk_keys: int) -> Iterator[Columns]:
-    """Empty the dict, and yield its keys and values in key order, `chunk_keys` at a time."""
+    """Empty the dict `held`, and yield its content in key order as (keys, values) lists of up to `chunk_keys` keys."""
     keys = list(held)
     values = list(held.values())
     held.clear()
@@ -119,7 +131,10 @@ def _in_order(held: dict[Any, Any], chunk_keys: int) -> Iterator[Columns]:
 
 
 def _size_of_keys(block: dict[Any, Any], count: int) -> int:
-    """Return the bytes of the newest `count` keys. Joining is the quickest way to check that all are text, and to measure it."""
+    """Return the approximate memory, in bytes, of the `count` keys that were added last to the dict `block`.
+
+    Joining the keys is the quickest way to check that all are strings and to measure them.
+    """
     keys = list(islice(reversed(block), count))
     try:
         return TEXT_BYTES * count + len("".join(keys))
@@ -128,17 +143,20 @@ def _size_of_keys(block: dict[Any, Any], count: int) -> int:
 
 
 def _size_of_sums(block: dict[Any, Any], count: int) -> int:
-    """Return the bytes of the newest `count` sums. They are numbers or arrays, so the last few stand for all."""
+    """Estimate the memory, in bytes, of the `count` values that were added last to the dict `block`.
+
+    The values are per-key sums, so they are numbers or arrays of similar size, and a small sample is enough.
+    """
     sample = list(islice(reversed(block.values()), min(count, _SUMS_SAMPLED)))
     return size_of(sample) * count // max(len(sample), 1)
 
 
 class MapOutputCollector:
-    """Collects, combines and spills a mapper's output.
+    """Collects, combines and spills a mapper's output, like Hadoop's MapOutputBuffer.
 
-    In a large dict, each key costs several CPU cache misses, and as many again when it is sorted. Combined pairs are therefore
-    moved to a sorted run in memory while the dict is still small, and a spill merges those runs. This is not done if a third of
-    one block's keys recur in the next, because each key would then be sorted many times.
+    Pairs are combined in a dict. In a large dict, each key costs several CPU cache misses, and as many again when it is sorted.
+    The dict is therefore emptied into a sorted list in memory while it is still small, and a spill merges those lists. This is
+    not done if a third of the keys of one input chunk recur in the next, because each key would then be sorted many times.
     """
 
     def __init__(self, attempt: Attempt, combine: Combine | None, partition: Partition | None) -> None:
@@ -155,11 +173,11 @@ class MapOutputCollector:
         self._is_exhausted = False
 
     def collect(self, given: Iterable[Iterable[tuple[Any, Any]]]) -> None:
-        """Collect the pairs that the mapper produced for each record of a block."""
+        """Collect a mapper's key-value pairs. `given` holds one iterable of pairs for each input record."""
         self._gather(_first_checked(iter(given)), self._sum_up if self._combine is sum else self._group, dict)
 
     def collect_keys(self, given: Iterable[Iterable[Any]]) -> None:
-        """Collect keys, each with the value 1."""
+        """Collect the keys that a counting mapper (`map_keys`) yields, each with the value 1."""
         self._gather(given, self._count, Counter)
 
     def _end(self) -> Iterator[Any]:
@@ -167,7 +185,10 @@ class MapOutputCollector:
         yield from ()
 
     def _gather(self, given: Iterable[Iterable[Any]], add: Callable[[Any, Iterator[Any]], int], kind: type) -> None:
-        """Consume the items in chunks, so that a spill can happen in the middle of one record's output."""
+        """Consume a mapper's output a few items at a time, so that a spill can happen in the middle of one record's output.
+
+        `add(dict, items)` moves some items into a dict and returns the bytes of the values. `kind` is the dict's type for sums.
+        """
         items = chain.from_iterable(chain(given, self._end()))
         limit = max(self._attempt.settings.spill_bytes // 4, BLOCK_BYTES)
         is_sum = self._combine is sum
@@ -201,7 +222,7 @@ class MapOutputCollector:
         return 0
 
     def _group(self, lists: dict[Any, list[Any]], pairs: Iterator[Any]) -> int:
-        """Return the bytes of the values that were added."""
+        """Move some key-value `pairs` into `lists`, which maps each key to its values. Return the bytes of the added values."""
         objects = []
         for key, value in islice(pairs, self._chunk):
             lists[key].append(value)
@@ -213,7 +234,7 @@ class MapOutputCollector:
         return size_of(objects) + SLOT_BYTES * (len(objects) if self._is_exhausted else self._chunk)
 
     def collect_table(self, table: Any) -> None:
-        """Collect an Arrow table of keys and values."""
+        """Collect map output that is given as an Arrow table with two columns: keys and values."""
         is_fold = self._combine in arrow_combiner.FOLDS
         if not is_fold or not arrow_combiner.can_be_folded(table := arrow_combiner.normalize(table)):
             self.collect(zip(part[0].to_pylist(), part[1].to_pylist(), strict=True) for part in table_slices(table))
@@ -247,7 +268,7 @@ class MapOutputCollector:
         self._runs.append(iter([frames.dumps(b"", each) for each in _in_order(self._held, FRAME_VALUES // 16)]))
 
     def spill(self) -> None:
-        """Write everything that was collected as sorted runs, and free its memory."""
+        """Sort, partition and write all map output that is buffered in memory, and free that memory."""
         for alike in self._tables.values():
             assert self._combine is not None
             self._write(arrow_combiner.fold(alike, self._combine, FRAME_VALUES // 2))
@@ -260,7 +281,10 @@ class MapOutputCollector:
         self._held_bytes = 0
 
     def _write(self, slices: Iterable[Columns]) -> None:
-        """Partition and pickle sorted slices. Each slice is processed completely while it is in the CPU cache."""
+        """Partition sorted map output among the reducers, pickle it, and write it. `slices` yields (keys, values) lists.
+
+        Each slice is processed completely while it is in the CPU cache.
+        """
         count = self._attempt.task.plan.reducers
         runs = defaultdict[int, list[bytes]](list)
         waiting = dict[int, Columns]()
@@ -297,7 +321,10 @@ class MapOutputCollector:
 
 
 def _payloads(secret: bytes, keys: list[Any], values: list[Any]) -> Iterator[bytes]:
-    """Yield frames of about a block at most, for a reducer holds one of each run. A key's values are never split."""
+    """Pickle and sign parallel lists of keys and values, in chunks of at most about 1 MiB. A key's values are never split.
+
+    The size is limited because a reducer holds one chunk of every map output in memory while it merges them.
+    """
     payload = frames.dumps(secret, (keys, values))
     if len(payload) <= BLOCK_BYTES or len(keys) == 1:
         yield payload
@@ -309,7 +336,7 @@ def _payloads(secret: bytes, keys: list[Any], values: list[Any]) -> Iterator[byt
 
 
 class HotKeys:
-    """Finds the key with the most values in a reducer, so that a warning or a memory failure can name it."""
+    """Finds the key with the most data in a reducer, so that a warning about skew or an out-of-memory failure can name it."""
 
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
@@ -317,7 +344,9 @@ class HotKeys:
         self._most = BLOCK_BYTES
 
     def observe(self, keys: list[Any], values: list[list[Any]]) -> None:
-        """Account for the largest key of a frame that was just read."""
+        """Add to the estimated size of the key that has the most values in a chunk of map output that the
+        reducer has just read.
+        """
         counts = list(map(len, values))
         place = counts.index(max(counts))
         key = keys[place]
@@ -330,7 +359,10 @@ class HotKeys:
             self._attempt.heartbeat(None)
 
     def mark_reduced(self, last: Any) -> None:
-        """Note that all keys up to `last` are reduced, and warn if the hot key was among them and exceeded the spill limit."""
+        """Note that all keys up to `last` have been reduced.
+
+        If the largest key was among them and its values exceeded the job's `spill_bytes`, log a warning about the skew.
+        """
         self._bytes = Counter({key: size for key, size in self._bytes.items() if key != last and key > last})
         if max(self._bytes.values(), default=0) < self._most:
             if self._attempt.hot_key and self._most > self._attempt.settings.spill_bytes:
@@ -338,18 +370,21 @@ class HotKeys:
             self.reset()
 
     def reset(self) -> None:
-        """Clear the current hot key."""
+        """Forget which key is the largest, so that a crash report does not name it."""
         self._attempt.hot_key = ""
         self._most = BLOCK_BYTES
 
     def forget(self) -> None:
-        """Discard all sizes, because the same values are about to be read again."""
+        """Discard the estimated sizes of all keys, because the next merge pass reads the same values again."""
         self._bytes.clear()
         self.reset()
 
 
 def merge_in_passes(runs: list[Run], attempt: Attempt, combine: Combine | None, hot: HotKeys) -> Iterator[Columns]:
-    """Like `merge_runs`, but stays within the spill limit however many runs there are."""
+    """Merge sorted map outputs as `merge_runs` does, in several passes if one would need more memory than `spill_bytes`.
+
+    Yield (keys, values) lists in key order. `hot` tracks the largest key.
+    """
     secret = attempt.task.secret
     chunk_keys = FRAME_VALUES // 4
 
@@ -363,12 +398,12 @@ def merge_in_passes(runs: list[Run], attempt: Attempt, combine: Combine | None, 
 
 
 def _unpickled_bytes(payload: bytes) -> int:
-    """Small objects take about ten times as much memory as their pickles."""
+    """Estimate the bytes of memory that a pickle takes once loaded. Small objects take about ten times their pickled size."""
     return min(10 * len(payload), len(payload) + BLOCK_BYTES)
 
 
 class _RunCursor:
-    """The part of a run that has been read and not yet merged."""
+    """Reads one sorted map output during a merge, and buffers the keys and values that were read but not yet merged."""
 
     def __init__(self, run: Run, secret: bytes, hot: HotKeys | None) -> None:
         self._run = run
@@ -396,7 +431,10 @@ class _RunCursor:
 
 
 def merge_runs(runs: list[Run], secret: bytes, combine: Combine | None, hot: HotKeys | None = None) -> Iterator[Columns]:
-    """Merge sorted runs. Yields lists of keys and of their values, in key order and with each key once."""
+    """Merge sorted map outputs (`runs`). Yield (keys, values) lists in key order, with each key once.
+
+    A key's values are reduced with `combine`, if given. `secret` verifies the pickled data, and `hot` tracks the largest key.
+    """
     heads = [_RunCursor(run, secret, None if combine else hot) for run in runs]
     while heads := [head for head in heads if head.fill()]:
         bound = _ordered({head.keys[-1] for head in heads})[0]

@@ -18,12 +18,13 @@ from loggos.jobs.steps.line_shuffle import RecordOrder, concatenate_blocks
 
 
 class SortStep(Step):
-    """The step of the job `sort`."""
+    """The map and reduce tasks of the built-in job `sort`, which sorts lines or fixed-size records like TeraSort."""
 
     name = "sort"
     format = "bytes"
 
     def bounds(self, reader: InputReader, splits: tuple[Split, ...], reducers: int) -> tuple[bytes, ...]:
+        """Sample the input splits, and return the boundary keys that divide the records evenly among the reducers."""
         ranges = [input_range for split in splits for input_range in split]
         order = RecordOrder(reader.record_bytes)
         sample = list[bytes]()
@@ -35,6 +36,7 @@ class SortStep(Step):
         return tuple([sample[number * len(sample) // reducers] for number in range(1, reducers) if sample])
 
     def map(self, attempt: Attempt) -> None:
+        """Run one map task: sort its input in memory, and cut the result into one key range per reducer."""
         order = RecordOrder(attempt.reader.record_bytes)
         blocks = (block for input_range in attempt.ranges() for block in attempt.reader.blocks(input_range))
         for data in map(order.sorted, concatenate_blocks(blocks, attempt.settings.spill_bytes // 8)):
@@ -43,6 +45,7 @@ class SortStep(Step):
                 attempt.spill(partition, order.frames(data, start, end))
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        """Run one reduce task: merge the sorted map outputs `runs` into the task's output file."""
         for data in RecordOrder(attempt.reader.record_bytes).merged(runs, attempt, attempt.settings.spill_bytes // 8):
             attempt.writer().write(data)
             attempt.count("loggos:output bytes", len(data))
