@@ -1,6 +1,9 @@
 """Generates docs/reference/python-api.md for the names that docs/reference/compatibility.md declares public.
 
 The source is parsed, not imported, so the page depends neither on installed extras nor on how a Python version prints types.
+
+Constructors and methods whose docstrings start with "Internal:" or "The former name" are left out, as are aliases such as
+`old = new` in a class body. Released programs may still call them, but users should not learn them from this page.
 """
 
 from __future__ import annotations
@@ -8,7 +11,7 @@ from __future__ import annotations
 import ast
 import re
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import griffe
 
@@ -18,9 +21,11 @@ from tests.release.public_api import INTERNAL, SourceTree, documented, working_t
 
 WIDTH = 110  # a longer signature gets one line per parameter
 SPECIAL_METHODS = ("__call__", "__enter__", "__aenter__", "__iter__", "__aiter__", "__getitem__", "__contains__", "__len__")
+UNLISTED_PREFIXES = ("Internal:", "The former name")
 INTRODUCTION = """\
 This page lists every public name with its signature and docstring. [Compatibility](compatibility.md) says what is promised for
-them. All names of `loggos.client` can also be imported from `loggos`."""
+them. All names of `loggos.client` can also be imported from `loggos`. Internal methods, internal constructors and former names
+are not listed."""
 
 
 def render() -> str:
@@ -62,6 +67,7 @@ def _class(tree: SourceTree, found: griffe.Class, name: str) -> Iterator[str]:
     members: dict[str, griffe.Object] = {}
     for owner in reversed(lineage):
         members |= {key: member for key, member in owner.members.items() if isinstance(member, griffe.Object)}
+    members = {key: member for key, member in members.items() if not _is_unlisted(member, members)}
     bases = ", ".join(str(base) for base in found.bases)
     body = [_signature(member, key) for key, member in members.items() if _is_field(key, member)]
     if "__init__" in members:
@@ -74,11 +80,19 @@ def _class(tree: SourceTree, found: griffe.Class, name: str) -> Iterator[str]:
     for key, member in members.items():
         is_public = not key.startswith("_") or key in SPECIAL_METHODS
         is_callable = member.is_function or "property" in member.labels
-        if is_public and is_callable and f"{member.path}(" not in INTERNAL:
+        if is_public and is_callable:
             inherited = [_docstring(owner.members[key]) for owner in lineage if key in owner.members]
             yield f"#### {code(f'{name}.{key}')}"
             yield fenced(_signature(member, key), "python")
             yield _prose(next(filter(None, inherited), ""))
+
+
+def _is_unlisted(member: griffe.Object, members: Mapping[str, griffe.Object]) -> bool:
+    """Return whether a member of a class is internal, or is only another name of one of the class's methods."""
+    if f"{member.path}(" in INTERNAL or _docstring(member).startswith(UNLISTED_PREFIXES):
+        return True
+    aliased = members.get(str(member.value)) if isinstance(member, griffe.Attribute) else None
+    return aliased is not None and aliased.is_function
 
 
 def _is_field(name: str, member: griffe.Object) -> bool:
