@@ -135,9 +135,7 @@ class AsyncCluster(BaseCluster):
     def rlock(
         self, path: str, *, timeout: float | None = None, identifier: str | None = None, names: str = "kazoo"
     ) -> AsyncReentrantLock:
-        """Return an `AsyncReentrantLock`, which the task that holds it may enter again. The arguments are those of
-        `Cluster.lock`.
-        """
+        """Return an `AsyncReentrantLock`, which the task that holds it may enter again. Arguments are as for `Cluster.lock`."""
         return AsyncReentrantLock(
             self._context, checked_path(path), self._contender_data(identifier), timeout, resolve_naming(names)
         )

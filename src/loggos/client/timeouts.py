@@ -46,8 +46,7 @@ def accepts_timeout_s(function: Callable[Concatenate[S_contra, P], R]) -> Timeou
 @overload
 def accepts_timeout_s(function: Callable[P, R]) -> Callable[P, R]: ...
 def accepts_timeout_s(function: Callable[..., R]) -> Any:
-    """Decorate a function so that it also accepts `timeout_s=` for `timeout=`, `connect_timeout_s=` for `connect_timeout=`, and
-    so on.
+    """Decorate a function so that it also accepts `timeout_s=` for `timeout=`, and `X_timeout_s=` for any `X_timeout=`.
 
     Both spellings are public API. Passing both raises ClientError.
     """

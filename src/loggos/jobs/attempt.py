@@ -68,8 +68,7 @@ class Step(ABC):
         return ()
 
     def is_script(self, name: str, head: bytes) -> bool:
-        """Return whether a side file (a file shipped to all tasks, as with Hadoop's -files) is a script of this step and not
-        data.
+        """Return whether a file that was shipped to all tasks, as with Hadoop's -files, is a script and not data.
 
         `head` holds the file's first bytes. Scripts are copied again when a job is resumed, so that a retry runs corrected code.
         """
@@ -258,9 +257,7 @@ class Attempt:
         return self.failure_at_current_record(reason, escape_surrogates("".join(report.format()))[-TRACE_CHARS:])
 
     def try_skip(self, failure: AttemptFailure) -> bool:
-        """Count the input record that caused `failure` as skipped and return True, or return False if the --skip limit is
-        reached.
-        """
+        """Count the input record that caused `failure` as skipped and return True. Return False at the --skip limit."""
         if self.counters.get(SKIPPED, 0) >= self.settings.skip:
             return False
         self.count(SKIPPED)

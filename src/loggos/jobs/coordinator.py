@@ -55,9 +55,7 @@ from loggos.jobs.task_planner import StepInstance, TaskPlanner
 
 
 class Stage(NamedTuple):
-    """A sequence of map-reduce steps that is repeated up to `times` times, or until `until(counters)` is true
-    after an iteration.
-    """
+    """Map-reduce steps that are repeated up to `times` times, or until `until(counters)` is true after an iteration."""
 
     steps: tuple[Step, ...]
     times: int = 1

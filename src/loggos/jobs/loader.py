@@ -14,8 +14,7 @@ from loggos.jobs.shipping import add_import_paths
 
 
 def load_job(code: Sequence[str]) -> Job:
-    """Return the job that `code` refers to: ["FILE.py:NAME"], ["sort"], or Hadoop Streaming arguments. Raises JobError on
-    failure.
+    """Load the job that `code` refers to: ["FILE.py:NAME"], ["sort"], or Hadoop Streaming arguments. Raises JobError.
 
     Workers cannot import the job's file, so its definitions are pickled by value. They do import the modules that the file
     imports.

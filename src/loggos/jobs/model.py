@@ -98,9 +98,7 @@ class Job:
         return ()
 
     def with_reference(self, code: str) -> Job:
-        """Return a copy of the job that records `code`, such as "FILE.py:NAME", as the place from which it can
-        be loaded again.
-        """
+        """Return a copy of the job that records `code`, such as "FILE.py:NAME", as where it can be loaded from again."""
         return replace(self, code=(code,))
 
 

@@ -1,6 +1,4 @@
-"""Sets up and runs a job: chooses where its progress is stored, validates its settings, and starts its workers
-and coordinator.
-"""
+"""Sets up and runs a job: chooses where its progress is stored, validates its settings, and starts its workers."""
 
 from __future__ import annotations
 

@@ -170,9 +170,7 @@ class TaskPlanner:
         return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])
 
     def obsolete_files(self, step: int) -> list[str]:
-        """Return the intermediate files that can be deleted once step number `step` has finished: its map
-        output and its input.
-        """
+        """Return the intermediate files to delete once step number `step` has finished: its map output and its input."""
         return [done.shuffle for done in self._state.commits_of(step) if done.shuffle] + [
             made.file for made in self._intermediate_files(step - 1)
         ]

@@ -109,8 +109,7 @@ class Cluster:
         self.faults = Faults(self)
 
     def send_command(self, what: str, **details: Any) -> dict[str, Any]:
-        """Internal: send the command `what`, such as "kill", to the parent process of the cluster's nodes, and return its
-        response.
+        """Internal: send the command `what`, such as "kill", to the nodes' parent process, and return its response.
 
         Raises ClusterFailure if the command fails.
         """

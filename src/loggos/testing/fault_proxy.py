@@ -74,9 +74,7 @@ class FaultProxy(asyncio.Protocol):
             self.defer(partial(event, *values))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Notify the wrapped protocol of the connection, giving it a transport whose writes are held back during a network
-        partition.
-        """
+        """Give the wrapped protocol a transport whose writes are held back during a simulated network partition."""
         wrapped = ProxyTransport(self, cast(asyncio.Transport, transport))
         self._forward(self._inner.connection_made, wrapped)
 

@@ -1,5 +1,6 @@
-"""The fork server for test clusters. It imports everything that a node needs once, and then forks one supervisor process for each
-cluster, which starts that cluster's nodes.
+"""The fork server for test clusters.
+
+It imports everything that a node needs once, and then forks one supervisor process for each cluster, which starts its nodes.
 
 Its standard input is a socket, over which it receives one byte and one file descriptor per cluster. That descriptor connects the
 test process to the cluster's supervisor (supervisor.py), and no other process holds it. So a cluster stops whenever the test

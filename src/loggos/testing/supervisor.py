@@ -45,7 +45,6 @@ class UnsyncedSystemCalls(SystemCalls):
 
     def sync(self, descriptor: int) -> None:
         """Skip the fsync, to make tests faster."""
-        pass
 
     def open_direct(self, descriptor: int) -> int:
         """Return -1, which reports that direct I/O is unavailable, so that writes go to the page cache."""
@@ -55,7 +54,8 @@ class UnsyncedSystemCalls(SystemCalls):
 class ClusterEnvironment(HostEnvironment):
     """The disk, network and process launcher of a test node.
 
-    Writes are not synced, the node can be partitioned from the others, and its Kafka and WebHDFS services run in its own process.
+    Writes are not synced, the node can be partitioned from the others, and its Kafka and WebHDFS services need no separate
+    process.
     """
 
     def __init__(self, data: str, on_failure: FailureHandler, config: NodeConfig, switch: PartitionSwitch) -> None:

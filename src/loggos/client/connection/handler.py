@@ -72,9 +72,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         return now_s() - max(sent_s, self.received_s)
 
     def use_probe_timeout(self) -> None:
-        """Shorten the timeout of four-letter words, such as `srvr`, that this thread sends, so that a hung server is detected
-        quickly.
-        """
+        """Shorten this thread's timeout for four-letter words such as `srvr`, so that a hung server is detected quickly."""
         self._command_timeout.seconds = max(self.timeout_s * PROBE_SHARE, _PROBE_S_MIN)
 
     def disconnect(self) -> None:

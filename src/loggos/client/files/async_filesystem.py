@@ -77,9 +77,7 @@ class AsyncFileSystem(_AsyncProxy):
         return _iterate_in_thread(partial(self.sync.walk, path, **options))
 
     def fenced(self, lock: str | BaseHeld, token: int | None = None) -> AsyncFileSystem:
-        """Return a view of this file system whose changes raise LockLost unless the distributed `lock` is held when they take
-        effect.
-        """
+        """Return a view of this file system whose changes raise LockLost unless `lock` is held when they take effect."""
         return AsyncFileSystem(self.sync.fenced(lock, token))
 
 

@@ -144,8 +144,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return self.api.nodes.is_loggos
 
     def fenced(self, lock: str | BaseHeld, token: int | None = None) -> LoggosFileSystem:
-        """Return a view of this file system whose changes raise LockLost unless the distributed `lock` is held when they take
-        effect.
+        """Return a view of this file system whose changes raise LockLost unless `lock` is held when they take effect.
 
         `lock` is either the result of acquiring a lock, or that result's `full_path` together with its fencing `token`. Only a
         Loggos server supports this.

@@ -135,9 +135,7 @@ def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
 
 
 def _sees_writes(source: _Root, target: _Root) -> bool:
-    """Return whether `source` and `target` are the same file system, by creating a file in one and looking for
-    it in the other.
-    """
+    """Return whether `source` and `target` are one file system, by creating a file in one and looking for it in the other."""
     probe = f"{target.top}.{secrets.token_hex(12)}{_TEMPORARY_SUFFIX}"
     target.fs.pipe_file(probe, b"")
     try:
@@ -197,8 +195,7 @@ class DirectoryMirror:
         return {".": _inode(next(parent for parent in Path(self._target.top).parents if parent.exists()))}
 
     def _find_aliases(self, in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> set[str]:
-        """Return the target's symbolic links, such as `current -> v1`, that lead to another directory of the source or the
-        target.
+        """Return the target's symbolic links, such as `current -> v1`, that lead to another directory of either tree.
 
         Copying a file through such a link would overwrite a file of that other directory.
         """

@@ -254,8 +254,9 @@ class TextWriter(io.TextIOWrapper):
 
 
 class Appender(_Output):
-    """Appends to a file. When `flush` returns, every reader that opens the file sees the data. The data of one `write` is sent in
-    one request.
+    """A file that is open for appending. When `flush` returns, every reader that opens the file sees the data.
+
+    The data of one `write` is never split between requests.
 
     After a failed flush, every write and the close raise its error, because later bytes would follow a gap.
     """

@@ -106,8 +106,7 @@ class NodeCreator:
         self.children_reply: Any = None
 
     async def attempt(self) -> LockNode | None:
-        """Create the lock's znode, or find the one that an earlier attempt created. Return None if the session has ended
-        meanwhile.
+        """Create the lock's znode, or find the one that an earlier attempt created. Return None if the session has ended.
 
         If this raises OutcomeUnknown, call it again. Raises LockRefused if the server rejects the znode.
         """
@@ -188,9 +187,7 @@ class QueueWaiter:
         return children
 
     async def wait(self, deadline_s: float | None) -> None:
-        """Wait until the preceding znode in the lock's queue changes, the connection changes its state, or
-        `deadline_s` passes.
-        """
+        """Wait until the preceding znode in the lock's queue or the connection's state changes, or `deadline_s` passes."""
         assert self.ahead is not None
         session = self.driver.session
         wakeup = self.driver.new_wakeup()
@@ -216,9 +213,7 @@ class QueueWaiter:
         return True
 
     async def _check_contenders(self, children: list[str]) -> None:
-        """Raise QueueMixed if one of the lock's `children` belongs to a lock library that is unknown, or would
-        ignore our znode.
-        """
+        """Raise QueueMixed if one of the lock's `children` is from a lock library that is unknown or would ignore our znode."""
         for conflict in incompatible_nodes(children, self.node.naming):
             raise await self._mixed_error(conflict)
         unchecked = [suspect for suspect in suspect_nodes(children) if suspect.name not in self._harmless]

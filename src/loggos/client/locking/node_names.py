@@ -42,15 +42,11 @@ class NodeNaming:
         return guid.hex if self.names == "kazoo" else f"_c_{guid}-"
 
     def excludes(self, other: NodeNaming) -> bool:
-        """Return whether a lock of this kind and one of the `other` kind exclude each other, which is so unless both are read
-        locks.
-        """
+        """Return whether a lock of this kind and one of the `other` kind exclude each other. Only two read locks do not."""
         return not (self.shared and other.shared)
 
     def can_share_a_queue(self, other: NodeNaming) -> bool:
-        """Return whether the lock library `other` can safely use the same path: it recognizes our znodes, or
-        both are read locks.
-        """
+        """Return whether the lock library `other` can use the same path: it recognizes our znodes, or both are read locks."""
         return self.marker in other.waits_for or not self.excludes(other)
 
 
@@ -107,9 +103,7 @@ def is_ahead(other: int, mine: int) -> bool:
 
 
 def predecessor(names: Iterable[str], mine: str) -> str | None:
-    """Return the nearest earlier lock znode among `names` that the znode `mine` must wait for, or None if
-    `mine` holds the lock.
-    """
+    """Return the nearest earlier lock znode among `names` that the znode `mine` must wait for, or None if there is none."""
     found = parse_node_name(mine)
     assert found is not None, mine
     naming, own = found
@@ -167,9 +161,7 @@ def is_session_owner(owner: int) -> bool:
 
 
 def incompatible_nodes(names: Collection[str], ours: NodeNaming) -> list[ForeignNode]:
-    """Return the znodes among `names` that belong to a known lock library that would ignore a znode named by
-    the scheme `ours`.
-    """
+    """Return the znodes among `names` from known lock libraries that would ignore a znode named by the scheme `ours`."""
     found = [(name, other[0]) for name in names if (other := parse_node_name(name)) is not None]
     conflicts = [
         ForeignNode(

@@ -65,9 +65,7 @@ class LockWatchdog:
         self._thread: threading.Thread | None = None
 
     def monitor(self, monitored: Monitored, time_s: float) -> None:
-        """Check a held lock periodically from the time `time_s` on, and also whenever the session connects,
-        disconnects or ends.
-        """
+        """Check a held lock periodically from the time `time_s` on, and whenever the session connects, disconnects or ends."""
         with self.session.changed:
             entry = (time_s, next(self._numbers), monitored)
             heapq.heappush(self._monitored, entry)

@@ -71,8 +71,7 @@ class BlockTracker:
         return held, held not in [other for _, other in blocks]
 
     def _find_unowned_block(self) -> tuple[Hashable, str]:
-        """Return (owner, path) of an open `with` block of this lock that began in another thread or task, and that the caller may
-        end.
+        """Return (owner, path) of a `with` block of this lock that another thread or task began, and the caller may end.
 
         That is allowed if the owner has ended or is a thread-pool job. Raises NotHeld if there is no such block.
         """

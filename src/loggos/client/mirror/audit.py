@@ -165,9 +165,7 @@ class TopicAudit:
             )
 
     def _was_copied_before(self, history: Sequence[Checkpoint], offset: int, target_offset: int) -> bool:
-        """Return whether the source's record at `offset` was mirrored to an offset below `target_offset` in the
-        target partition.
-        """
+        """Return whether the source's record at `offset` was mirrored to a target offset below `target_offset`."""
         after = next(checkpoint for checkpoint in history if checkpoint.source > offset)
         if translate_offset(history, after.topic, after.partition, offset) >= target_offset:
             return False

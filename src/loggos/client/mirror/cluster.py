@@ -99,9 +99,7 @@ class MirrorCluster:
         return self._admin
 
     def reconnect(self) -> None:
-        """Close the Kafka admin client's connections and create another client, which may also use the brokers
-        discovered so far.
-        """
+        """Replace the Kafka admin client with a fresh one, which may also connect to the brokers discovered so far."""
         self._admin.__exit__(None, None, None)
         self._admin = Kafka(",".join([self.servers, *self._known_brokers]))
         self._connected_s = self._clock()
@@ -200,8 +198,7 @@ class MirrorCluster:
         raise KafkaFailure(f"{name} at {self.servers} lacks a leader or its new settings after {TIMEOUT_S:.0f} s: try again")
 
     def read(self, name: str, positions: dict[int, int], ends: Mapping[int, int], transaction_wait_s: float = 0) -> Chunks:
-        """Yield lists of a topic's committed records, from the offsets `positions` to the offsets `ends`, both given by
-        partition.
+        """Yield lists of a topic's committed records, from the offsets `positions` to `ends`, both given by partition.
 
         `positions` is advanced in place. An empty list means that a poll returned nothing. A partition's position stays short of
         its end if an open transaction blocks it for `transaction_wait_s` seconds. Only one read may run at a time.

@@ -129,9 +129,7 @@ class Mirror:
         raise KafkaFailure(f"cannot read the checkpoints in {CHECKPOINT_TOPIC} at {self._target}: {reason}. Run the mirror again")
 
     def _create(self, source: TopicSnapshot, cluster: MirrorCluster, replication_factor: int, supported: Collection[str]) -> None:
-        """Create the topic `source` on the target `cluster` if it is missing, with those of its configs that are `supported`
-        there.
-        """
+        """Create the topic `source` on the target `cluster` if it is missing, with the configs that are `supported` there."""
         name = source.name
         try:
             cluster.topic_id(name)
@@ -144,8 +142,7 @@ class Mirror:
                 self._report(f"{name}: the setting {key}={source.overrides[key]} is not copied")
 
     def _adjust(self, source: TopicSnapshot, cluster: MirrorCluster, checkpoints: Checkpoints) -> TopicSnapshot:
-        """Add missing partitions to the target topic, and override the broker defaults that would delete or change copied
-        records.
+        """Add missing partitions to the target topic, and override broker defaults that would delete or change records.
 
         Return the target topic's resulting offsets and configs.
         """
@@ -205,8 +202,7 @@ class Mirror:
     def _copy_group_offsets(
         self, source: MirrorCluster, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints
     ) -> tuple[int, list[KafkaFailure]]:
-        """Translate each consumer group's committed offsets, and commit them at the target unless the group has read further
-        there.
+        """Translate each consumer group's offsets, and commit them at the target unless the group has read further there.
 
         Return the number of groups whose offsets were committed, and the errors of those that failed.
         """

@@ -34,9 +34,7 @@ def copied_overrides(source: TopicSnapshot, supported: Collection[str]) -> dict[
 
 
 def required_changes(source: TopicSnapshot, target: TopicSnapshot) -> dict[str, str]:
-    """Return the configs that the target topic must change, so that it accepts and retains every record that the source topic
-    does.
-    """
+    """Return the configs that the target topic must change in order to accept and retain every record that its source does."""
     changes = {}
     if target.settings[_TIMESTAMP_TYPE] != CREATE_TIME:
         changes[_TIMESTAMP_TYPE] = CREATE_TIME

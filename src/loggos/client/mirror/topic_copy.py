@@ -1,6 +1,4 @@
-"""Mirrors the records of one topic, from where the last run stopped to the end offsets that the source had when
-this run began.
-"""
+"""Mirrors the records of one topic, from where the last run stopped to the source's end offsets at the start of this run."""
 
 from __future__ import annotations
 
@@ -114,9 +112,7 @@ class TopicCopy:
         return timestamps
 
     def _check_gap(self, number: int, end: int) -> None:
-        """Report a discrepancy if another producer wrote to target partition `number` between the mirror's last write and offset
-        `end`.
-        """
+        """Report a discrepancy if another producer wrote to target partition `number` between our last write and offset `end`."""
         if end <= self._next_offsets[number]:
             return
         start = max(self._checkpoints[number].target, self._audit.target.ends[number])

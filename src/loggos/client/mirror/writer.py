@@ -1,6 +1,4 @@
-"""Writes the mirrored records of one topic to the target cluster, in Kafka transactions that also record the
-mirror's progress.
-"""
+"""Writes one topic's mirrored records to the target cluster, in Kafka transactions that also record the mirror's progress."""
 
 from __future__ import annotations
 
@@ -81,9 +79,7 @@ class MirrorWriter:
         return offsets
 
     def commit(self, checkpoints: Sequence[Checkpoint]) -> None:
-        """Write `checkpoints`, the source and target offsets reached, in the open Kafka transaction, and commit
-        the transaction.
-        """
+        """Add `checkpoints`, the source and target offsets reached, to the open Kafka transaction, and commit it."""
         for checkpoint in checkpoints:
             self._producer.produce(CHECKPOINT_TOPIC, msgspec.json.encode(checkpoint), partition=0)
         self._producer.commit_transaction(TIMEOUT_S)

@@ -130,8 +130,7 @@ class AsyncCounter(BaseCounter):
         return await self._value()
 
     async def add(self, delta: int = 1) -> int:
-        """Atomically add the integer `delta`, and return the new value. Raises `Refused` and `OutcomeUnknown` as `Counter.add`
-        does.
+        """Atomically add the integer `delta`, and return the new value. Raises as `Counter.add` does.
 
         It waits for a connection without limit, so use `asyncio.timeout`. A cancelled call has added once or not at all.
         """

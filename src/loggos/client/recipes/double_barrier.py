@@ -138,9 +138,7 @@ class BaseDoubleBarrier:
         return await self._queue.acquire(self.timeout if timeout_s is None else parse_timeout(timeout_s), BaseHeld)
 
     async def _depart(self, held: BaseHeld, timeout_s: float | None) -> None:
-        """Leave the barrier by deleting the znode of `held`, and wait until all participants that entered with this one have
-        left.
-        """
+        """Leave the barrier by deleting the znode of `held`, and wait until all who entered with this participant have left."""
         seconds = self.timeout if timeout_s is None else parse_timeout(timeout_s)
         deadline_s = None if seconds is None else now_s() + seconds
         parties = await with_retry(self._driver, self.path, self._read_round, f"the barrier at {self.path} could not be read")
@@ -213,8 +211,7 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
 
     @accepts_timeout_s
     def enter(self, timeout: float | None = None) -> None:
-        """Wait until the barrier's required number of parties has entered. `timeout` is in seconds, and defaults to the barrier's
-        own.
+        """Wait until the required number of parties has entered. `timeout` is in seconds, by default the barrier's.
 
         On a timeout this party withdraws and raises `BarrierTimeout`, or `Unreachable` if no server responded.
         """

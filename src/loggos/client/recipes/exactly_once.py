@@ -44,8 +44,7 @@ class WriteMarker:
         self._epoch = -1
 
     async def prepare(self) -> None:
-        """Create the ephemeral znode whose version tracks this client's writes, unless the current session has created it
-        already.
+        """Create the ephemeral znode whose version tracks this client's writes, unless it exists in the current session.
 
         Call this before reading the data on which the write depends. Raises NoNodeError if the parent znode is missing.
         """

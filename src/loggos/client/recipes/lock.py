@@ -36,9 +36,7 @@ class BaseLock:
         return self._context.session.disconnects
 
     async def wait_for_state_change(self, deadline_s: float) -> None:
-        """Internal: sleep until the monotonic time `deadline_s`, or until the client connects, disconnects or
-        loses its session.
-        """
+        """Internal: sleep until the time `deadline_s`, or until the client connects, disconnects or loses its session."""
         await self._context.driver.new_wakeup().wait(deadline_s)
 
     @property
@@ -47,9 +45,7 @@ class BaseLock:
         return self.disconnect_count
 
     async def pause(self, deadline_s: float) -> None:
-        """The former name of `wait_for_state_change`, which sleeps until `deadline_s` or until the connection
-        changes its state.
-        """
+        """The former name of `wait_for_state_change`, which sleeps until `deadline_s` or a change of the connection."""
         await self.wait_for_state_change(deadline_s)
 
     async def _contenders(self) -> list[Contender]:

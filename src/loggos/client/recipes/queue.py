@@ -183,8 +183,7 @@ class BaseQueue(Generic[T]):
                 ) from None
 
     def _choose(self) -> str | None:
-        """Remove and return the name of the next entry to try from the cached list of unclaimed entries, or None if that is
-        empty.
+        """Pop the name of the next entry to try from the cached list of unclaimed entries. Return None if that is empty.
 
         Under contention, the choice is random among the first few entries of the most urgent priority.
         """
@@ -252,8 +251,7 @@ class BaseQueue(Generic[T]):
             return False
 
     async def _claim(self, entry: str, data: bytes, version: int, claim: str) -> Any:
-        """Claim a queue entry for this consumer by creating the ephemeral znode `claim`, provided that `entry` still has
-        `version`.
+        """Claim a queue entry for this consumer by creating the ephemeral znode `claim`, if `entry` still has `version`.
 
         Return the Stat of that ephemeral znode, or None if another consumer was first.
         """
@@ -335,9 +333,7 @@ class AsyncQueue(BaseQueue[T]):
 
     @accepts_timeout_s
     def get(self, block: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncItem[T]]:
-        """Claim the next free entry as an `AsyncItem`, with `await` or `async with`. Arguments and exceptions are as for
-        `Queue.get`.
-        """
+        """Claim the next free entry as an `AsyncItem`, with `await` or `async with`. It is otherwise like `Queue.get`."""
         return AwaitableContext(self._get(parse_acquire_timeout(block, timeout), AsyncItem))
 
     async def qsize(self) -> int:

@@ -122,9 +122,7 @@ class Item(BaseItem[T], Held):
         run_sync(self._done())
 
     def finish(self) -> FinishTransaction:
-        """Return a transaction that also removes this entry from the queue, so that the writes added to it take effect exactly
-        once.
-        """
+        """Return a transaction that also removes this entry from the queue, so that its writes take effect exactly once."""
         return FinishTransaction(self._context.driver, self, self._entry, self._set_released)
 
     def __enter__(self) -> Item[T]:
@@ -148,9 +146,7 @@ class AsyncItem(BaseItem[T], AsyncHeld):
         await self._done()
 
     def finish(self) -> AsyncFinishTransaction:
-        """Return a transaction that also removes this entry from the queue, so that the writes added to it take effect exactly
-        once.
-        """
+        """Return a transaction that also removes this entry from the queue, so that its writes take effect exactly once."""
         return AsyncFinishTransaction(self._context.driver, self, self._entry, self._set_released)
 
     async def __aenter__(self) -> AsyncItem[T]:

@@ -82,9 +82,7 @@ class _LeaseQueue(LockQueue):
 
 
 class _LeaseWaiter(QueueWaiter):
-    """Waits until fewer than `max_leases` lease znodes precede this client's, which means that it holds a slot
-    of the semaphore.
-    """
+    """Waits until fewer than `max_leases` lease znodes precede this client's, which then holds a slot of the semaphore."""
 
     def __init__(self, driver: Driver, node: LockNode, max_leases: int) -> None:
         super().__init__(driver, node)

@@ -1,6 +1,4 @@
-"""Imports the optional confluent-kafka package, and holds the librdkafka settings that producers, consumers and admin clients
-share.
-"""
+"""Imports the optional confluent-kafka package, and holds the librdkafka settings that all Kafka clients here share."""
 
 from __future__ import annotations
 

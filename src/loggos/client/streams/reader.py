@@ -167,9 +167,7 @@ class TopicReader(Generic[T]):
         return False
 
     def _is_awaiting_first_fetch(self) -> bool:
-        """Return whether the consumer still waits for its assignment or for its first fetch from a partition,
-        for at most 15 s.
-        """
+        """Return whether the consumer still awaits its assignment or its first fetch from a partition, for at most 15 s."""
         is_waiting = self._unfetched is None or bool(self._unfetched)
         return is_waiting and time.monotonic() < self._first_fetch_deadline
 

@@ -315,9 +315,7 @@ class AsyncTopic(_BaseTopic[T]):
         return await self._send(*self._encode(value, key), parse_timeout(timeout))
 
     async def send_tombstone(self, key: Key, *, timeout: float | None = None) -> Sent:  # noqa: ASYNC109
-        """Send a record that deletes `key` from a compacted topic, as `Topic.send_tombstone` does. There is no timeout by
-        default.
-        """
+        """Send a record without a value, which deletes `key` from a compacted topic. There is no timeout by default."""
         return await self._send(_tombstone_key(key), None, parse_timeout(timeout))
 
     async def send_all(self, values: Iterable[T], *, key: Callable[[T], Key] | None = None) -> int:

@@ -71,8 +71,7 @@ class BaseConfig(Mapping[str, Any], Generic[T]):
         return self._cache.current().error
 
     def watch(self, callback: Callable[[T], object]) -> Callable[[T], object]:
-        """Call `callback(value)` with the current settings and after every change. Returns `callback`, so this works as a
-        decorator.
+        """Call `callback(value)` with the current settings and after every change. Returns `callback`, for use as a decorator.
 
         Intermediate values may be skipped, but the latest valid one never is. The callback runs on a background thread of the
         client, or in the event loop with asyncio, and should return quickly. Raises `ClientError` for a coroutine function.

@@ -68,8 +68,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
         return self._cache.current()
 
     def watch(self, callback: Callable[[tuple[Member[T], ...]], object]) -> Callable[[tuple[Member[T], ...]], object]:
-        """Call `callback(members)` with the current members and after every change. Returns `callback`, so this works as a
-        decorator.
+        """Call `callback(members)` with the current members and after every change. Returns `callback`, for use as a decorator.
 
         Intermediate states may be skipped. The callback runs on a background thread of the client, or in the event loop with
         asyncio, and should return quickly. Raises `ClientError` for a coroutine function.
@@ -151,9 +150,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
             return None
 
     def _on_member_event(self, event: Any) -> None:
-        """Handle the watch on a member's znode: mark its cached data as stale, or that of all members if the
-        connection was lost.
-        """
+        """Mark a member's cached data as stale when its watch fires, or that of all members if the connection was lost."""
         self._stale.add(event.path if event.type in (EventType.CHANGED, EventType.DELETED) else None)
         self._wakeup.notify()
 

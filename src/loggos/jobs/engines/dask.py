@@ -102,8 +102,7 @@ def _preferred_workers(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
 
 
 def _submit_step(client: Any, whole: TaskAttempt) -> Any:
-    """Submit all map and reduce tasks of a step to Dask, and return the future of their merged result. `whole` describes the
-    step.
+    """Submit all map and reduce tasks of the step that `whole` describes to Dask, and return the future of their result.
 
     Mappers are submitted separately, because a data frame's graph loses their placement. The graph has a higher priority and
     holds the only references to them, so each mapper's output is shuffled and freed before many more mappers run.

@@ -1,5 +1,6 @@
-"""A local worker process that runs map and reduce tasks. It receives them over a socket from the parent process, which
-coordinates the job, and exits when the parent does.
+"""A local worker process that runs map and reduce tasks.
+
+It receives them over a socket from its parent process, which coordinates the job, and exits when the parent does.
 
 The worker's heartbeat is in shared memory, so the parent can read it even if the worker hangs or has died. It consists of a
 progress counter (u64), a size (u32), and in MessagePack the failure to record if the worker dies. The worker writes its stack to

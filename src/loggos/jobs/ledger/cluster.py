@@ -63,9 +63,7 @@ class ClusterBackend:
         return self._children(ROOT)
 
     def read(self, job: str, first: int) -> list[bytes]:
-        """Return the encoded entries of a job's progress log from position `first` on, reading their znodes in
-        pipelined batches.
-        """
+        """Return the encoded entries of a job's progress log from position `first` on, with pipelined znode reads."""
         if not first:
             self._call(self._client.sync_async, ROOT)
         if self._running not in (None, (job, self._client.client_id)):

@@ -135,8 +135,7 @@ class JobState:
                 self.is_decided |= entry.status is JobStatus.PUBLISHING
 
     def commits_of(self, step: int, kind: str = "") -> list[AttemptResult]:
-        """Return the results of the committed tasks of step number `step`, in task order. `kind` selects MAP or REDUCE tasks
-        only.
+        """Return the results of the committed tasks of step number `step`, in task order. `kind` may be MAP or REDUCE.
 
         If all tasks of the step ran as one Dask graph, there is a single result for them all.
         """

@@ -73,9 +73,7 @@ class LocalBackend:
         self._execute("INSERT OR REPLACE INTO elsewhere VALUES (?, ?)", job, cluster)
 
     def cluster_jobs(self) -> dict[str, str]:
-        """Return a dict from job id to cluster address, for the jobs that were started here and store their progress on a
-        cluster.
-        """
+        """Return the cluster address, by job id, of each job that was started here and stores its progress on a cluster."""
         return dict(self._execute("SELECT job, cluster FROM elsewhere ORDER BY rowid").fetchall())
 
     def close(self) -> None:

@@ -1,3 +1,1 @@
-"""The kinds of map-reduce step (Python functions, Hadoop Streaming commands, the built-in sort) and the
-shuffles that they use.
-"""
+"""The kinds of map-reduce step (Python functions, Hadoop Streaming commands, the built-in sort) and their shuffles."""

@@ -30,9 +30,7 @@ def normalize(table: Any) -> Any:
 
 
 def can_be_folded(table: Any) -> bool:
-    """Return whether a key-value Arrow table can be combined with numpy: its column types are supported, and
-    numpy is installed.
-    """
+    """Return whether a key-value Arrow table can be combined with numpy: its types are supported, and numpy is installed."""
     types = arrow().types
     keys, values = table.columns
     has_keys = not keys.null_count and any(getattr(types, f"is_{kind}")(keys.type) for kind in _KEYS)

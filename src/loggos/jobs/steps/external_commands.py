@@ -83,9 +83,7 @@ class CommandStep(Step):
         return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
     def map(self, attempt: Attempt) -> None:
-        """Run one map task: pipe its input through the mapper command, then partition, sort, combine and spill
-        the output lines.
-        """
+        """Run one map task: pipe its input through the mapper command, then partition, sort, combine and spill the output."""
         keyed = self._key_fields("map")
         order = self._order()
         with self._runner(attempt) as runner:

@@ -344,9 +344,7 @@ class HotKeys:
         self._most = BLOCK_BYTES
 
     def observe(self, keys: list[Any], values: list[list[Any]]) -> None:
-        """Add to the estimated size of the key that has the most values in a chunk of map output that the
-        reducer has just read.
-        """
+        """Update the estimated size of the key with the most values in a chunk of map output that the reducer has just read."""
         counts = list(map(len, values))
         place = counts.index(max(counts))
         key = keys[place]
