@@ -29,8 +29,8 @@ from loggos.client import kafka_admin  # noqa: E402
 from loggos.client.mirror import (  # noqa: E402
     CHECKPOINT_TOPIC,
     Checkpoint,
-    Done,
     Mirror,
+    MirrorResult,
     settings,
     translate_offset,
 )
@@ -41,16 +41,8 @@ from loggos.streams.topics.settings import KNOWN  # noqa: E402
 
 def test_a_group_resumes_at_the_same_record_or_before_it() -> None:
     pairs = [Checkpoint("t", 0, 10, 10), Checkpoint("t", 0, 20, 21), Checkpoint("t", 0, 40, 31), Checkpoint("t", 1, 5, 5)]
-    assert [translate_offset(pairs, "t", 0, offset) for offset in (0, 7, 10, 15, 20, 30, 40, 50)] == [
-        0,
-        7,
-        10,
-        16,
-        21,
-        21,
-        31,
-        31,
-    ]
+    translated = [translate_offset(pairs, "t", 0, offset) for offset in (0, 7, 10, 15, 20, 30, 40, 50)]
+    assert translated == [0, 7, 10, 16, 21, 21, 31, 31]
     restarted = [Checkpoint("t", 0, 100, 7, is_first=True), Checkpoint("t", 0, 110, 17)]
     assert [translate_offset(restarted, "t", 0, offset) for offset in (0, 100, 104)] == [7, 7, 11]
 
@@ -151,7 +143,7 @@ class Link:
     target: Side
     said: list[str] = field(default_factory=list)
 
-    def run(self, **options: Any) -> Done:
+    def run(self, **options: Any) -> MirrorResult:
         return Mirror(self.source.servers, self.target.servers, [self.source.name], self.said.append, **options).run()
 
     def refuses(self, match: str, **options: Any) -> None:
@@ -200,7 +192,7 @@ def test_records_settings_and_group_offsets_are_copied_once(link: Link) -> None:
     link.source.put(b"c", timestamp=-1)
     with Kafka(link.source.servers) as here, Kafka(link.target.servers) as there:
         kafka_admin.commit_offsets(here, name, {(name, 0): 3})
-        assert link.run() == Done(records=5, topics=1, groups=1, checked=2)
+        assert link.run() == MirrorResult(records=5, topics=1, groups=1, checked=2)
         assert kafka_admin.positions(there, name) == {(name, 0): 3}
         link.source.put(b"d", b"e")
         kafka_admin.commit_offsets(here, name, {(name, 0): 6})
