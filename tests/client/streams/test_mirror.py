@@ -36,7 +36,7 @@ from loggos.client.mirror import (  # noqa: E402
 )
 from loggos.client.mirror.cluster import MirrorCluster, TopicSnapshot  # noqa: E402
 from loggos.protocols.kafka.client import Kafka, KafkaFailure  # noqa: E402
-from loggos.streams.topics.settings import KNOWN  # noqa: E402
+from loggos.streams.topics.settings import TOPIC_SETTINGS  # noqa: E402
 
 
 def test_a_group_resumes_at_the_same_record_or_before_it() -> None:
@@ -48,7 +48,7 @@ def test_a_group_resumes_at_the_same_record_or_before_it() -> None:
 
 
 def described(values: dict[str, str]) -> TopicSnapshot:
-    return TopicSnapshot("t", "", [0], [0], {**{name: known.default for name, known in KNOWN.items()}, **values}, {})
+    return TopicSnapshot("t", "", [0], [0], {**{name: known.default for name, known in TOPIC_SETTINGS.items()}, **values}, {})
 
 
 @pytest.mark.parametrize(
