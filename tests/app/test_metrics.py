@@ -98,9 +98,10 @@ def webhdfs(cluster: Cluster, method: str, path: str, query: str, body: bytes | 
 
 
 def test_traffic_is_counted_and_lag_rises_and_falls(cluster: Cluster) -> None:
-    group = 'billing "eu"\nwest'  # any text is a valid group name
+    name = 'billing "eu"\nwest'.ljust(300, "x")  # any text is a valid group name
+    group = name[:255]  # its label
     create_topic(cluster, "orders", [[1, 2, 3], [2, 3, 1]])
-    consumer = Consumer({"bootstrap.servers": cluster.kafka, "group.id": group, "enable.auto.commit": False})
+    consumer = Consumer({"bootstrap.servers": cluster.kafka, "group.id": name, "enable.auto.commit": False})
     start = [TopicPartition("orders", number, 0) for number in range(2)]
     produce(cluster, "orders", 2, 100)
     consumer.commit(offsets=start, asynchronous=False)

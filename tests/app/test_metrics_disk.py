@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import urllib.request
 from pathlib import Path
 
@@ -43,3 +44,6 @@ def test_a_full_disk_is_reported_until_space_is_freed(tmp_path: Path) -> None:
         freed = scrape(brokers[1])
         assert freed["loggos_disk_free_bytes"] > freed["loggos_disk_size_bytes"] / 2
         assert freed["loggos_disk_space_recoveries_total"] == 1
+
+        subprocess.run(["mount", "-o", "remount,size=200m", str(tmp_path)], check=True)
+        eventually("the larger volume is reported", lambda: scrape(brokers[1])["loggos_disk_size_bytes"] == 200 << 20)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,6 +18,7 @@ from loggos.app.services.base import DataService, NodeService, ServiceContext
 from loggos.app.services.coordination import CoordinationNodeService
 from loggos.app.services.members import MembersNodeService
 from loggos.app.services.registry import SERVICES
+from loggos.base.errors import StorageError
 from loggos.base.interfaces import Environment
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.state_machine import CoordinationStateMachine
@@ -58,6 +60,7 @@ class Node:
         self.config = config
         self.env = env
         self.log = log
+        self._measuring: asyncio.Task[None] | None = None
         machines = lambda: [service.machine for service in self.services if service.machine is not None]
         self.member = components.member_type(config, env, machines, log, fatal, components.member, limits.peer_handshakes)
         self.members = MembersStateMachine()
@@ -95,7 +98,17 @@ class Node:
     def _attach(self, replica: Replica) -> None:
         for service in self.services:
             service.attach(replica)
-        self.member.metrics.add(REPLICA_METRICS, lambda: ReplicaMetrics(replica, self.member.volume_bytes))
+        self.member.metrics.add(REPLICA_METRICS, lambda: self._replica_metrics(replica))
+
+    def _replica_metrics(self, replica: Replica) -> ReplicaMetrics:
+        """Return the source of the log's metrics, and measure the volume again for the next reading: it may have been resized."""
+        if self._measuring is None or self._measuring.done():
+            self._measuring = self.env.spawner.spawn(self._measure_volume(), "measure-volume")
+        return ReplicaMetrics(replica, self.member.volume_bytes)
+
+    async def _measure_volume(self) -> None:
+        with suppress(StorageError):  # a failing disk is detected by the next write
+            self.member.volume_bytes = await self.env.disk.volume_bytes()
 
     @property
     def machine(self) -> CoordinationStateMachine:

@@ -24,6 +24,7 @@ from loggos.streams.transactions.records import TransactionState
 LAG_SERIES_MAX: Final = 500  # pairs of group and topic; those with the least lag are summed under OTHER
 SCAN_ROWS_PER_S: Final = 5_000  # bounds the share of CPU time that scans take
 IDLE_SCAN_S: Final = 15  # retention changes sizes and lag without a write or a log entry
+GROUP_LABEL_CHARS_MAX: Final = 255  # a group id may have 32,767 characters, and metrics are reported every second
 _OPEN_STATES: Final = (TransactionState.ONGOING, TransactionState.COMMITTING, TransactionState.ABORTING)
 
 
@@ -104,7 +105,8 @@ def _lag(broker: Broker, names: Mapping[bytes, str]) -> Counter[str]:
         replica = broker.partitions.get((committed.topic, committed.partition))
         if replica is not None and replica.leader_state is not None and committed.topic in names:
             position = max(committed.offset, replica.log.start)  # deleted records cannot be consumed
-            lag[label_key(names[committed.topic], committed.group)] += max(replica.leader_state.watermark - position, 0)
+            series = label_key(names[committed.topic], committed.group[:GROUP_LABEL_CHARS_MAX])
+            lag[series] += max(replica.leader_state.watermark - position, 0)
     return lag
 
 

@@ -91,6 +91,7 @@ class WebHdfsServer:
         except (ClientError, InternalError):
             raise
         except Exception as error:  # A request must not crash the process, which also serves other clients' files and topics.
+            self.errors[ErrorKind.UNKNOWN.class_name] += 1
             logger.exception("WebHDFS request failed: %s %.200r", request.method, request.target)
             return error_reply(FilesError(ErrorKind.UNKNOWN, f"Internal error ({error!r}): report it with this node's log"))
 
