@@ -40,7 +40,11 @@ SESSION_MS: Final = 20_000
 
 
 class WritersSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of the writers."""
+    """The parameters of the failover benchmark's writing clients.
+
+    A pause between acknowledgements that exceeds `gap_ms` is reported. A client changes servers after `silence_s` without a
+    reply.
+    """
 
     addresses: tuple[wire.Address, ...]
     writers: int = 8
@@ -54,13 +58,14 @@ class Tally:
     """The state that all writers share: the time of the latest acknowledgement, and the counts of successes and failures."""
 
     def __init__(self, spec: WritersSpec, emit: Callable[[dict[str, Any]], None]) -> None:
-        self.emit, self.gap_s = emit, spec.gap_ms / 1000
+        self.emit = emit
+        self.gap_s = spec.gap_ms / 1000
         self.last = time.monotonic()
         self.acknowledged = self.reconnects = self.expired = self.lost = self.repeated = 0
         self.errors: dict[str, int] = {}
 
     def acknowledge(self, now: float) -> None:
-        """Count an acknowledgement, and emit a gap event if the previous one was too long ago."""
+        """Count an acknowledged write, and emit a "gap" event if more than `gap_ms` have passed since the previous one."""
         if now - self.last > self.gap_s:
             self.emit({"event": "gap", "start": self.last, "end": now})
         self.last = now
@@ -71,7 +76,7 @@ class Tally:
         self.errors[str(code)] = self.errors.get(str(code), 0) + 1
 
     def result(self) -> dict[str, Any]:
-        """Return the result event with all counts."""
+        """Return the final "result" event: the counts of acknowledged, lost and duplicated writes, reconnects and errors."""
         return {
             "event": "result",
             "acknowledged": self.acknowledged,
@@ -104,7 +109,8 @@ class WriterConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         data = self.rest + data
         while len(data) >= 4 and len(data) >= (size := 4 + wire.FRAME_HEAD.unpack_from(data)[0]):
-            frame, data = data[:size], data[size:]
+            frame = data[:size]
+            data = data[size:]
             if self.has_session:
                 self.writer.on_reply(self, frame)
             else:
@@ -113,10 +119,12 @@ class WriterConnection(asyncio.Protocol):
 
 
 class Writer:
-    """One writer, with its own session and znode, and the znode's last acknowledged version."""
+    """A ZooKeeper client that repeats setData on its own znode, and remembers the znode's last acknowledged version."""
 
     def __init__(self, spec: WritersSpec, number: int, tally: Tally) -> None:
-        self.spec, self.tally, self.server = spec, tally, number % len(spec.addresses)
+        self.spec = spec
+        self.tally = tally
+        self.server = number % len(spec.addresses)
         self.step = 1 if number // len(spec.addresses) % 2 == 0 else -1  # its direction through the server list
         path = f"{spec.root}/w{number:02d}".encode()
         setup_session = wire.Session(spec.addresses[self.server])
@@ -124,7 +132,9 @@ class Writer:
         setup_session.ensure(path)
         setup_session.close()
         self.body = wire.set_data(path, make_value(spec.value_bytes))
-        self.session, self.password, self.zxid = 0, wire.NO_PASSWORD, 0
+        self.session = 0
+        self.password = wire.NO_PASSWORD
+        self.zxid = 0
         self.xid = self.version = self.unacknowledged = 0  # unacknowledged: writes sent since the last acknowledgement
         self.last_sent_at = 0.0
 
@@ -133,10 +143,12 @@ class Writer:
         _, _, timeout_ms, session, _, password = wire.CONNECT_REPLY.unpack_from(frame)
         if timeout_ms <= 0:
             self.tally.expired += 1
-            self.session, self.password = 0, wire.NO_PASSWORD
+            self.session = 0
+            self.password = wire.NO_PASSWORD
             link.transport.close()
             return False
-        self.session, self.password = session, password
+        self.session = session
+        self.password = password
         self.write(link)
         return True
 
@@ -160,12 +172,13 @@ class Writer:
         self.write(link)
 
     def check_version(self, version: int) -> None:
-        """Count a lost or a duplicated write if the acknowledged version shows one."""
+        """Count a lost write if the znode's version has not risen, or a duplicate if it rose by more than the writes sent."""
         if version <= self.version:
             self.tally.lost += 1
         elif version > self.version + self.unacknowledged:
             self.tally.repeated += 1
-        self.version, self.unacknowledged = version, 0
+        self.version = version
+        self.unacknowledged = 0
 
     async def run(self) -> None:
         """Write until cancelled, moving to the next server after each failure."""
@@ -241,7 +254,7 @@ async def serve_stdin(spec: WritersSpec) -> None:
 
 
 def main() -> int:
-    """Run the writers that stdin specifies, and return the exit code."""
+    """Read a `WritersSpec` as JSON from stdin, run the writing clients, and return the exit code."""
     spec = msgspec.json.decode(sys.stdin.buffer.readline(), type=WritersSpec)
     try:
         uvloop.run(serve_stdin(spec))

@@ -1,7 +1,7 @@
 """Three Loggos nodes that each run `loggos node --config FILE`, for the recovery benchmark and the tour.
 
-Each node runs in its own session, so that Ctrl-C reaches only the parent, which then stops the nodes in order. If the parent is
-killed, the `reaper` process stops them.
+Each node runs in its own Unix session, so that Ctrl-C reaches only the parent, which then stops the nodes in order. If the parent
+is killed, a watchdog process (reaper.py) kills them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class NodeProcesses(ProcessPerNode):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.paused: dict[int, None] = {}
-        self._reaper: subprocess.Popen[bytes] | None = None
+        self._orphan_killer: subprocess.Popen[bytes] | None = None
 
     def config_path(self, node: int) -> Path:
         """Return the path of a node's configuration file."""
@@ -55,16 +55,16 @@ class NodeProcesses(ProcessPerNode):
         return "\n".join(lines) + "\n"
 
     def spawn(self) -> None:
-        """Start the reaper and all nodes."""
+        """Start all nodes, and a watchdog process that kills them if this process dies."""
         command = [sys.executable, "-m", "loggos.bench.reaper"]
-        self._reaper = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
+        self._orphan_killer = subprocess.Popen(command, stdin=subprocess.PIPE, env=child_environment(), start_new_session=True)
         for node in range(1, NODES + 1):
             self.config_path(node).write_text(self.config(node))
         for node in range(1, NODES + 1):
             self.restart(node)
 
     def restart(self, node: int) -> None:
-        """Start one node, and register its pid with the reaper."""
+        """Start one node, and pass its pid to the watchdog process that kills the nodes if this process dies."""
         assert self.log is not None
         self.processes[node] = subprocess.Popen(
             [sys.executable, "-m", "loggos.cli.main", "node", "--config", str(self.config_path(node))],
@@ -74,9 +74,9 @@ class NodeProcesses(ProcessPerNode):
             env=child_environment(),
             start_new_session=True,
         )
-        assert self._reaper is not None and self._reaper.stdin is not None
-        self._reaper.stdin.write(b"%d\n" % self.processes[node].pid)
-        self._reaper.stdin.flush()
+        assert self._orphan_killer is not None and self._orphan_killer.stdin is not None
+        self._orphan_killer.stdin.write(b"%d\n" % self.processes[node].pid)
+        self._orphan_killer.stdin.flush()
 
     def pause(self, node: int) -> None:
         super().pause(node)
@@ -90,8 +90,8 @@ class NodeProcesses(ProcessPerNode):
         super().stop()
         for process in self.processes.values():
             process.wait(TOUR_STOP_DEADLINE_S)
-        if self._reaper is not None:
-            self._reaper.communicate(timeout=TOUR_STOP_DEADLINE_S)  # Closing its stdin makes the reaper exit.
+        if self._orphan_killer is not None:
+            self._orphan_killer.communicate(timeout=TOUR_STOP_DEADLINE_S)  # Closing its stdin makes the reaper exit.
 
     def peer_ports(self, node: int) -> tuple[int, ...]:
         return (self.client_port(node) + PEER,)
@@ -108,10 +108,10 @@ class NodeProcesses(ProcessPerNode):
         return ",".join(f"{host}:{port}" for host, port in self.addresses)
 
     def status(self, node: int) -> dict[str, Any]:
-        """Return the status from a node's console, or {} if the node does not respond."""
-        return self._ask(node, "status")
+        """Return the JSON of a node's /status page, or {} if the node does not respond."""
+        return self._get_page(node, "status")
 
-    def _ask(self, node: int, page: str) -> dict[str, Any]:
+    def _get_page(self, node: int, page: str) -> dict[str, Any]:
         if node in self.paused or node not in self.processes:
             return {}
         url = f"http://127.0.0.1:{self.client_port(node) + CONSOLE}/{page}"
@@ -128,13 +128,15 @@ class NodeProcesses(ProcessPerNode):
         return {node: answer for node, answer in answers.items() if answer}
 
     def full_digests(self) -> dict[int, dict[str, Any]]:
-        """Request a full state digest from every node, and return the responses. A node computes it in the background, so poll
-        again.
+        """Ask every node for a checksum of its whole replicated state, and return the responses by node.
+
+        A node computes the checksum in the background, so a response may hold an earlier one. Call this again until it is
+        current.
         """
-        answers = {node: self._ask(node, "digest") for node in range(1, NODES + 1)}
+        answers = {node: self._get_page(node, "digest") for node in range(1, NODES + 1)}
         return {node: answer for node, answer in answers.items() if answer}
 
-    def leading(self) -> int:
+    def find_leader(self) -> int:
         """Return the node that reports itself as leader with the highest ballot, or 0 if there is none."""
         leaders = [(answer["ballot"], node) for node, answer in self.statuses().items() if answer["role"] == "leader"]
         return max(leaders)[1] if leaders else 0

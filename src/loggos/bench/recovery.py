@@ -60,7 +60,7 @@ class RecoveryOptions:
 
 @dataclass(slots=True)
 class Recovery:
-    """One recovery: its duration, the resident memory before it, and the peak memory during it."""
+    """One recovery of a follower: its duration, the node's resident memory before it, and the peak memory during it."""
 
     what: str
     seconds: float
@@ -70,10 +70,10 @@ class Recovery:
 
 @dataclass(slots=True)
 class RecoveryResult:
-    """All measurements of one system."""
+    """All measurements of the recovery benchmark for one system, Loggos or ZooKeeper."""
 
     cluster: ProcessPerNode
-    made: dict[str, Any] = field(default_factory=dict)
+    creation: dict[str, Any] = field(default_factory=dict)
     recoveries: list[Recovery] = field(default_factory=list)
     version: str = ""
 
@@ -116,13 +116,13 @@ def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
 
 
 def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
-    """Start and populate one cluster, and measure a follower's recovery from each disruption."""
+    """Start one cluster and fill it with znodes, then measure how a follower recovers from a restart, a wipe and a long pause."""
     cluster = item.cluster
     with workspace.cleanup_on_exit([cluster]):
         cluster.start()
         item.version = workspace.version_lines([cluster])[0]
-        with population.populated(cluster, options.size, options.children) as item.made:
-            options.progress(population.progress_line(cluster, item.made))
+        with population.populated(cluster, options.size, options.children) as item.creation:
+            options.progress(population.progress_line(cluster, item.creation))
             node = next(node for node in range(NODES, 0, -1) if node != cluster.leader())
             for what, disrupt in DISRUPTIONS.items():
                 item.recoveries.append(measure_recovery(cluster, node, what, disrupt))
@@ -131,7 +131,7 @@ def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
 
 
 def measure_recovery(cluster: ProcessPerNode, node: int, what: str, disrupt: Callable[[ProcessPerNode, int], None]) -> Recovery:
-    """Disrupt a node that has caught up, and measure it until it has caught up again."""
+    """Call `disrupt` on an up-to-date follower, and measure the time and peak memory that it needs to catch up again."""
     wait_caught_up(cluster, node)
     before = rss_bytes(process_of(cluster, node))
     began = time.monotonic()
@@ -147,7 +147,8 @@ def process_of(cluster: ProcessPerNode, node: int) -> psutil.Process:
 
 def wait_caught_up(cluster: ProcessPerNode, node: int) -> None:
     """Wait until a node serves clients and has applied the leader's current zxid. Raises ClusterError on timeout."""
-    deadline, zxid = time.monotonic() + RECOVERY_DEADLINE_S, zxid_of(cluster, cluster.leader())
+    deadline = time.monotonic() + RECOVERY_DEADLINE_S
+    zxid = zxid_of(cluster, cluster.leader())
     while time.monotonic() < deadline:
         if zxid_of(cluster, node) >= zxid and cluster.is_serving(node):
             return
@@ -201,7 +202,7 @@ def mib(size_bytes: float) -> str:
 def fill_report(report: Report, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
     """Add the tables and the JSON data to the report."""
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
-    population.fill_report(report, [(item.cluster, item.made) for item in measured if item.made])
+    population.fill_report(report, [(item.cluster, item.creation) for item in measured if item.creation])
     rows: list[tuple[str, ...]] = []
     for item in measured:
         for one in item.recoveries:
@@ -212,5 +213,5 @@ def fill_report(report: Report, measured: list[RecoveryResult], options: Recover
     report.tables.append(Table("Follower recovery", COLUMNS, rows))
     report.data["size"] = options.size
     report.data["systems"] = {
-        item.cluster.name: {"made": item.made, "returns": [asdict(one) for one in item.recoveries]} for item in measured
+        item.cluster.name: {"made": item.creation, "returns": [asdict(one) for one in item.recoveries]} for item in measured
     }

@@ -58,7 +58,10 @@ def topics(kafka: Kafka) -> Rows:
 
 
 def topic(kafka: Kafka, name: str) -> dict[str, Any]:
-    """Describe a topic: its partitions with their start and end offsets, its own settings, and those that have no effect."""
+    """Describe a topic: its partitions with their start and end offsets, and its topic-level configs.
+
+    The result also names the configs that Loggos accepts for compatibility but ignores.
+    """
     (found,) = _describe_topics(kafka, [name])
     keys = [(name, one.partition_index) for one in found.partitions]
     first = offsets(kafka, keys, EARLIEST)
@@ -78,14 +81,19 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
     (response,) = kafka.any().ask("DescribeConfigs", {"resources": [resource], "include_documentation": True}).results
     raise_for_error(response.error_code, f"settings of {name}", response.error_message)
     own = [one for one in response.configs if one.config_source == _SET_BY_TOPIC]
-    idle = {one.name: one.documentation for one in own if (one.documentation or "").startswith(NO_EFFECT)}
-    return {"topic": name, "partitions": partitions, "settings": {one.name: one.value for one in own}, "without_effect": idle}
+    without_effect = {one.name: one.documentation for one in own if (one.documentation or "").startswith(NO_EFFECT)}
+    return {
+        "topic": name,
+        "partitions": partitions,
+        "settings": {one.name: one.value for one in own},
+        "without_effect": without_effect,
+    }
 
 
-def create(kafka: Kafka, name: str, partitions: int, copies: int, settings: Mapping[str, str]) -> None:
-    """Create a topic. `copies` is the replication factor. Numbers below 1 select the brokers' defaults."""
+def create(kafka: Kafka, name: str, partitions: int, replication_factor: int, settings: Mapping[str, str]) -> None:
+    """Create a topic with the topic-level configs `settings`. A count or factor below 1 selects the brokers' default."""
     configs = [{"name": key, "value": value} for key, value in settings.items()]
-    wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(copies, 0) or -1}
+    wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(replication_factor, 0) or -1}
     message = {"topics": [{**wanted, "configs": configs}], "timeout_ms": _TIMEOUT_MS}
     _on_controller(kafka, "CreateTopics", message, "topics", f"cannot create topic {name}")
     _await_partitions(kafka, name, partitions)
@@ -130,12 +138,14 @@ def _on_controller(kafka: Kafka, api: str, message: Mapping[str, Any], answers: 
     raise_for_error(answer.error_code, what, getattr(answer, "error_message", None))
 
 
-def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
-    """Return each partition's offset for LATEST, EARLIEST or a timestamp in milliseconds.
+def offsets(kafka: Kafka, partitions: Iterable[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
+    """Look up an offset in each of `partitions`, which are (topic, partition) pairs, with Kafka's ListOffsets.
+
+    `timestamp` is LATEST, EARLIEST or a time in milliseconds.
 
     Partitions without a leader, and those of deleted topics, are omitted.
     """
-    wanted = set(places)
+    wanted = set(partitions)
     by_leader: dict[int, list[tuple[str, int]]] = {}
     for topic in _metadata(kafka, sorted({name for name, _ in wanted})) if wanted else ():
         if topic.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
@@ -154,7 +164,7 @@ def offsets(kafka: Kafka, places: Iterable[tuple[str, int]], timestamp: int) -> 
 
 
 def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
-    """Describe a partition's leader and replicas, as far as Kafka's protocol reveals them."""
+    """Return lines of text that describe a partition's leader and the state of its replicas, from Kafka's metadata."""
     (found,) = _describe_topics(kafka, [name])
     one = next((one for one in found.partitions if str(one.partition_index) == number), None)
     if one is None:
@@ -192,7 +202,10 @@ def group(kafka: Kafka, name: str) -> dict[str, Any]:
 
 
 def explain_group(kafka: Kafka, name: str) -> list[str]:
-    """Describe a group's state and members. Kafka's protocol does not reveal the reason for a rebalance."""
+    """Return lines of text that describe a consumer group's state and members.
+
+    They cannot explain a rebalance, because Kafka's protocol does not reveal its reason.
+    """
     found = group(kafka, name)
     members = [f"member {one['member']} is client {one['client']} at {one['host']}" for one in found["members"]]
     return [f"the group is {found['state'].lower()}", *members, "the reasons for its rebalances are in its coordinator's log"]
@@ -210,15 +223,15 @@ def _group(kafka: Kafka, name: str) -> dict[str, Any]:
         raise KafkaFailure(f"there is no group {name}", Code.GROUP_ID_NOT_FOUND)
     ends = offsets(kafka, committed, LATEST)
     positions = [
-        {"topic": place[0], "partition": place[1], "offset": offset, "end": ends.get(place), "lag": _lag(ends.get(place), offset)}
-        for place, offset in sorted(committed.items())
+        {"topic": key[0], "partition": key[1], "offset": offset, "end": ends.get(key), "lag": _lag(ends.get(key), offset)}
+        for key, offset in sorted(committed.items())
     ]
     members = [{"member": one.member_id, "client": one.client_id, "host": one.client_host} for one in response.members]
     return {"group": name, "state": response.group_state, "members": members, "positions": positions}
 
 
 def _consumer_group(coordinator: Any, name: str) -> Any:
-    """Describe a group with group.protocol=consumer, which has a request of its own. Return None for any other group."""
+    """Describe a group that uses the KIP-848 protocol, with ConsumerGroupDescribe. Return None for any other group."""
     try:
         (response,) = coordinator.ask("ConsumerGroupDescribe", {"group_ids": [name]}).groups
     except KafkaFailure:  # the broker does not support this protocol
@@ -259,24 +272,30 @@ def _committed(coordinator: Any, name: str) -> dict[tuple[str, int], int]:
 
 
 def reset(kafka: Kafka, name: str, topic_name: str, to: str) -> Rows:
-    """Reset an empty group's offsets in a topic to "earliest", "latest", an offset or a time. Return the offsets."""
+    """Reset the offsets of a consumer group without members in one topic, and return the new offset of each partition.
+
+    `to` is "earliest", "latest", an offset or an ISO 8601 time.
+    """
     (found,) = _describe_topics(kafka, [topic_name])
     keys = [(topic_name, one.partition_index) for one in found.partitions]
     first = _all_offsets(kafka, keys, EARLIEST)
     last = _all_offsets(kafka, keys, LATEST)
     if to.isdecimal():
-        wanted = {place: min(max(int(to), first[place]), last[place]) for place in last}
+        wanted = {key: min(max(int(to), first[key]), last[key]) for key in last}
     elif to in ("earliest", "latest"):
         wanted = first if to == "earliest" else last
     else:
         at = _all_offsets(kafka, keys, _parse_time_ms(to))
-        wanted = {place: at[place] if at[place] >= 0 else last[place] for place in last}
-    place(kafka, name, wanted)
+        wanted = {key: at[key] if at[key] >= 0 else last[key] for key in last}
+    commit_offsets(kafka, name, wanted)
     return [{"partition": number, "offset": offset} for (_, number), offset in sorted(wanted.items())]
 
 
 def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) -> dict[tuple[str, int], int]:
-    """Like `offsets`, but raise KafkaFailure unless every partition responds, so that no group is reset in part."""
+    """Look up the offset at `timestamp` in each (topic, partition) of `keys`. Raises KafkaFailure if any has no leader.
+
+    An offset reset uses this, so that it never changes only some of a group's partitions.
+    """
 
     def ask() -> dict[tuple[str, int], int]:
         found = offsets(kafka, keys, timestamp)
@@ -290,8 +309,8 @@ def _all_offsets(kafka: Kafka, keys: Sequence[tuple[str, int]], timestamp: int) 
     return kafka.retry(ask, (Code.LEADER_NOT_AVAILABLE,))
 
 
-def place(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
-    """Commit these offsets for a group that has no members."""
+def commit_offsets(kafka: Kafka, name: str, positions: Mapping[tuple[str, int], int]) -> None:
+    """Commit offsets, given by (topic, partition), for the consumer group `name`, which must have no members."""
     kafka.retry(lambda: _commit(kafka, name, positions), _COORDINATOR_NOT_READY)
 
 

@@ -1,4 +1,4 @@
-"""Loads a job from its reference: FILE.py:NAME, "sort", or the arguments of a streaming command."""
+"""Loads a job's code from a reference to it: FILE.py:NAME, "sort", or the arguments of a Hadoop Streaming command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from loggos.jobs.shipping import add_import_paths
 
 
 def load_job(code: Sequence[str]) -> Job:
-    """Return the job that `code` refers to. Raises JobError if it cannot be loaded.
+    """Load the job that `code` refers to: ["FILE.py:NAME"], ["sort"], or Hadoop Streaming arguments. Raises JobError.
 
     Workers cannot import the job's file, so its definitions are pickled by value. They do import the modules that the file
     imports.
@@ -32,9 +32,11 @@ def load_job(code: Sequence[str]) -> Job:
         raise JobError(f"there is no file {file or code[0]}: name a job as FILE.py:NAME")
     file = os.path.abspath(file)
     jobs = {each: value for each, value in _run_file(file).items() if isinstance(value, Job)}
-    if (name := name or ("".join(jobs) if len(jobs) == 1 else "")) not in jobs:
+    if not name and len(jobs) == 1:
+        (name,) = jobs
+    if name not in jobs:
         raise JobError(f"{file} has the jobs {', '.join(jobs) or '(none)'}: name one of @loggos.job as FILE.py:NAME")
-    return jobs[name].named(f"{file}:{name}")
+    return jobs[name].with_reference(f"{file}:{name}")
 
 
 def _run_file(file: str) -> dict[str, object]:

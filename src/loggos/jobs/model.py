@@ -32,9 +32,9 @@ LOADING: Final[list[str]] = []  # the file that is being loaded for its jobs, wh
 
 @dataclass(frozen=True)
 class Job:
-    """A MapReduce job of one or more steps.
+    """A MapReduce job of one or more steps, each with a map phase and an optional reduce phase. `@loggos.job` creates one.
 
-    `@loggos.job` creates one. `code` is the reference from which it can be loaded again.
+    `code` is a reference such as ("FILE.py:NAME",), from which another process can load the job in order to resume it.
     """
 
     stages: tuple[Stage, ...]
@@ -42,7 +42,7 @@ class Job:
 
     @classmethod
     def of(cls, step: Step, code: tuple[str, ...] = ()) -> Job:
-        """Return a job that consists of one step."""
+        """Return a job that consists of one map-reduce step. `code` is the reference from which the job can be loaded again."""
         return cls((Stage((step,)),), code)
 
     def _functions(self) -> tuple[FunctionStep, ...]:
@@ -53,23 +53,25 @@ class Job:
 
     def then(self, other: Job) -> Job:
         """Return a job that runs this job, and then runs `other` on its output records."""
-        (both := Job(self.stages + other.stages))._functions()
+        both = Job(self.stages + other.stages)
+        both._functions()  # raises JobError if a step cannot be chained
         return both
 
     def repeat(self, times: int, until: Callable[[Counters], bool] | None = None) -> Job:
-        """Return a job that runs this job up to `times` times, each round on the output of the round before.
+        """Return an iterative job that runs this job up to `times` times, each time on the output of the previous iteration.
 
-        `until` receives the counters of each round, and ends the repetition by returning true. Every round is committed, so a
-        stopped job resumes after its last complete round.
+        `until` receives the counters of each iteration, and ends the repetition by returning true. Every iteration is committed,
+        so a stopped job resumes after its last complete one.
         """
         if times < 1 or any(stage.times > 1 for stage in self.stages):
             raise JobError("repeat needs 1 or more times, and a job that is not repeated already")
         return Job((Stage(self._functions(), times, until),))
 
     @property
-    def whole(self) -> tuple[Stage, ...]:
-        """The stages to run. After a stage with `until`, an extra step writes the output, because no round knows that it is the
-        last.
+    def stages_to_run(self) -> tuple[Stage, ...]:
+        """The job's groups of map-reduce steps, with an extra step at the end if the job ends in `repeat(until=…)`.
+
+        That step writes the final output, because an iteration cannot know while it runs that it is the last.
         """
         if self.stages[-1].until is None:
             return self.stages
@@ -85,18 +87,18 @@ class Job:
         if LOADING:
             raise JobError(f'{LOADING[0]} runs a job when it is imported: do that under `if __name__ == "__main__":`')
         inputs = [os.fspath(each) for each in ([input] if isinstance(input, str | os.PathLike) else input)]
-        return runner.run(self.whole, self.code or self._found(), inputs, os.fspath(output), **options)
+        return runner.run(self.stages_to_run, self.code or self._find_reference(), inputs, os.fspath(output), **options)
 
-    def _found(self) -> tuple[str, ...]:
-        """Return the job's reference as FILE:NAME if a module's global variable holds it, or else ()."""
+    def _find_reference(self) -> tuple[str, ...]:
+        """Return ("FILE:NAME",) if the global variable NAME of a Python file holds this job, or else ()."""
         for module in [sys.modules.get(name) for name in ("__main__", self._functions()[0].kind.__module__)]:
             names = [name for name, value in getattr(module, "__dict__", {}).items() if value is self]
             if names and (file := getattr(module, "__file__", None)):
                 return (f"{os.path.abspath(file)}:{names[0]}",)
         return ()
 
-    def named(self, code: str) -> Job:
-        """Return a copy of the job with this reference."""
+    def with_reference(self, code: str) -> Job:
+        """Return a copy of the job that records `code`, such as "FILE.py:NAME", as where it can be loaded from again."""
         return replace(self, code=(code,))
 
 

@@ -1,4 +1,7 @@
-"""Divides a step into tasks. A step's plan is made once and stored, so every coordinator and engine works on the same splits."""
+"""Divides each map-reduce step of a job into tasks.
+
+A step's input splits are computed once and stored, so a resumed job works on the same splits.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ from loggos.jobs.shipping import pickle_by_value
 
 
 class StepInstance(NamedTuple):
-    """A step at its position in the job. A repeated step has one instance per round."""
+    """One execution of a map-reduce step. An iterative job has one for each iteration of each repeated step.
+
+    `number` is its position among all executions in the job, and `round` is the iteration. Both count from 0.
+    """
 
     number: int
     step: Step
@@ -43,7 +49,7 @@ class StepInstance(NamedTuple):
 
 
 def pickle_step(step: Step) -> bytes:
-    """Pickle a step for the workers. Raises JobError if it refers to something that cannot be pickled."""
+    """Pickle a step's map and reduce code for the workers. Raises JobError if it refers to something that cannot be pickled."""
     try:
         return pickle_by_value(step)
     except (TypeError, AttributeError, pickle.PicklingError) as error:
@@ -51,7 +57,7 @@ def pickle_step(step: Step) -> bytes:
 
 
 class TaskPlanner:
-    """Derives plans, tasks and lists of files from a job's ledger."""
+    """Computes a job's input splits, its map and reduce tasks and its lists of files, from the job's recorded progress."""
 
     def __init__(self, ledger: Ledger, spec: JobSpec) -> None:
         self._state = ledger.state
@@ -61,25 +67,32 @@ class TaskPlanner:
         self._run_id = secrets.token_hex(8)
 
     def plan(self, instance: StepInstance) -> StepPlanned:
-        """Compute and store a step's plan, and return the ledger entry that refers to it."""
+        """Compute a step's input splits and number of reducers, and store them in a file in the job's working directory.
+
+        Return the entry for the job's progress log that refers to that file.
+        """
         settings = self._spec.settings
         step = instance.step
         format = settings.format or step.format
-        all = (
+        step_splits = (
             self._intermediate_splits(instance.number - 1)
             if instance.number
             else self._input_splits(format, step.lines_per_split)
         )
-        size = sum([input_range.end - input_range.start for split in all for input_range in split])
-        reducers = 0 if step.reducers == 0 else step.reducers or settings.reducers or min(size // REDUCER_BYTES + 1, REDUCERS_MAX)
-        plan = StepPlan(all, reducers, step.bounds(InputReader(format, settings.encoding, self._secret), all, reducers))
+        size = sum([input_range.end - input_range.start for split in step_splits for input_range in split])
+        reducers_by_size = min(size // REDUCER_BYTES + 1, REDUCERS_MAX)
+        reducers = 0 if step.reducers == 0 else step.reducers or settings.reducers or reducers_by_size
+        plan = StepPlan(
+            step_splits, reducers, step.bounds(InputReader(format, settings.encoding, self._secret), step_splits, reducers)
+        )
         with self._work.open_for_write(name := f"{instance.number + 1}.{secrets.token_hex(6)}.plan") as file:
             file.write(frames.sign(self._secret, msgspec.msgpack.encode(plan)))
-        return StepPlanned(instance.number, step.name, name, len(all), reducers)
+        return StepPlanned(instance.number, step.name, name, len(step_splits), reducers)
 
     def _input_splits(self, format: str, lines_per_split: int) -> tuple[Split, ...]:
-        """Return the first step's splits, and create the working directory. Side files are copied there, so all attempts see the
-        same content.
+        """Return the splits of the job's input, and create the job's working directory.
+
+        Side files, such as those of --side-file, are copied into that directory, so that all task attempts see the same content.
         """
         found = splits.compute_splits(self._spec, format, self._work, lines_per_split)
         try:
@@ -94,7 +107,10 @@ class TaskPlanner:
         return found
 
     def refresh_scripts(self, step: Step) -> None:
-        """Copy a resumed step's scripts again, so that a retry runs the fixed code. A script that is gone keeps its copy."""
+        """Copy a Hadoop Streaming job's scripts into its working directory again, so that a resumed job runs the corrected code.
+
+        If the original of a script has been deleted, the earlier copy is kept.
+        """
         for name, url in self._spec.settings.side_files.items():
             if step.is_script(name, self._work.read(f"side/{name}", 0, 2)) and FsDirectory(url).exists():
                 self._work.copy_in(f"side/{name}", *resolve_url(url))
@@ -113,7 +129,10 @@ class TaskPlanner:
         )
 
     def tasks(self, instance: StepInstance, kind: str) -> list[TaskAttempt]:
-        """Return a step's tasks of one kind. Reduce tasks are complete only once all map tasks are committed."""
+        """Return a step's tasks of one `kind`: MAP, REDUCE, or WHOLE for a single task that stands for the entire step.
+
+        A reduce task lists the map outputs to read, so request reduce tasks only once all map tasks are committed.
+        """
         stored = self._work.read(self._state.plans[instance.number].file)
         plan = msgspec.msgpack.decode(frames.verify(self._secret, stored), type=StepPlan)
         whole = TaskAttempt(
@@ -129,13 +148,14 @@ class TaskPlanner:
         )
         whole = replace(whole, run_id=self._run_id)
         if kind != REDUCE:
-            return maps_of(whole) if kind == MAP else [whole]
+            return map_tasks_of(whole) if kind == MAP else [whole]
         runs: list[list[tuple[str, int, int]]] = [[] for _ in range(plan.reducers)]
         for done in self._state.commits_of(instance.number, MAP):
             at = 0
             for partition, size in done.runs:
-                runs[partition].append((done.shuffle, at, at := at + size))
-        return [replace(reduce_of(whole, number), runs=tuple(own)) for number, own in enumerate(runs)]
+                runs[partition].append((done.shuffle, at, at + size))
+                at += size
+        return [replace(reduce_task_of(whole, number), runs=tuple(own)) for number, own in enumerate(runs)]
 
     def tasks_to_rerun(self, step: int, file: str) -> tuple[str, ...]:
         """Return the tasks that must run again because a map output file is unreadable.
@@ -150,22 +170,25 @@ class TaskPlanner:
         return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])
 
     def obsolete_files(self, step: int) -> list[str]:
-        """Return the intermediate files that are not needed once this step is committed."""
+        """Return the intermediate files to delete once step number `step` has finished: its map output and its input."""
         return [done.shuffle for done in self._state.commits_of(step) if done.shuffle] + [
             made.file for made in self._intermediate_files(step - 1)
         ]
 
     def outputs(self) -> list[OutputFile]:
-        """Return the committed files that belong in the job's output."""
+        """Return the files of committed tasks that belong in the job's output directory, and are not intermediate data."""
         return [made for done in self._state.all_commits() for made in done.made if made.name]
 
 
-def maps_of(whole: TaskAttempt) -> list[TaskAttempt]:
-    """Return the map tasks of a whole-step task, one for each split."""
+def map_tasks_of(whole: TaskAttempt) -> list[TaskAttempt]:
+    """Return one map task for each input split. `whole` is the task description that stands for an entire map-reduce step."""
     plans = [replace(whole.plan, splits=(split,)) for split in whole.plan.splits]
     return [replace(whole, kind=MAP, number=number, plan=plan) for number, plan in enumerate(plans)]
 
 
-def reduce_of(whole: TaskAttempt, number: int) -> TaskAttempt:
-    """Return the reduce task for one partition of a whole-step task."""
+def reduce_task_of(whole: TaskAttempt, number: int) -> TaskAttempt:
+    """Return the reduce task for partition `number`.
+
+    `whole` is the task description that stands for an entire map-reduce step.
+    """
     return replace(whole, kind=REDUCE, number=number, plan=replace(whole.plan, splits=()))

@@ -79,23 +79,23 @@ class WorkerCommands:
         os._exit(EXIT_ABANDONED)
 
     def allows(self, value: int) -> bool:
-        """Return whether the counter may be incremented from this value."""
+        """Return whether `value` is below the limit up to which the tour currently lets the workers count."""
         return value < self._limit
 
     def wait_for_more(self, value: int) -> None:
-        """Wait until the limit is above `value`."""
+        """Wait until the tour has raised the limit of the counter above `value`."""
         with self._changed:
             self._changed.wait_for(lambda: self.allows(value))
 
     def take_hold(self) -> bool:
-        """Return True once for each `hold` command."""
+        """Return True once for each `hold` command, by which the tour asks the worker to stop before its next write."""
         with self._changed:
             wanted = self._hold
             self._hold = False
             return wanted
 
     def wait_for_go(self) -> None:
-        """Wait for the command `go`."""
+        """Wait until the tour sends `go`, which lets the worker send the write that it has held back."""
         with self._changed:
             self._changed.wait_for(lambda: self._go)
             self._go = False
@@ -103,7 +103,7 @@ class WorkerCommands:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A prepared increment. `guard` is the holder's lock znode, and `before` is the counter as it was read."""
+    """A counter increment that is ready to be sent. `guard` is the holder's lock znode, and `before` is the counter as read."""
 
     guard: str
     guard_version: int
@@ -115,8 +115,8 @@ class Write:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """The final outcome of a write. `answers` describes each attempt."""
+class WriteOutcome:
+    """The final outcome of a write. `answers` has the server's response or the connection error of each attempt."""
 
     applied: bool
     outcome: str
@@ -125,13 +125,13 @@ class Answer:
 
 
 class Worker:
-    """Increments the counter under the lock, up to `holding_max` times per hold."""
+    """A client that increments a shared counter under a lock, up to `holding_max` times per acquisition."""
 
-    def __init__(self, client: KazooClient, number: int, total: int, orders: WorkerCommands, holding_max: int) -> None:
+    def __init__(self, client: KazooClient, number: int, total: int, commands: WorkerCommands, holding_max: int) -> None:
         self.client = client
         self.number = number
         self.total = total
-        self.orders = orders
+        self.commands = commands
         self.holding_max = holding_max
         self.sequence = 0
         self.sessions = 1
@@ -142,7 +142,7 @@ class Worker:
             self.sessions += 1
 
     def report(self, record: Record) -> None:
-        """Write a record to stdout for the tour."""
+        """Print an event, such as an accepted increment, to stdout as one line of JSON, which the tour's process reads."""
         os.write(sys.stdout.fileno(), encode_record(record) + b"\n")
 
     def read(self) -> tuple[Counter, Any]:
@@ -152,10 +152,10 @@ class Worker:
 
     # --- the work ---
     def run(self) -> None:
-        """Acquire the lock repeatedly until the counter reaches the total."""
+        """Acquire the lock and increment the counter repeatedly, until the counter reaches `total`."""
         value = 0
         while value < self.total:
-            self.orders.wait_for_more(value)
+            self.commands.wait_for_more(value)
             value = self.hold_once()
         self.report(WorkerFinished(self.number, time.monotonic(), self.sessions))
 
@@ -178,16 +178,19 @@ class Worker:
         return value
 
     def increment_under(self, guard: str, guard_version: int, token: int) -> tuple[int, int]:
-        """Make up to `holding_max` increments. Returns the last counter value that was seen, and the number of increments."""
-        hold = self.orders.take_hold()
+        """Make up to `holding_max` increments, each conditional on the lock znode `guard` still existing.
+
+        Returns the last counter value that was seen, and the number of increments.
+        """
+        hold = self.commands.take_hold()
         value = done = 0
         while done < self.holding_max:
             counter, stat = self.read()
             value = counter.value
-            if value >= self.total or not self.orders.allows(value):
+            if value >= self.total or not self.commands.allows(value):
                 break
             write = self.prepare(guard, guard_version, token, counter, stat.version)
-            accepted = self.write_after_pause(write) if hold else self.settle(write, self.send(write))
+            accepted = self.write_after_pause(write) if hold else self.report_outcome(write, self.send(write))
             if not accepted:
                 break  # The lock was lost.
             hold = False
@@ -203,20 +206,23 @@ class Worker:
         return Write(guard, guard_version, token, self.sequence, counter, counter_version, encode_record(after))
 
     def write_after_pause(self, write: Write) -> bool:
-        """Report the prepared write, wait for `go`, then send it and report the outcome. Returns whether it was applied."""
+        """Hold back a write while the tour pauses this process, then send it and report its outcome.
+
+        Returns whether the write was applied.
+        """
         after = write.before.value + 1
         self.report(PreparedWrite(self.number, write.token, after, time.monotonic()))
-        self.orders.wait_for_go()
+        self.commands.wait_for_go()
         answer = self.send(write)
         counter, _ = self.read()
         now = time.monotonic()
         self.report(
             StaleWrite(self.number, write.token, after, now, answer.answers, answer.applied, counter.value, counter.token)
         )
-        return self.settle(write, answer)
+        return self.report_outcome(write, answer)
 
     # --- one write ---
-    def send(self, write: Write) -> Answer:
+    def send(self, write: Write) -> WriteOutcome:
         """Send a write repeatedly until its outcome is known."""
         answers: list[str] = []
         while True:
@@ -226,11 +232,11 @@ class Worker:
                 answers.append(type(error).__name__)
                 time.sleep(TOUR_RETRY_S)
                 continue
-            cause = refused_by(results)
+            cause = rejection_reason(results)
             if cause is None:
-                return Answer(True, ACKNOWLEDGED, results[1].mzxid, (*answers, ACKNOWLEDGED))
+                return WriteOutcome(True, ACKNOWLEDGED, results[1].mzxid, (*answers, ACKNOWLEDGED))
             answers.append(cause)
-            return self.read_back(write, tuple(answers)) if len(answers) > 1 else Answer(False, cause, 0, tuple(answers))
+            return self.read_back(write, tuple(answers)) if len(answers) > 1 else WriteOutcome(False, cause, 0, tuple(answers))
 
     def transaction(self, write: Write) -> list[Any]:
         """Check the lock znode and set the counter in one transaction."""
@@ -240,16 +246,16 @@ class Worker:
         results: list[Any] = request.commit()
         return results
 
-    def read_back(self, write: Write, answers: tuple[str, ...]) -> Answer:
-        """Read the counter to find out whether an earlier copy of a rejected write was applied."""
+    def read_back(self, write: Write, answers: tuple[str, ...]) -> WriteOutcome:
+        """Read the counter to find out whether a write whose retry was rejected had been applied by an earlier attempt."""
         self.client.retry(self.client.sync, COUNTER_PATH)
         counter, stat = self.read()
         if counter.last.get(str(self.number)) != write.sequence:
-            return Answer(False, answers[-1], 0, answers)
+            return WriteOutcome(False, answers[-1], 0, answers)
         mine = counter.worker == self.number and counter.value == write.before.value + 1
-        return Answer(True, RESOLVED, stat.mzxid if mine else 0, answers)
+        return WriteOutcome(True, RESOLVED, stat.mzxid if mine else 0, answers)
 
-    def settle(self, write: Write, answer: Answer) -> bool:
+    def report_outcome(self, write: Write, answer: WriteOutcome) -> bool:
         """Report a write's outcome, and return whether it was applied."""
         after = write.before.value + 1
         now = time.monotonic()
@@ -264,7 +270,7 @@ class Worker:
         return True
 
 
-def refused_by(results: list[Any]) -> str | None:
+def rejection_reason(results: list[Any]) -> str | None:
     """Return the error and the operation that failed a transaction, or None if it was applied."""
     for name, result in zip(("check of the lock", "set of the counter"), results, strict=True):
         if isinstance(result, KazooException) and not isinstance(result, RolledBackError | RuntimeInconsistency):
@@ -281,11 +287,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--session-s", type=float, required=True)
     options = parser.parse_args(arguments)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    patient = {"max_tries": -1, "delay": TOUR_RETRY_S, "max_delay": 10 * TOUR_RETRY_S}
-    client = KazooClient(options.hosts, timeout=options.session_s, connection_retry=patient, command_retry=patient)
-    orders = WorkerCommands(options.limit)
+    retry_forever = {"max_tries": -1, "delay": TOUR_RETRY_S, "max_delay": 10 * TOUR_RETRY_S}
+    client = KazooClient(options.hosts, timeout=options.session_s, connection_retry=retry_forever, command_retry=retry_forever)
+    commands = WorkerCommands(options.limit)
     client.start(timeout=60.0)
-    worker = Worker(client, options.number, options.total, orders, options.holding_max)
+    worker = Worker(client, options.number, options.total, commands, options.holding_max)
     worker.run()
     client.stop()
     client.close()

@@ -2,7 +2,7 @@
 policies.
 
 The chapter needs no cluster. Each claim is checked independently: the plan by simulating one of its nodes, the policies against
-the theory of the supermarket model, and the load against the servers' own counts.
+the theory of the power of d choices, and the load against the servers' own counts.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from loggos.planner.plan.fault_tolerance import loss_cases, survivors
 from loggos.planner.plan.intent import estimate
 from loggos.planner.plan.make import Plan, plan_text
 from loggos.tour.balancing_experiment import PolicyResult
-from loggos.tour.lock_checks import Proof
+from loggos.tour.lock_checks import CheckResult
 
 THEORY_LOAD: Final = 0.9
 THEORY_CHOICES: Final = (1, 2, 3)
@@ -40,7 +40,10 @@ NODE_MARGIN: Final = 0.05  # the relative error allowed for the formula of a lat
 
 
 class TheoryComparison(NamedTuple):
-    """The simulated and the theoretical mean response time, in service times, with `choices` choices at THEORY_LOAD."""
+    """The simulated and the theoretical mean response time when each request goes to the best of `choices` random servers.
+
+    Both are in multiples of the mean service time, at the utilisation THEORY_LOAD.
+    """
 
     choices: int
     simulated: float
@@ -48,7 +51,10 @@ class TheoryComparison(NamedTuple):
 
 
 class NodeLatency(NamedTuple):
-    """The latency quantile of one planned node after the tolerated failures, simulated and by formula, in ms."""
+    """The latency quantile in ms of one node of a capacity plan, by simulation and by formula.
+
+    The load is what the node gets after the failures that the plan must tolerate.
+    """
 
     scenario: str
     load_per_s: float
@@ -63,17 +69,17 @@ class PlanningResults:
     advice: Advice
     plan: Plan
     node: NodeLatency
-    sides: list[PolicyResult]
+    policy_results: list[PolicyResult]
     compared: list[TheoryComparison]
 
 
 def sample_advice() -> Advice:
-    """Return the advice for the sample application."""
+    """Return what `loggos plan advise` recommends for its built-in sample application."""
     return advise(sample_needs())
 
 
 def sample_plan() -> Plan:
-    """Return the capacity plan for the sample intent."""
+    """Return the capacity plan that `loggos plan make` computes for its built-in sample requirements."""
     plan = plan_text(SAMPLE_INTENT, "the sample intent")
     assert isinstance(plan, Plan), plan
     return plan
@@ -98,7 +104,7 @@ def against_theory() -> list[TheoryComparison]:
 
 
 def simulated_node(plan: Plan) -> NodeLatency:
-    """Simulate one node under the plan's binding scenario, after the failures that the plan must tolerate."""
+    """Simulate one node of a capacity plan at the load that determined the plan's size, after the failures it must tolerate."""
     intent = plan.intent
     chosen = plan.chosen
     service = intent.demand.service
@@ -127,29 +133,29 @@ def surviving_nodes(plan: Plan, nodes: int) -> int:
 # --- checks ---------------------------------------------------------------------------------------------------------------------
 
 
-def prove(results: PlanningResults) -> list[Proof]:
-    """Check all claims of the chapter."""
+def run_checks(results: PlanningResults) -> list[CheckResult]:
+    """Check the load balancing experiment against its own counts and theory, and the capacity plan against a simulation."""
     return [answered(results), fits_theory(results), keeps_objective(results), no_node_too_many(results)]
 
 
-def answered(results: PlanningResults) -> Proof:
+def answered(results: PlanningResults) -> CheckResult:
     """Check that clients and servers counted every request exactly once."""
 
     def problems() -> Iterator[str]:
-        for side in results.sides:
-            answered = len(side.latencies_s)
-            if not side.sent or side.failed or answered != side.sent:
-                yield f"{side.contender.title}: of {side.sent} requests {answered} were answered, {side.failed} failed"
-            if sum(side.served) != side.sent:
-                yield f"{side.contender.title}: the servers counted {sum(side.served)} of {side.sent} requests"
+        for result in results.policy_results:
+            answered = len(result.latencies_s)
+            if not result.sent or result.failed or answered != result.sent:
+                yield f"{result.variant.title}: of {result.sent} requests {answered} were answered, {result.failed} failed"
+            if sum(result.served) != result.sent:
+                yield f"{result.variant.title}: the servers counted {sum(result.served)} of {result.sent} requests"
 
-    sent = sum(side.sent for side in results.sides)
+    sent = sum(result.sent for result in results.policy_results)
     evidence = f"{sent:,} requests, each counted by the client that sent it and by the server that worked on it"
     return verdict("every request was answered once, under every policy", evidence, problems(), "loggos/balance/pool")
 
 
-def fits_theory(results: PlanningResults) -> Proof:
-    """Check that the simulated response times are within THEORY_MARGIN of theory."""
+def fits_theory(results: PlanningResults) -> CheckResult:
+    """Check that the simulated power-of-d-choices response times are within THEORY_MARGIN of the theoretical ones."""
 
     def problems() -> Iterator[str]:
         for one in results.compared:
@@ -161,8 +167,8 @@ def fits_theory(results: PlanningResults) -> Proof:
     return verdict("the power of d choices matches theory", evidence, problems(), "loggos/balance/simulation/supermarket.py")
 
 
-def keeps_objective(results: PlanningResults) -> Proof:
-    """Check that the simulated node meets the latency objective, and agrees with the formula."""
+def keeps_objective(results: PlanningResults) -> CheckResult:
+    """Check that a simulated node of the capacity plan meets the latency objective, and agrees with the planner's formula."""
     objective = results.plan.intent.objective
     node = results.node
 
@@ -180,7 +186,7 @@ def keeps_objective(results: PlanningResults) -> Proof:
     return verdict("after the losses the plan keeps its objective", evidence, problems(), "loggos/planner/plan/capacity.py")
 
 
-def no_node_too_many(results: PlanningResults) -> Proof:
+def no_node_too_many(results: PlanningResults) -> CheckResult:
     """Check that the plan has enough nodes, and that one node fewer would not be enough."""
     chosen = results.plan.chosen
     least = chosen.binding.alive
@@ -198,7 +204,7 @@ def no_node_too_many(results: PlanningResults) -> Proof:
     return verdict("the plan has no node too many", evidence, problems(), "loggos/planner/plan/node_count.py")
 
 
-def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> Proof:
-    """Return a proof that holds if there are no problems, and otherwise lists them as its evidence."""
+def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> CheckResult:
+    """Return a check result that passes if `problems` is empty, and otherwise has those messages as its evidence."""
     found = list(problems)
-    return Proof(title, not found, "; ".join(found) or evidence, look_at)
+    return CheckResult(title, not found, "; ".join(found) or evidence, look_at)

@@ -18,7 +18,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 
@@ -33,7 +32,8 @@ from loggos.tour.sample_text import TextLine
 from loggos.tour.screen import TourScreen
 from loggos.tour.stream_checks import BrokerFault, StreamHistory
 
-TOPIC, COPY = "lines", "copy"
+TOPIC = "lines"
+COPY = "copy"
 PARTITIONS: Final = 6
 READERS: Final = 3
 KILL_AT, PAUSE_AT = 0.25, 0.6  # the share of the lines after which each fault starts
@@ -41,13 +41,6 @@ COPIER_KILLS: Final = 2
 BATCH_SIZE: Final = 1_000  # lines that are sent at a time
 TRICKLE: Final = 20  # lines that are sent at a time while a broker is down
 QUIET: Final = {"log_level": 0}
-
-
-class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The chapter's input. `source` is a text file or a directory, or None for the Python standard library."""
-
-    lines: int = 60_000
-    source: Path | None = None
 
 
 class Brokers(NodeProcesses):
@@ -68,13 +61,13 @@ class Brokers(NodeProcesses):
 
 
 class StreamChapter:
-    """One run of the chapter, in an empty directory."""
+    """One run of the tour's streams chapter, with its cluster in an empty directory."""
 
     def __init__(self, directory: Path, lines: list[TextLine], screen: TourScreen) -> None:
         self.directory = directory
         self.lines = lines
         self.screen = screen
-        self.story = StreamHistory(total=len(lines))
+        self.history = StreamHistory(total=len(lines))
         self.brokers = Brokers(directory)
         self._acked: dict[int, list[float]] = {number: [] for number in range(PARTITIONS)}
         self._failures: list[str] = []
@@ -85,8 +78,8 @@ class StreamChapter:
         self._copier: subprocess.Popen[bytes] | None = None
 
     def run(self) -> StreamHistory:
-        """Run the chapter and return its history. Raises TourError if a step times out."""
-        readers = [self._reader(TOPIC, "readers", self.story.read) for _ in range(READERS)]
+        """Run the chapter, and return what it observed for the checks. Raises TourError if a step times out."""
+        readers = [self._reader(TOPIC, "readers", self.history.read) for _ in range(READERS)]
         try:
             self.screen.event(f"three nodes serve after {self.brokers.start():.1f} s")
             self._make_topics()
@@ -94,9 +87,9 @@ class StreamChapter:
                 reader.start()
             self._began = time.monotonic()
             self._send()
-            self.story.seconds = time.monotonic() - self._began
-            self.story.acked_s = sorted([at - self._began for times in self._acked.values() for at in times])
-            self._wait(lambda: len(self.story.read) >= self.story.total, "the last line at the readers")
+            self.history.seconds = time.monotonic() - self._began
+            self.history.acked_s = sorted([at - self._began for times in self._acked.values() for at in times])
+            self._wait(lambda: len(self.history.read) >= self.history.total, "the last line at the readers")
             self.screen.event("the group has read every line")
             self._finish_copy()
         finally:
@@ -109,7 +102,7 @@ class StreamChapter:
                 if reader.ident is not None:
                     reader.join(TOUR_STOP_DEADLINE_S)
             self.brokers.stop()
-        return self.story
+        return self.history
 
     def _wait(self, condition: Callable[[], Any], what: str) -> None:
         deadline = time.monotonic() + TOUR_WAIT_S
@@ -136,7 +129,7 @@ class StreamChapter:
         return found
 
     def _led_by(self, excluded: int = 0) -> dict[int, list[int]]:
-        """Return the partitions that each node leads."""
+        """Return the partitions that each node leads, asking any node except `excluded`."""
         found: dict[int, list[int]] = {}
         for partition in self._partitions(excluded):
             found.setdefault(partition.leader_id, []).append(partition.partition_index)
@@ -145,7 +138,7 @@ class StreamChapter:
     # --- sending, and faults -------------------------------------------------------------------------------------------------
 
     def _send(self) -> None:
-        """Produce all lines, and inject each fault once its share of the lines is acknowledged."""
+        """Produce all lines of the input text, killing a broker at KILL_AT of the lines and pausing one at PAUSE_AT."""
         settings = {"acks": "all", "enable.idempotence": True, "linger.ms": 5, "message.timeout.ms": int(TOUR_WAIT_S * 1000)}
         self._producer = Producer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
         self.screen.start_bar("lines", len(self.lines))
@@ -184,8 +177,9 @@ class StreamChapter:
             self.screen.advance(sum(map(len, self._acked.values())))
 
     def _inject_fault(self, what: str, inject: Callable[[int], None], recover: Callable[[int], None]) -> None:
-        """Inject a fault into the node that leads the most partitions. Producing continues until it is replaced, and back in
-        sync.
+        """Call `inject` on the node that leads the most partitions, and `recover` once other nodes lead them.
+
+        Lines are produced throughout, until the node is back in all ISRs.
         """
         led = self._led_by()
         node = max(led, key=lambda each: len(led[each]))
@@ -210,7 +204,7 @@ class StreamChapter:
         back = time.monotonic()
         self._wait(lambda: self._poll() >= self._sent, "an acknowledgement")
         gap_s = max([self._gap(number, began) for number in led[node]])
-        self.story.faults.append(BrokerFault(f"node {node} {what}", gap_s, began - self._began, back - self._began))
+        self.history.faults.append(BrokerFault(f"node {node} {what}", gap_s, began - self._began, back - self._began))
         self.screen.event(f"node {node} is back; {1000 * gap_s:,.0f} ms without an acknowledgement at the most", "green")
 
     def _gap(self, partition: int, since: float) -> float:
@@ -233,7 +227,7 @@ class StreamChapter:
         return threading.Thread(target=self._read, args=(topic, group, seen), daemon=True)
 
     def _read(self, topic: str, group: str, seen: dict[tuple[int, int], int]) -> None:
-        """Consume as one member of a group, and record the line number at each position."""
+        """Consume as one member of a group, and record in `seen` which input line is at each (partition, offset)."""
         settings = {"group.id": group, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
         consumer = Consumer({"bootstrap.servers": self.brokers.servers, **settings, **QUIET})
         consumer.subscribe([topic])
@@ -243,7 +237,7 @@ class StreamChapter:
                 if message.error() is None:
                     position = message.partition(), message.offset()
                     with self._lock:
-                        self.story.again += position in seen
+                        self.history.redelivered += position in seen
                         seen[position] = int(dict(message.headers())["n"])
         consumer.close()
 
@@ -254,18 +248,20 @@ class StreamChapter:
         self._copier = subprocess.Popen(command, stdout=subprocess.PIPE, env=child_environment(), start_new_session=True)
 
     def _finish_copy(self) -> None:
-        """Run the copier to completion, killing it while it works. Its uncommitted records must stay invisible."""
-        reader = self._reader(COPY, "check", self.story.copied)
+        """Copy the topic with a transactional subprocess, killing and restarting that process while it works."""
+        reader = self._reader(COPY, "check", self.history.copied)
         reader.start()
         try:
             self._start_copier()
-            while self.story.copier_kills < COPIER_KILLS and self._has_copied():
+            while self.history.copier_kills < COPIER_KILLS and self._has_copied():
                 assert self._copier is not None
                 self._copier.kill()
                 self._copier.wait()
-                self.story.copier_kills += 1
+                self.history.copier_kills += 1
                 self._start_copier()
-            self.screen.event(f"the copier was killed {self.story.copier_kills} times while it worked, and was restarted", "red")
+            self.screen.event(
+                f"the copier was killed {self.history.copier_kills} times while it worked, and was restarted", "red"
+            )
             self._wait(self._is_copied, "the last line of the copy")
         finally:
             self._is_over.set()
@@ -273,11 +269,14 @@ class StreamChapter:
         self.screen.event("the copy is complete")
 
     def _has_copied(self) -> bool:
-        """Wait until the copier reports a transaction. Returns False if the copy is complete or the copier has exited."""
+        """Wait until the subprocess that copies the topic reports a transaction, and return True.
+
+        Returns False if the copy is already complete, or the subprocess has exited.
+        """
         assert self._copier is not None and self._copier.stdout is not None
         output = self._copier.stdout
         self._wait(lambda: select.select([output], [], [], 0)[0] or self._is_copied(), "a transaction of the copier")
         return not self._is_copied() and bool(output.readline())
 
     def _is_copied(self) -> bool:
-        return len(self.story.copied) >= self.story.total
+        return len(self.history.copied) >= self.history.total

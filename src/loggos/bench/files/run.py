@@ -28,7 +28,7 @@ DELETING_S: Final = 5  # the time that both systems need to delete a large file
 
 
 class Operation(NamedTuple):
-    """One measured operation. `floor` is the target ratio of Hadoop's CPU time to Loggos's, or 0 if there is none."""
+    """One measured WebHDFS operation. `floor` is the target ratio of Hadoop's CPU time to Loggos's, or 0 if there is none."""
 
     op: str
     floor: int = 0
@@ -51,10 +51,10 @@ class FileWorkload(NamedTuple):
 
 @dataclass
 class MeasuredSystem:
-    """A running system and its measurements.
+    """A running file system, Loggos or HDFS, and its measurements.
 
-    `one_node` lists the processes that one machine would run. `rounds` maps a row label to the CPU and wall seconds per file in
-    each round.
+    `one_node` lists the pids of the processes that one machine would run, for the memory comparison. `rounds` maps the label of a
+    table row to the CPU and wall seconds per file in each round.
     """
 
     label: str
@@ -68,13 +68,17 @@ class MeasuredSystem:
         return sum([cpu_seconds(process) for pid in self.pids for process in process_tree(pid)])
 
     def median(self, row: str, which: int) -> float:
-        """Return a row's median CPU seconds (`which` is 0) or wall seconds (1) per file, excluding the warm-up rounds."""
+        """Return the median seconds per file of the operation labelled `row`, without the warm-up rounds.
+
+        `which` is 0 for CPU time and 1 for wall time.
+        """
         return statistics.median([each[which] for each in self.rounds[row][WARM_UPS:]])
 
 
 def run(options: workspace.SuiteOptions) -> Report:
     """Run the benchmark. Failures during the measurement are listed in the report's problems."""
-    report, size = Report("files: three nodes, three replicas, WebHDFS in two steps"), int(1_000 * options.share)
+    report = Report("files: three nodes, three replicas, WebHDFS in two steps")
+    size = int(1_000 * options.share)
     small = Operation("CREATE", 20), Operation("OPEN", 20), Operation("OPEN", reuse_connection=True)
     both = {
         "small": FileWorkload("10 KB, 32 clients", 10_000, int(1_500 * options.share), 32, small),
@@ -110,7 +114,8 @@ def run(options: workspace.SuiteOptions) -> Report:
 def _run_round(system: MeasuredSystem, kind: FileWorkload, progress: Callable[[str], None]) -> None:
     paths = [f"/bench/{number}" for number in range(kind.files)]
     for row in kind.rows:
-        cpu_s, began_s = system.cpu_s(), time.monotonic()
+        cpu_s = system.cpu_s()
+        began_s = time.monotonic()
         loop.run(partial(load.transfer, system.port, row.op, paths, kind.size, kind.clients, row.reuse_connection))
         took = (system.cpu_s() - cpu_s) / kind.files, (time.monotonic() - began_s) / kind.files
         system.rounds[row.name(kind)].append(took)

@@ -47,10 +47,11 @@ def endpoints(count: int, weighted: bool) -> tuple[Endpoint, ...]:
 
 
 class PolicyDriver:
-    """Drives one policy with a constant number of requests in flight."""
+    """Feeds one load balancing policy with simulated requests, keeping a constant number in flight."""
 
     def __init__(self, policy: Policy, candidates: tuple[Endpoint, ...]) -> None:
-        self.policy, self.candidates = policy, candidates
+        self.policy = policy
+        self.candidates = candidates
         self.keys = [b"/users/%d" % number for number in range(997)]
         self.reports = [Report(number % 7, 0.001 * (1 + number % 11)) for number in range(77)]
         self.in_flight: deque[tuple[str, float]] = deque()
@@ -60,7 +61,9 @@ class PolicyDriver:
             self.send()
 
     def send(self) -> None:
-        policy, now_s = self.policy, self.sent * GAP_S
+        """Let the policy pick an endpoint for one request, and answer the probes that it asks for."""
+        policy = self.policy
+        now_s = self.sent * GAP_S
         self.sent = sent = self.sent + 1
         chosen = policy.pick(now_s, self.candidates, self.keys[sent % 997])
         assert chosen is not None
@@ -70,7 +73,10 @@ class PolicyDriver:
             policy.probed(name, now_s, self.reports[sent % 77])
 
     def decide(self, times: int) -> None:
-        finished, reports, in_flight = self.policy.finished, self.reports, self.in_flight
+        """Start one request and finish the oldest one, `times` times."""
+        finished = self.policy.finished
+        reports = self.reports
+        in_flight = self.in_flight
         for _ in range(times):
             self.send()
             name, sent_s = in_flight.popleft()
@@ -79,7 +85,7 @@ class PolicyDriver:
 
 
 class BalancerDriver:
-    """Drives a complete balancer with a constant number of requests in flight."""
+    """Feeds a `Balancer` (a policy with health filters and limits) with simulated requests, a constant number in flight."""
 
     def __init__(self, balancer: Balancer, candidates: tuple[Endpoint, ...]) -> None:
         self.balancer = balancer
@@ -90,7 +96,9 @@ class BalancerDriver:
             self.send()
 
     def send(self) -> None:
-        balancer, now_s = self.balancer, self.sent * GAP_S
+        """Let the balancer choose an endpoint for one request."""
+        balancer = self.balancer
+        now_s = self.sent * GAP_S
         self.sent += 1
         balancer.may_send(now_s)
         chosen = balancer.choose(now_s)
@@ -100,6 +108,7 @@ class BalancerDriver:
         self.in_flight.append((chosen.name, now_s))
 
     def decide(self, times: int) -> None:
+        """Start one request and finish the oldest one, `times` times."""
         for _ in range(times):
             self.send()
             name, sent_s = self.in_flight.popleft()
@@ -108,10 +117,11 @@ class BalancerDriver:
 
 
 def per_second(decide: Callable[[int], None], seconds: float, rounds: int) -> float:
-    """Return the decisions per CPU second in the best of `rounds` rounds of `seconds` each."""
+    """Return the load balancing decisions per CPU second, in the best of `rounds` rounds of `seconds` each."""
     best = 0.0
     for _ in range(rounds):
-        done, began = 0, time.process_time()
+        done = 0
+        began = time.process_time()
         while (spent := time.process_time() - began) < seconds:
             decide(BATCH)
             done += BATCH
@@ -120,7 +130,7 @@ def per_second(decide: Callable[[int], None], seconds: float, rounds: int) -> fl
 
 
 def whole_balancer() -> Balancer:
-    """Return a p2c balancer with every filter and guard enabled."""
+    """Return a power-of-two-choices balancer with all options: outlier ejection, breakers, retries, hedging and a limit."""
     return Balancer(
         make("p2c", Random(1)),
         Random(2),
@@ -133,7 +143,7 @@ def whole_balancer() -> Balancer:
 
 
 def update_ms(name: str, options: dict[str, object]) -> float:
-    """Return the milliseconds that `update` and the next `pick` take when the last of 1,000 endpoints joins."""
+    """Return the CPU milliseconds that the policy `name` needs to add a 1,000th endpoint and pick for the next request."""
     all_endpoints = endpoints(1_000, False)
     policy = make(name, Random(1), **options)
     policy.update(all_endpoints[:-1], 0.0)

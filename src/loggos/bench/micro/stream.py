@@ -30,7 +30,7 @@ from loggos.bench.micro.slot import HOST, MemoryEnvironment, MemoryNetwork, Pipe
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.registrations.state_machine import Address, MembersStateMachine, Registration, RegistrationState
-from loggos.protocols.kafka.codec import writer
+from loggos.protocols.kafka.codec import put_varint, writer
 from loggos.streams.broker import REPLICAS, Broker
 from loggos.streams.kafka.server import KafkaServer
 from loggos.streams.log.batch import HEADER
@@ -39,17 +39,19 @@ from loggos.streams.topics.creation import TopicSpec
 
 STAMPS = Stamps(0, 0, 4)
 BROKERS = (1, 2, 3)
+ERROR_CODE = slice(17, 19)  # its position in a Produce response of version 9 about one partition of the topic "t"
 
 
 class BufferedPipe(Pipe):
-    """A pipe that also supports protocols that provide their own receive buffer."""
+    """One end of an in-memory connection that also supports `asyncio.BufferedProtocol`."""
 
     def _deliver(self) -> None:
         protocol: Any = self.other._protocol
         if not hasattr(protocol, "get_buffer"):
             super()._deliver()
             return
-        written, self._written = self._written, []
+        written = self._written
+        self._written = []
         data = memoryview(written[0] if len(written) == 1 else b"".join(written))
         while data and not self.other._closing:
             buffer = protocol.get_buffer(len(data))
@@ -68,8 +70,10 @@ class BufferedNetwork(MemoryNetwork):
             raise ConnectionRefusedError(port)
         ours: Any = factory()
         theirs: Any = self.factories[port]()
-        near, far = BufferedPipe(loop, ours, port), BufferedPipe(loop, theirs, port)
-        near.other, far.other = far, near
+        near = BufferedPipe(loop, ours, port)
+        far = BufferedPipe(loop, theirs, port)
+        near.other = far
+        far.other = near
         theirs.connection_made(far)
         ours.connection_made(near)
         return near, ours
@@ -81,7 +85,8 @@ class SharedLog:
     """
 
     def __init__(self) -> None:
-        self.machine, self.members = StreamsMachine(), MembersStateMachine()
+        self.machine = StreamsMachine()
+        self.members = MembersStateMachine()
         self.brokers: list[Broker] = []
         self.index = 0
 
@@ -134,9 +139,21 @@ async def start(shared_log: SharedLog, network: MemoryNetwork) -> None:
         await network.listen(HOST, 200 + node, broker.accept_leader)
 
 
+def record(offset_delta: int, size: int) -> bytes:
+    """Encode a Kafka record without key or headers, whose value is `size` zero bytes."""
+    fields = bytearray(2)  # the attributes and the timestamp delta
+    put_varint(fields, 2 * offset_delta)  # the varints of a record are zigzag-encoded
+    put_varint(fields, 1)  # the key's length, -1
+    put_varint(fields, 2 * size)
+    fields += bytes(size + 1)  # the value and the number of headers
+    length = bytearray()
+    put_varint(length, 2 * len(fields))
+    return bytes(length + fields)
+
+
 def batch(records: int, size: int) -> bytes:
-    """Encode a record batch as a producer would. The records are zero bytes, because nothing decodes them here."""
-    body = bytes(records * size)
+    """Encode a record batch as a producer would, with `records` values of `size` bytes."""
+    body = b"".join([record(offset_delta, size) for offset_delta in range(records)])
     checked = HEADER.pack(0, 0, 0, 2, 0, 0, records - 1, 0, 0, -1, -1, -1, records)[21:] + body
     return struct.pack(">qiibI", 0, len(checked) + 9, -1, 2, crc32c(checked)) + checked
 
@@ -145,15 +162,19 @@ class Producer(asyncio.Protocol):
     """A client that sends its next batch when the previous one is acknowledged."""
 
     def __init__(self, frame: bytes, group: ProducerGroup) -> None:
-        self._frame, self._group = frame, group
+        self._frame = frame
+        self._group = group
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
 
     def send(self) -> None:
+        """Send the Produce request once."""
         self._transport.write(self._frame)
 
     def data_received(self, data: bytes) -> None:
+        if data[ERROR_CODE] != b"\0\0":  # a rejection costs much less than a write, and must not be measured as one
+            raise SystemExit(f"micro.stream: a batch was rejected with the error code {int.from_bytes(data[ERROR_CODE])}")
         if self._group.acknowledge():
             self._transport.write(self._frame)
 
@@ -177,6 +198,7 @@ class ProducerGroup:
         return False
 
     async def run(self, batches: int) -> None:
+        """Start all producers, and wait until `batches` batches have been acknowledged."""
         self._done.clear()
         self.left, self._in_flight = batches - len(self.producers), len(self.producers)
         for producer in self.producers:
@@ -194,7 +216,9 @@ def produce_frame(partition: int, records: bytes) -> bytes:
 
 async def measure(options: argparse.Namespace) -> None:
     """Run the measurement, and print its results."""
-    shared_log, network, group = SharedLog(), BufferedNetwork(), ProducerGroup()
+    shared_log = SharedLog()
+    network = BufferedNetwork()
+    group = ProducerGroup()
     await start(shared_log, network)
     await shared_log.brokers[0].create_topic(TopicSpec("t", options.partitions, 3))
     rows = {row.number: row.leader for row in shared_log.machine.topics.partitions}

@@ -29,9 +29,9 @@ RETENTION: Final = {"retention.bytes": str(32 << 20), "segment.bytes": str(16 <<
 
 @contextmanager
 def flooded(servers: str) -> Iterator[dict[str, float]]:
-    """Run the producer during the block.
+    """Run a producer that saturates the brokers during the `with` block.
 
-    The yielded dict is filled with its statistics afterwards. Raises LoadError if it fails.
+    After the block, the yielded dict holds the number of records sent and the elapsed seconds. Raises LoadError if it fails.
     """
     command = [sys.executable, "-m", "loggos.bench.streams.flood", servers]
     process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=child_environment())
@@ -48,7 +48,8 @@ def flooded(servers: str) -> Iterator[dict[str, float]]:
 
 
 def _make_topic(servers: str) -> str:
-    admin, name = AdminClient({"bootstrap.servers": servers, "log_level": 2}), "flood"
+    admin = AdminClient({"bootstrap.servers": servers, "log_level": 2})
+    name = "flood"
     deadline = time.monotonic() + TIMEOUT_S
     while len(admin.list_topics(timeout=TIMEOUT_S).brokers) < BROKERS and time.monotonic() < deadline:
         time.sleep(0.05)
@@ -58,12 +59,15 @@ def _make_topic(servers: str) -> str:
 
 def flood(servers: str) -> dict[str, float]:
     """Produce as fast as possible until stdin closes. Returns the number of records and the elapsed seconds."""
-    name, value, failed = _make_topic(servers), os.urandom(RECORD_BYTES), list[object]()
+    name = _make_topic(servers)
+    value = os.urandom(RECORD_BYTES)
+    failed = list[object]()
     callbacks = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failed.append(error)}
     settings = {"bootstrap.servers": servers, "log_level": 2, "acks": "all", "enable.idempotence": True, "linger.ms": 5}
     producer = Producer({**settings, **callbacks, **QUEUE})
     print("begun", flush=True)
-    began, sent = time.monotonic(), 0
+    began = time.monotonic()
+    sent = 0
     while not select.select([sys.stdin], [], [], 0)[0]:
         try:
             for _ in range(100):

@@ -1,4 +1,4 @@
-"""Mirrors a directory to another one, between any two fsspec file systems.
+"""Makes one directory tree a copy of another, between any two fsspec file systems, like rsync or DistCp.
 
 The mirror keeps no state, so running it again resumes it. A file with the same size and CRC-32C is skipped, and a copy gets its
 final name only after it has been read back and verified.
@@ -30,14 +30,14 @@ from loggos.client.files.errors import os_error
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.limits import PIECE_BYTES
 
-_DRAFT = "._MIRRORING_"
-_DRAFT_NAME = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(_DRAFT)}")
+_TEMPORARY_SUFFIX = "._MIRRORING_"
+_TEMPORARY_NAME = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(_TEMPORARY_SUFFIX)}")
 _URL = re.compile(r"(\w+::)*(?P<scheme>[\w+.-]+)://")
 _Inode = tuple[int, int]  # the device and the inode number
 
 
 class _Local(LocalFileSystem):  # type: ignore[misc]
-    """Lists a broken symbolic link as a file that cannot be read, so that it does not stop the other files."""
+    """The local file system, except that a broken symbolic link is listed as a file instead of failing the whole listing."""
 
     def info(self, path: Any, **options: Any) -> Any:
         try:
@@ -49,8 +49,10 @@ class _Local(LocalFileSystem):  # type: ignore[misc]
 
 
 def _resolve(url: str) -> tuple[Any, str]:
-    """Return the file system and path of a URL. fsspec splits at every `::`, but here that chains file systems only if a URL
-    follows.
+    """Return the fsspec file system of a URL, and the path on it.
+
+    fsspec takes every `::` as chaining two file systems. Here it does so only before another URL, so a file name may contain
+    `::`.
     """
     if not url:
         raise ValueError("the path is empty")
@@ -81,14 +83,20 @@ class _Root:
             raise ClientError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
         self.top = f"{path.rstrip('/')}/"
 
-    def entries(self, follows: bool) -> dict[str, Any]:
-        """Return all entries by their relative paths. With `follows`, links to directories are followed."""
+    def entries(self, follow_links: bool) -> dict[str, Any]:
+        """Return the info dict of every file and directory in the tree, by relative path.
+
+        With `follow_links`, symbolic links to directories are followed.
+        """
         top = {"name": self.top, "type": "directory"}
-        found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follows)
+        found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follow_links)
         return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
 
     def inodes(self, entries: dict[str, Any]) -> dict[str, _Inode]:
-        """Return the inode of each local directory, or of the directory that a link leads to. Some file systems report none."""
+        """Return (device, inode number) for each directory among `entries`, by relative path, following symbolic links.
+
+        The result is empty unless the file system is local and reports inode numbers.
+        """
         if not isinstance(self.fs, _Local):
             return {}
         return {
@@ -109,7 +117,7 @@ class _Root:
 
 
 def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
-    """Return whether one directory contains the other, also when their URLs are different names of one file system."""
+    """Return whether one of two directories contains the other, even if they are reached through different URLs."""
     if not source.top.startswith(target.top) and not target.top.startswith(source.top):
         return False
     if isinstance(source.fs, LoggosFileSystem) and "/.snapshot/" in source.top[len(target.top) - 1 :]:
@@ -127,8 +135,8 @@ def _overlap(source: _Root, target: _Root, dry_run: bool) -> bool:
 
 
 def _sees_writes(source: _Root, target: _Root) -> bool:
-    """Return whether a file that is created in the target appears at the same path of the source's file system."""
-    probe = f"{target.top}.{secrets.token_hex(12)}{_DRAFT}"
+    """Return whether `source` and `target` are one file system, by creating a file in one and looking for it in the other."""
+    probe = f"{target.top}.{secrets.token_hex(12)}{_TEMPORARY_SUFFIX}"
     target.fs.pipe_file(probe, b"")
     try:
         return bool(source.fs.exists(probe))
@@ -138,29 +146,36 @@ def _sees_writes(source: _Root, target: _Root) -> bool:
 
 
 def _share_a_directory(in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> bool:
-    """Return whether a bind mount or a link makes a directory of the target a different directory of the source."""
+    """Return whether the source and target trees overlap through a bind mount or a symbolic link.
+
+    Both arguments map relative paths to inodes. The trees overlap if the target's root is a directory of the source, or if an
+    inode of the source is at another relative path in the target.
+    """
     inodes = set(in_source.values())
     return any(inode in inodes and (name == "." or in_source.get(name) != inode) for name, inode in in_target.items())
 
 
 class DirectoryMirror:
-    """Lists both directories and offers the steps of mirroring. Raises ClientError if the directories overlap.
+    """Makes the directory `target` a copy of `source`. The caller invokes the steps: compare, copy and delete.
 
-    `sizes` holds the size of each source file, and `surplus` lists the target's files that the source lacks.
+    The constructor lists both trees, and raises ClientError if they overlap. `sizes` holds the size of each source file, and
+    `surplus` lists the target's files that the source lacks.
     """
 
     def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
-        self._source, self._target = one, other = _Root(source), _Root(target)
+        self._source = _Root(source)
+        self._target = _Root(target)
         overlap = f"one of {source} and {target} is inside the other"
-        if _overlap(one, other, dry_run):
+        if _overlap(self._source, self._target, dry_run):
             raise ClientError(f"{overlap}: choose directories that do not overlap")
-        for url, side in ((source, one), (target, other)):
-            if (side is one or side.fs.exists(side.top)) and side.fs.info(side.top)["type"] != "directory":
+        for url, side in ((source, self._source), (target, self._target)):
+            must_be_directory = side is self._source or side.fs.exists(side.top)
+            if must_be_directory and side.fs.info(side.top)["type"] != "directory":
                 raise os_error(errno.ENOTDIR, url, "mirror needs directories")
-        self._entries = one.entries(follows=True)
-        self._target_entries = other.entries(follows=False) if other.fs.exists(other.top) else {}
-        in_source = one.inodes(self._entries)
-        in_target = other.inodes(self._target_entries)
+        self._entries = self._source.entries(follow_links=True)
+        self._target_entries = self._target.entries(follow_links=False) if self._target.fs.exists(self._target.top) else {}
+        in_source = self._source.inodes(self._entries)
+        in_target = self._target.inodes(self._target_entries)
         if _share_a_directory(in_source, self._writable_directories(in_target)):
             raise ClientError(f"{overlap}, through a mount or a symbolic link: choose directories that do not overlap")
         self._aliases = self._find_aliases(in_source, in_target)
@@ -170,15 +185,20 @@ class DirectoryMirror:
         ]
 
     def _writable_directories(self, in_target: dict[str, _Inode]) -> dict[str, _Inode]:
-        """Return the target's directories without its links or, if it does not exist, the directory in which it
-        will be created.
+        """Return the inodes of the directories into which the copy may write, by relative path.
+
+        These are the target's directories, without symbolic links. If the target does not exist, it is its nearest existing
+        parent.
         """
         if self._target_entries or not isinstance(self._target.fs, _Local):
             return {name: inode for name, inode in in_target.items() if not self._target_entries[name].get("islink")}
         return {".": _inode(next(parent for parent in Path(self._target.top).parents if parent.exists()))}
 
     def _find_aliases(self, in_source: dict[str, _Inode], in_target: dict[str, _Inode]) -> set[str]:
-        """Return the target's links, such as `current -> v1`, through which a copy would overwrite another mirrored directory."""
+        """Return the target's symbolic links, such as `current -> v1`, that lead to another directory of either tree.
+
+        Copying a file through such a link would overwrite a file of that other directory.
+        """
         uses = Counter([*in_source.values(), *in_target.values()])
         links = [name for name in in_target if self._target_entries[name].get("islink") and name in self._entries]
         return {name for name in links if uses[in_target[name]] > 1 and not self._entries[name].get("is_broken")}
@@ -193,67 +213,74 @@ class DirectoryMirror:
         """Return whether the target has an identical copy of a file. Raises OSError if the file cannot be mirrored."""
         if self._entries[name].get("is_broken"):
             raise os_error(errno.ENOENT, self._source.top + name, "the symbolic link is broken: repair or remove it")
-        there = self._target_entries.get(name, {})
-        if there.get("type") == "directory":
+        in_target = self._target_entries.get(name, {})
+        if in_target.get("type") == "directory":
             raise os_error(
                 errno.EISDIR, self._target.top + name, "the source has a file of this name: remove the directory, or use --delete"
             )
         self._check_not_alias(name)
         # A link is not a copy, because this run may change or delete its file.
-        if there.get("islink") or there.get("type") != "file":
+        if in_target.get("islink") or in_target.get("type") != "file":
             return False
-        return there.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
+        return in_target.get("size") == self.sizes[name] and self._source.checksum(name) == self._target.checksum(name)
 
     def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
-        """Copy a file, verify the copy, and rename it into place. `on_progress` receives the size of each piece."""
+        """Copy the file `name` to a temporary name in the target, verify its checksum, and rename it into place.
+
+        `on_progress` receives the number of bytes of each chunk that was written.
+        """
         fs = self._target.fs
         top = self._target.top
         crc = 0
-        draft = posixpath.join(posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_DRAFT}")
+        temporary = posixpath.join(
+            posixpath.dirname(name), f".{blake2s(os.fsencode(name), digest_size=12).hexdigest()}{_TEMPORARY_SUFFIX}"
+        )
         fs.makedirs(posixpath.dirname(top + name), exist_ok=True)
         try:
-            with fs.open(top + draft, "wb") as file:
+            with fs.open(top + temporary, "wb") as file:
                 for piece in self._source.pieces(name):
                     file.write(piece)
                     crc = crc32c(piece, crc)
                     on_progress(len(piece))
-            if self._target.checksum(draft) != (self.sizes[name], crc):
+            if self._target.checksum(temporary) != (self.sizes[name], crc):
                 raise os_error(errno.EIO, top + name, "its copy differs, and is not kept: was it changed meanwhile? Mirror again")
-            self._publish(top + draft, top + name)
+            self._publish(top + temporary, top + name)
         except OSError as error:
             with suppress(OSError):
-                fs.rm_file(top + draft)
-            if error.filename == top + draft:
+                fs.rm_file(top + temporary)
+            if error.filename == top + temporary:
                 error.filename = top + name
             raise
 
-    def _publish(self, draft: str, path: str) -> None:
+    def _publish(self, temporary: str, path: str) -> None:
         fs = self._target.fs
         if isinstance(fs, LoggosFileSystem):
-            fs.api.overwrite(draft, path)
+            fs.api.overwrite(temporary, path)
             return
         if fs.isdir(path):  # `mv` would move the temporary file into it.
             raise os_error(errno.EISDIR, path)
-        fs.mv(draft, path)
-        if fs.exists(draft):  # HDFS silently declines to rename onto a file.
+        fs.mv(temporary, path)
+        if fs.exists(temporary):  # HDFS silently declines to rename onto a file.
             fs.rm_file(path)
-            fs.mv(draft, path)
+            fs.mv(temporary, path)
 
     def remove_conflicts(self, dry_run: bool) -> int:
-        """Delete aliases from the target, and what is a file on one side and a directory on the other. Returns the number of
-        files.
+        """Delete the entries of the target that are in the way of the copy, and return the number of deleted files.
+
+        An entry is in the way if it is a file where the source has a directory or the reverse, or if it is a symbolic link to
+        another directory of either tree. With `dry_run`, the files are only counted.
         """
         known = {name: info for name, info in self._entries.items() if not info.get("is_broken")}
         conflicts = {name for name, info in self._target_entries.items() if known.get(name, info)["type"] != info["type"]}
         conflicts |= self._aliases
         self._aliases = set()
-        doomed = [
+        to_delete = [
             name
             for name in self._target_entries
             if name in conflicts or conflicts.intersection(map(str, PurePosixPath(name).parents))
         ]
-        count = len([name for name in doomed if self._target_entries[name]["type"] == "file"])
-        for name in reversed(doomed):
+        count = len([name for name in to_delete if self._target_entries[name]["type"] == "file"])
+        for name in reversed(to_delete):
             if not dry_run:
                 self._remove(name)
             del self._target_entries[name]
@@ -289,7 +316,7 @@ class DirectoryMirror:
     def finish(self, deletes: bool) -> None:
         """Remove the temporary files of earlier runs and, with `deletes`, the files and directories that the source lacks."""
         for name in self.surplus:
-            if deletes or _DRAFT_NAME.fullmatch(posixpath.basename(name)):
+            if deletes or _TEMPORARY_NAME.fullmatch(posixpath.basename(name)):
                 self._remove(name)
         for name, info in reversed(self._target_entries.items()):
             if deletes and info["type"] == "directory" and name not in self._entries and not info.get("islink"):

@@ -2,8 +2,8 @@
 
 - A read is retried. A download resumes at the offset reached, as long as the path still has the same file id.
 - An idempotent change is retried.
-- After a rename, delete, concat or snapshot change, the client checks whether it took effect, and retries it if not. Of two such
-  requests only one can succeed.
+- After a rename, delete, concat or snapshot change, the client checks whether it took effect, and retries it if not. If the first
+  request arrives late, only one of the two can succeed.
 - Any other change, in particular an append, is never sent twice and raises OutcomeUnknown.
 """
 
@@ -33,7 +33,7 @@ _LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "SETNODE", "SCRUB", "BALANCE")
 
 @dataclass(frozen=True, slots=True)
 class WebHdfs:
-    """A WebHDFS client. `lock` is the path and fencing token that every change carries, if any."""
+    """A WebHDFS client. If `lock` is given, as (lock znode path, fencing token), writes succeed only while that lock is held."""
 
     nodes: NodeSelector
     user: str
@@ -57,7 +57,10 @@ class WebHdfs:
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
     def get(self, op: str, path: str = "/", **options: Any) -> Any:
-        """Send a GET operation and return the single value of its JSON response. Options that are None are omitted."""
+        """Send the WebHDFS read operation `op`, and return its JSON response without the outer object, such as {"FileStatus": …}.
+
+        Keyword arguments become query parameters, except those that are None.
+        """
         return _value(self.nodes.send(self._request("GET", op, path, options), read_all), path)
 
     def status(self, path: str, **options: Any) -> FileStatus:
@@ -73,11 +76,14 @@ class WebHdfs:
         except (FileNotFoundError, NotADirectoryError, UnencodableName):
             return None
 
-    def version(self, path: str) -> FileStatus:
-        """Return the status that `read` takes. Loggos adds how often the file was truncated; HDFS ignores the parameter."""
+    def versioned_status(self, path: str) -> FileStatus:
+        """Return a file's FileStatus, which `read` uses to detect that the file was replaced or truncated meanwhile.
+
+        Loggos adds how often the file was truncated. Apache HDFS returns the plain status.
+        """
         return self.status(path, truncations=True)
 
-    def _identity(self, path: str) -> int | None:
+    def _file_id(self, path: str) -> int | None:
         return (self.look(path) or {}).get("fileId")
 
     def listing(self, path: str) -> Iterator[tuple[str, FileStatus]]:
@@ -95,8 +101,9 @@ class WebHdfs:
                 return
 
     def content(self, path: str, start: int = 0, end: int | None = None) -> bytes:
-        """Return a byte range of a file. It takes a single request, so the bytes are of one version however often the file is
-        replaced.
+        """Return the bytes of a file from offset `start` to `end`.
+
+        They are read in a single request if possible, and never mix two versions of a file that is replaced meanwhile.
         """
         request = self._request("GET", "OPEN", path, {"offset": start, "length": None if end is None else max(end - start, 0)})
         try:
@@ -108,15 +115,15 @@ class WebHdfs:
             if not str(error.strerror).startswith(f"Offset={start} out of the range"):
                 raise
             return b""
-        status = self.version(path)
+        status = self.versioned_status(path)
         return b"".join(self.read(path, status, *slice(start, end).indices(status["length"])[:2]))
 
     def read(self, path: str, version: FileStatus, start: int, end: int) -> Iterator[bytes]:
-        """Yield exactly this byte range of this version of the file.
+        """Yield the bytes of a file from offset `start` to `end` in chunks, resuming on another node if a response is cut off.
 
-        Raises OSError with ESTALE if it was replaced or truncated.
+        `version` is the file's status from when it was opened. Raises OSError with ESTALE if it was replaced or truncated since.
         """
-        breaks = 0
+        cut_off_responses = 0
         while start < end:
             request = self._request("GET", "OPEN", path, {"offset": start, "length": end - start})
             try:
@@ -124,18 +131,18 @@ class WebHdfs:
                     self._check_same(path, version, end)  # Only at this point has the server chosen which file it sends.
                     while piece := reply.read(PIECE_BYTES):
                         start += len(piece)
-                        breaks = 0
+                        cut_off_responses = 0
                         yield piece
             except OutcomeUnknown:
                 self.nodes.avoid(reply.origin)
             except OSError:
                 self._check_same(path, version, end)
                 raise
-            if (breaks := breaks + 1) > LOST_RESPONSES_MAX:
+            if (cut_off_responses := cut_off_responses + 1) > LOST_RESPONSES_MAX:
                 raise os_error(errno.EIO, path, f"every response is cut off at byte {start:,}: check the file with fsck")
 
     def _check_same(self, path: str, version: FileStatus, length: int) -> None:
-        status = self.version(path)
+        status = self.versioned_status(path)
         was_truncated = status["length"] < length or status.get("truncations", 0) > version.get("truncations", float("inf"))
         if status["fileId"] != version["fileId"] or was_truncated:
             raise os_error(errno.ESTALE, path, "it was replaced or truncated during the read: open it again, or read a snapshot")
@@ -143,41 +150,44 @@ class WebHdfs:
     # --- changing --------------------------------------------------------------------------------------------------------------
 
     def once(self, op: str, path: str, body: RequestBody | None = None, **options: Any) -> Any:
-        """Send a change that must not be repeated. Raises OutcomeUnknown if its response is lost."""
+        """Send a WebHDFS write operation that is not safe to repeat, such as APPEND.
+
+        Raises OutcomeUnknown if its response is lost.
+        """
         try:
             return _value(self.nodes.send(self._request(_METHODS.get(op, "PUT"), op, path, options, body), read_all), path)
         except OutcomeUnknown as error:
             raise OutcomeUnknown(f"{op} of {path} may or may not have been done ({error}): check before you retry") from error
 
     def set(self, op: str, path: str = "/", **options: Any) -> Any:
-        """Send an idempotent change, and retry it if its response is lost."""
-        return self.settled(op, path, lambda: False, **options)
+        """Send an idempotent WebHDFS write operation, such as SETPERMISSION, and retry it if its response is lost."""
+        return self.send_and_verify(op, path, lambda: False, **options)
 
-    def settled(self, op: str, path: str, is_done: Callable[[], bool | None], **options: Any) -> Any:
-        """Send a change, and after a lost response call `is_done` to decide whether to retry it.
+    def send_and_verify(self, op: str, path: str, is_done: Callable[[], bool | None], **options: Any) -> Any:
+        """Send a WebHDFS write operation. If its response is lost, call `is_done()` to decide whether to retry it.
 
-        `is_done` returns whether the change took effect, or None if that cannot be determined, which raises OutcomeUnknown.
+        `is_done` returns whether the operation took effect, or None if that cannot be determined, which raises OutcomeUnknown.
         """
         try:
             return self.once(op, path, **options)
         except OutcomeUnknown as error:
-            doubt = error
+            unknown_outcome = error
         try:
             for _ in range(LOST_RESPONSES_MAX):
-                if (verdict := is_done()) is None:
+                if (took_effect := is_done()) is None:
                     break
                 try:
-                    return verdict or self.once(op, path, **options)
+                    return took_effect or self.once(op, path, **options)
                 except OutcomeUnknown:
                     continue
                 except (OSError, LockLost):
-                    if (verdict := is_done()) is False:
+                    if (took_effect := is_done()) is False:
                         raise
-                    if verdict:  # The first request arrived late and succeeded.
+                    if took_effect:  # The first request arrived late and succeeded.
                         return True
         except ConnectError as error:
-            raise doubt from error
-        raise doubt
+            raise unknown_outcome from error
+        raise unknown_outcome
 
     def check_writable(self, path: str) -> None:
         """Raise PermissionError if the path exists and this user may not write it."""
@@ -185,32 +195,39 @@ class WebHdfs:
             self.get("CHECKACCESS", path, fsaction="-w-")
 
     def overwrite(self, old: str, new: str) -> None:
-        """Rename `old` to `new`, unless CREATE would refuse to overwrite `new` because of its permission or lease."""
+        """Rename `old` over `new`, with the checks of an overwriting CREATE.
+
+        The rename fails if this user may not write `new` or, on Loggos, if another writer holds its lease.
+        """
         if not self.nodes.is_loggos:
             self.check_writable(new)
         self.rename(old, new, overwrite=True, ascreate=True)
 
     def rename(self, old: str, new: str, overwrite: bool = False, **options: Any) -> None:
         """Rename to exactly the path `new`. After a lost response, the file id shows whether the rename took effect."""
-        identity = self.status(old)["fileId"]
+        file_id = self.status(old)["fileId"]
 
         def is_done() -> bool | None:
-            return False if self._identity(old) == identity else self._identity(new) == identity or None
+            if self._file_id(old) == file_id:
+                return False
+            return True if self._file_id(new) == file_id else None
 
         try:
-            self.settled("RENAME", old, is_done, destination=new, renameoptions="OVERWRITE" if overwrite else "NONE", **options)
+            self.send_and_verify(
+                "RENAME", old, is_done, destination=new, renameoptions="OVERWRITE" if overwrite else "NONE", **options
+            )
         except OSError as error:
             if not str(error.strerror).endswith("must both be directories"):  # a plain IOException
                 raise
-            unlike = errno.EISDIR if self.status(old)["type"] == "FILE" else errno.ENOTDIR
-            raise os_error(unlike if overwrite else errno.EEXIST, new) from None
+            mismatch = errno.EISDIR if self.status(old)["type"] == "FILE" else errno.ENOTDIR
+            raise os_error(mismatch if overwrite else errno.EEXIST, new) from None
 
     def delete(self, path: str, recursive: bool = False) -> None:
         """Delete a file or directory. Raises FileNotFoundError."""
         if path == "/":
             raise os_error(errno.EINVAL, path, "the root cannot be deleted")
-        identity = self.status(path)["fileId"]
-        self.settled("DELETE", path, lambda: self._identity(path) != identity, recursive=recursive)
+        file_id = self.status(path)["fileId"]
+        self.send_and_verify("DELETE", path, lambda: self._file_id(path) != file_id, recursive=recursive)
 
     def concat(self, path: str, sources: Sequence[str]) -> None:
         """Append the source files to a file, and delete them."""
@@ -219,22 +236,24 @@ class WebHdfs:
         length = sum([self.status(one)["length"] for one in (path, *sources)])
 
         def is_done() -> bool | None:
-            return False if self.look(sources[0]) else self.status(path)["length"] == length or None
+            if self.look(sources[0]):
+                return False
+            return True if self.status(path)["length"] == length else None
 
-        self.settled("CONCAT", path, is_done, sources=",".join(sources))
+        self.send_and_verify("CONCAT", path, is_done, sources=",".join(sources))
 
     def create_snapshot(self, path: str, name: str | None) -> str:
         """Take a snapshot and return its path. Without a name, the server chooses one."""
-        made = posixpath.join(path, ".snapshot", name or "")
-        if not name or self.look(made):
+        snapshot = posixpath.join(path, ".snapshot", name or "")
+        if not name or self.look(snapshot):
             return str(self.once("CREATESNAPSHOT", path, snapshotname=name or None))
-        self.settled("CREATESNAPSHOT", path, lambda: self.look(made) is not None, snapshotname=name)
-        return made
+        self.send_and_verify("CREATESNAPSHOT", path, lambda: self.look(snapshot) is not None, snapshotname=name)
+        return snapshot
 
     def delete_snapshot(self, path: str, name: str) -> None:
         """Delete a snapshot."""
-        gone = posixpath.join(path, ".snapshot", name)
-        self.settled("DELETESNAPSHOT", path, lambda: self.look(gone) is None, snapshotname=name)
+        snapshot = posixpath.join(path, ".snapshot", name)
+        self.send_and_verify("DELETESNAPSHOT", path, lambda: self.look(snapshot) is None, snapshotname=name)
 
 
 def _text(value: object) -> str:

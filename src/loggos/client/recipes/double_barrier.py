@@ -1,8 +1,9 @@
 """A reusable double barrier: a fixed number of parties enter together and leave together, round after round.
 
-Each party creates an ephemeral child of the barrier's znode. The party that finds enough children starts a round by writing their
-names into the barrier's znode, and its version decides between concurrent attempts. The named parties have then entered. The
-round ends when all their nodes are gone, whether they left or died.
+Each party creates an ephemeral child of the barrier's znode. The party that finds enough children starts a round, which is one
+use of the barrier, by writing their names into the barrier's znode. That write is conditional on the znode's version, so only one
+of several concurrent attempts succeeds. The named parties have then entered. The round ends when all their nodes are gone,
+whether they left or died.
 
 All parties must use this class. The double barriers of kazoo and Curator have no rounds, so they let a fast party enter again
 with the parties of the previous round.
@@ -33,14 +34,17 @@ _PARTY: Final = NodeNaming("a party of a barrier", "__party__", (), names="kazoo
 
 
 def _decode_parties(data: bytes) -> list[str]:
-    """Decode the names of the parties in the latest round."""
+    """Decode the data of a double barrier's znode: the znode names of the participants that last entered the barrier together."""
     return msgspec.json.decode(data, type=list[str]) if data else []
 
 
 class _PartyQueue(LockQueue):
-    """The parties that wait at the barrier, as a `LockQueue`."""
+    """The participants that wait to enter a double barrier.
 
-    failure = "not all parties entered the barrier at {}"
+    It reuses the lock recipe's code to create and clean up their znodes.
+    """
+
+    timeout_prefix = "not all parties entered the barrier at {}"
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, parties: int) -> None:
         super().__init__(context, path, identifier, _PARTY)
@@ -54,16 +58,20 @@ class _PartyQueue(LockQueue):
 
     async def timeout_error(self, seconds: float | None) -> BarrierTimeout:
         try:
-            there = str(len(await self.contenders()))
+            present = str(len(await self.contenders()))
         except OutcomeUnknown:
-            there = "an unknown number"
+            present = "an unknown number"
         return BarrierTimeout(
-            f"{self.failure.format(self.path)} within {seconds:g} s: {there} of {self._parties} entered; this party has withdrawn"
+            f"{self.timeout_prefix.format(self.path)} within {seconds:g} s: "
+            f"{present} of {self._parties} entered; this party has withdrawn"
         )
 
 
 class _RoundWaiter(QueueWaiter):
-    """Waits until this party is named in a round, and starts the round if enough parties are present."""
+    """Waits until the double barrier's znode lists this participant as having entered.
+
+    If enough participants are waiting and the previous ones have all left, it writes that list itself.
+    """
 
     def __init__(self, driver: Driver, node: LockNode, parties: int) -> None:
         super().__init__(driver, node)
@@ -84,11 +92,11 @@ class _RoundWaiter(QueueWaiter):
             return True
         self._version = int(stat.version)
         self.ahead = next((name for name in parties if name in names), None)  # a party of the previous round is still there
-        here = [name for name in names if _PARTY.marker in name]
-        if self.ahead is not None or len(here) < self._parties:
+        present = [name for name in names if _PARTY.marker in name]
+        if self.ahead is not None or len(present) < self._parties:
             return False
         try:
-            await self.driver.call(self.client.set_async, parent, msgspec.json.encode(here), self._version)
+            await self.driver.call(self.client.set_async, parent, msgspec.json.encode(present), self._version)
         except (BadVersionError, NoNodeError):
             pass  # another party started the round, which `wait` notices immediately
         else:
@@ -115,6 +123,7 @@ class BaseDoubleBarrier:
     """The implementation that `DoubleBarrier` and `AsyncDoubleBarrier` share."""
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, parties: int, timeout: float | None = None) -> None:
+        """Internal: use `Cluster.double_barrier` to get a double barrier."""
         if not 1 <= parties <= BARRIER_PARTIES_MAX:
             raise ClientError(f"invalid number of parties {parties}: use 1 to {BARRIER_PARTIES_MAX:,}")
         self.path = path
@@ -128,13 +137,13 @@ class BaseDoubleBarrier:
     async def _arrive(self, timeout_s: float | None) -> BaseHeld:
         return await self._queue.acquire(self.timeout if timeout_s is None else parse_timeout(timeout_s), BaseHeld)
 
-    async def _depart(self, hold: BaseHeld, timeout_s: float | None) -> None:
-        """Leave the barrier, and wait until all other parties of the round have left."""
+    async def _depart(self, held: BaseHeld, timeout_s: float | None) -> None:
+        """Leave the barrier by deleting the znode of `held`, and wait until all who entered with this participant have left."""
         seconds = self.timeout if timeout_s is None else parse_timeout(timeout_s)
         deadline_s = None if seconds is None else now_s() + seconds
         parties = await with_retry(self._driver, self.path, self._read_round, f"the barrier at {self.path} could not be read")
-        await self._remove_own_node(hold)
-        mine = hold.path.rpartition("/")[2]
+        await self._remove_own_node(held)
+        mine = held.path.rpartition("/")[2]
         start = parties.index(mine) + 1 if mine in parties else 0
         others = parties[start:] + parties[:start]  # each party watches the next one, to avoid a herd effect
         while (
@@ -145,13 +154,17 @@ class BaseDoubleBarrier:
             if not await self._wait_for_change(other, deadline_s):
                 raise BarrierTimeout(f"other parties are still in the barrier at {self.path} after {seconds:g} s; this one left")
 
-    async def _remove_own_node(self, hold: BaseHeld) -> None:
-        """Delete this party's node. Raises LockLost if it was already gone; a merely overdue heartbeat does not matter here."""
-        ended = hold.session_ended
-        gone = hold.let_go()
+    async def _remove_own_node(self, held: BaseHeld) -> None:
+        """Delete this participant's znode. Raises LockLost if the znode is already gone or its session has ended.
+
+        Unlike the release of a lock, this does not fail merely because the client was out of contact with the servers for a
+        while.
+        """
+        ended = held.session_ended
+        removal = held.start_release()
         try:
-            if gone is not None:
-                await self._driver.wait_for_reply(gone)
+            if removal is not None:
+                await self._driver.wait_for_reply(removal)
         except NoNodeError:
             ended = True
         except OutcomeUnknown:
@@ -166,15 +179,15 @@ class BaseDoubleBarrier:
             return []
 
     async def _first_present(self, names: list[str]) -> str | None:
-        """Return the first of `names` whose node still exists, or None."""
+        """Return the first of the participants' znode `names` that still exists under the barrier's path, or None."""
         try:
-            there = set(await self._driver.call(self._client.get_children_async, self.path))
+            present = set(await self._driver.call(self._client.get_children_async, self.path))
         except NoNodeError:
             return None
-        return next((name for name in names if name in there), None)
+        return next((name for name in names if name in present), None)
 
     async def _wait_for_change(self, name: str, deadline_s: float | None) -> bool:
-        """Wait until this party's node or the connection changes. Return False if the deadline passes first."""
+        """Wait until another participant's znode `name` or the connection changes. Return False if the deadline passes first."""
         session = self._driver.session
         wakeup = self._driver.new_wakeup()
         path = child_path(self.path, name)
@@ -192,13 +205,13 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
         with cluster.double_barrier("/barriers/step", parties=3):
             compute()  # starts when 3 parties have entered; the block ends when all have finished
 
-    It can be reused for any number of rounds. Threads may share the object, and each counts as a party. A party whose block
-    raises an exception leaves without waiting for the others.
+    It can be reused any number of times. Threads may share the object, and each counts as a party. A party whose block raises an
+    exception leaves without waiting for the others.
     """
 
     @accepts_timeout_s
     def enter(self, timeout: float | None = None) -> None:
-        """Wait until `parties` parties have entered. `timeout` is in seconds, and defaults to the barrier's own.
+        """Wait until the required number of parties has entered. `timeout` is in seconds, by default the barrier's.
 
         On a timeout this party withdraws and raises `BarrierTimeout`, or `Unreachable` if no server responded.
         """
@@ -207,7 +220,7 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
 
     @accepts_timeout_s
     def leave(self, timeout: float | None = None) -> None:
-        """Leave, and wait until all parties of this round have left or died. `timeout` is as for `enter`.
+        """Leave, and wait until all parties that entered with this one have left or died. `timeout` is as for `enter`.
 
         Raises `BarrierTimeout` if others remain after the timeout, `LockLost` if this party's session ended inside the barrier,
         and `NotHeld` if the caller has not entered.
@@ -222,7 +235,7 @@ class DoubleBarrier(BaseDoubleBarrier, BlockTracker):
         if error is None:
             self.leave()
         else:
-            self._pop_block()[0].let_go()
+            self._pop_block()[0].start_release()
 
 
 class AsyncDoubleBarrier(BaseDoubleBarrier, BlockTracker):
@@ -232,12 +245,15 @@ class AsyncDoubleBarrier(BaseDoubleBarrier, BlockTracker):
     """
 
     async def enter(self) -> None:
-        """Wait until `parties` parties have entered. Raises as `DoubleBarrier.enter` does."""
+        """Wait until the barrier's required number of parties has entered. Raises as `DoubleBarrier.enter` does."""
         self._reenter()
         self._push_block(await self._arrive(None))
 
     async def leave(self) -> None:
-        """Leave, and wait until all parties of this round have left or died. Raises as `DoubleBarrier.leave` does."""
+        """Leave, and wait until all parties that entered with this one have left or died.
+
+        Raises as `DoubleBarrier.leave` does.
+        """
         await self._depart(self._pop_block()[0], None)
 
     async def __aenter__(self) -> AsyncDoubleBarrier:
@@ -248,4 +264,4 @@ class AsyncDoubleBarrier(BaseDoubleBarrier, BlockTracker):
         if error is None:
             await self.leave()
         else:
-            self._pop_block()[0].let_go()
+            self._pop_block()[0].start_release()

@@ -1,13 +1,14 @@
 """A durable work queue. An entry that was taken but not finished returns to the queue when its consumer's session ends.
 
-Entries are sequential znodes under `entries`, so within a priority they are in log order. Each is put exactly once, even if
-replies are lost (exactly_once.py).
+Entries are sequential znodes under `entries`, so within a priority they are in the order of their creation. Each is put exactly
+once, even if replies are lost (exactly_once.py).
 
 To claim an entry, a consumer sends one multi. It rewrites the entry, conditional on the version at which the entry was free, and
 creates an ephemeral node under `taken`. So only one of several consumers succeeds, and the version counts the attempts.
 
-Consumers choose from their last listing, and list again when it is used up. Under contention they pick at random among the first
-few entries. Idle consumers wait in a lock queue, so a new entry wakes only one of them.
+A consumer caches the list of free entries, and lists them again when it has tried them all. Under contention it picks at random
+among the first few. Idle consumers queue for a lock, and only its holder watches the entries, so a new entry wakes only one of
+them.
 
 kazoo's LockingQueue is not used, because it may delete an entry that another consumer has taken over.
 """
@@ -45,7 +46,7 @@ from loggos.client.value_codec import ValueCodec
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
-_PRIORITY: Final = 3  # the number of priority digits at the start of an entry's name
+_PRIORITY_DIGITS: Final = 3  # the number of priority digits at the start of an entry's name
 _TAKEN: Final = NodeNaming("a consumer of a queue", "", (), is_lock_queue=False)
 
 
@@ -57,6 +58,7 @@ class BaseQueue(Generic[T]):
     """The implementation that `Queue` and `AsyncQueue` share."""
 
     def __init__(self, ground: RecipeContext, path: str, identifier: bytes, kind: Any) -> None:
+        """Internal: use `Cluster.queue` to get a queue."""
         self.path = path
         self._context = ground
         self._driver = ground.driver
@@ -112,7 +114,7 @@ class BaseQueue(Generic[T]):
             self._markers.append(marker)
 
     async def _with_parent(self, parent: str, request: Callable[[], Any]) -> Any:
-        """Return the result of `request`, creating `parent` and retrying once if it is missing."""
+        """Return the result of `request()`. If it raises NoNodeError, create the znode `parent` and retry once."""
         try:
             return await request()
         except NoNodeError:
@@ -135,7 +137,7 @@ class BaseQueue(Generic[T]):
         if item is not None:
             return item
         try:
-            first = await self._idle.acquire(seconds, BaseHeld)
+            idle_lock = await self._idle.acquire(seconds, BaseHeld)
         except Unreachable:
             raise
         except LockTimeout as error:
@@ -148,14 +150,18 @@ class BaseQueue(Generic[T]):
                     if not await wakeup.wait(deadline_s):
                         raise self._empty(seconds)
         finally:
-            first.let_go()
+            idle_lock.start_release()
         return item
 
     def _empty(self, seconds: float | None) -> QueueEmpty:
         return QueueEmpty(f"no entry became available in the queue at {self.path} within {seconds:g} s")
 
     async def _next(self, make_item: ItemFactory, deadline_s: float | None, wakeup: Wakeup | None) -> Any:
-        """Claim and return the next free entry. If there is none, return None, after setting watches if `wakeup` is given."""
+        """Claim the next queue entry that no consumer is working on, and return it as an item built by `make_item`.
+
+        If there is none, return None. If `wakeup` is given, watches are set first, so that this event fires when an entry becomes
+        free.
+        """
         while True:
             try:
                 while (name := self._choose()) is not None:
@@ -177,16 +183,19 @@ class BaseQueue(Generic[T]):
                 ) from None
 
     def _choose(self) -> str | None:
-        """Remove and return one of the first candidates of the most urgent priority, or return None."""
+        """Pop the name of the next entry to try from the cached list of unclaimed entries. Return None if that is empty.
+
+        Under contention, the choice is random among the first few entries of the most urgent priority.
+        """
         first = self._candidates[: self._spread]
-        alike = [name for name in first if name[:_PRIORITY] == first[0][:_PRIORITY]]
+        same_priority = [name for name in first if name[:_PRIORITY_DIGITS] == first[0][:_PRIORITY_DIGITS]]
         try:
-            return self._candidates.pop(random.randrange(len(alike)))
+            return self._candidates.pop(random.randrange(len(same_priority)))
         except (IndexError, ValueError):  # there is none left, or another thread took it
             return None
 
     async def _refresh_candidates(self, with_watch: bool) -> bool:
-        """List the free entries, and return whether there are any."""
+        """List and cache the queue's entries that no consumer has claimed, and return whether there are any."""
         watch = self._driver.session.on_watch_event if with_watch else None
         requests = [(parent, self._client.get_children_async(parent, watch)) for parent in (self._taken, self._entries)]
         found = []
@@ -203,13 +212,13 @@ class BaseQueue(Generic[T]):
     async def _take(self, name: str, make_item: ItemFactory) -> Any:
         """Claim the entry `name` and return its item, or return None if it is taken, gone or cannot be decoded."""
         entry = f"{self._entries}/{name}"
-        mine = f"{name}.{uuid.uuid4().hex}"
+        claim = f"{name}.{uuid.uuid4().hex}"
         # in this order, so that a claim after the listing also changes the version that was read
         read = self._client.get_async(entry)
-        others = self._client.get_children_async(self._taken)
+        claims_reply = self._client.get_children_async(self._taken)
         try:
             data, stat = await self._driver.wait_for_reply(read)
-            if await self._is_taken(name, others):
+            if await self._is_taken(name, claims_reply):
                 return None
             value = self._codec.decode(data)
         except NoNodeError:
@@ -221,41 +230,47 @@ class BaseQueue(Generic[T]):
         sent_s = now_s()
         epoch = self._driver.session.epoch
         try:
-            made = await self._claim(entry, data, int(stat.version), f"{self._taken}/{mine}")
+            claim_stat = await self._claim(entry, data, int(stat.version), f"{self._taken}/{claim}")
         except BaseException:
-            self._context.watchdog.remove_node(self._taken, mine, f"{self._taken}/{mine}")
+            self._context.watchdog.remove_node(self._taken, claim, f"{self._taken}/{claim}")
             raise
-        if made is None or epoch != self._driver.session.epoch:
+        if claim_stat is None or epoch != self._driver.session.epoch:
             return None
-        node = LockNode(self._taken, mine, mine, int(made.czxid), int(made.ephemeralOwner), epoch, sent_s, _TAKEN)
+        node = LockNode(self._taken, claim, claim, int(claim_stat.czxid), int(claim_stat.ephemeralOwner), epoch, sent_s, _TAKEN)
         return make_item(self._context, node, entry, value, int(stat.version) + 1)
 
-    async def _is_taken(self, name: str, others: Any) -> bool:
-        """Return whether the entry is claimed. `others` is kazoo's pending list of all claims."""
+    async def _is_taken(self, name: str, claims_reply: Any) -> bool:
+        """Return whether a consumer has claimed the queue entry `name`.
+
+        `claims_reply` is kazoo's pending listing of the claim znodes.
+        """
         try:
-            return any(other.startswith(f"{name}.") for other in await self._driver.wait_for_reply(others))
+            return any(other.startswith(f"{name}.") for other in await self._driver.wait_for_reply(claims_reply))
         except NoNodeError:  # the empty container was deleted
             await ensure_container(self._driver, self._taken)
             return False
 
-    async def _claim(self, entry: str, data: bytes, version: int, mine: str) -> Any:
-        """Create the claim node and return its Stat, or return None if another consumer was first."""
+    async def _claim(self, entry: str, data: bytes, version: int, claim: str) -> Any:
+        """Claim a queue entry for this consumer by creating the ephemeral znode `claim`, if `entry` still has `version`.
+
+        Return the Stat of that ephemeral znode, or None if another consumer was first.
+        """
         request = self._client.transaction()
         request.set_data(entry, data, version)
-        request.create(mine, self._identifier, ephemeral=True)
+        request.create(claim, self._identifier, ephemeral=True)
         committed = request.commit_async()
-        seen = self._client.exists_async(mine)
+        seen = self._client.exists_async(claim)
         try:
             failed = first_failure(await self._driver.wait_for_reply(committed))
             if failed is not None and failed[0] == 1 and isinstance(failed[1], NoNodeError):
                 await ensure_container(self._driver, self._taken)
-                return await self._claim(entry, data, version, mine)
+                return await self._claim(entry, data, version, claim)
             if failed is not None and not isinstance(failed[1], BadVersionError | NoNodeError):
                 raise await explain_write_error(self._driver, self._taken, failed[1]) from failed[1]
             return await self._driver.wait_for_reply(seen)
         except OutcomeUnknown:
             return await with_retry(
-                self._driver, mine, lambda: self._synced_stat(mine), f"it is not known whether {entry} was taken"
+                self._driver, claim, lambda: self._synced_stat(claim), f"it is not known whether {entry} was taken"
             )
 
     async def _synced_stat(self, path: str) -> Any:
@@ -318,9 +333,7 @@ class AsyncQueue(BaseQueue[T]):
 
     @accepts_timeout_s
     def get(self, block: bool | float | None = True, timeout: float | None = None) -> AwaitableContext[AsyncItem[T]]:
-        """Claim the next free entry as an `AsyncItem`, with `await` or `async with`. Arguments and exceptions are as for
-        `Queue.get`.
-        """
+        """Claim the next free entry as an `AsyncItem`, with `await` or `async with`. It is otherwise like `Queue.get`."""
         return AwaitableContext(self._get(parse_acquire_timeout(block, timeout), AsyncItem))
 
     async def qsize(self) -> int:

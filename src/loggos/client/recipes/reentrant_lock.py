@@ -1,7 +1,7 @@
 """A lock that its holder may acquire again, like `threading.RLock` and Curator's `InterProcessMutex`.
 
 It belongs to the thread or task that acquired it. A caller inside the `with` block of any lock with the same cluster and path
-gets the same hold again, with the same token. The outermost block releases it.
+gets the same `Held` object again, with the same fencing token. The outermost block releases it.
 """
 
 from __future__ import annotations
@@ -40,18 +40,21 @@ class ReentrantLock(Lock):
         return self.acquire()
 
     def _reenter(self) -> BaseHeld | None:
-        return innermost_hold(self._open_holds())
+        return innermost_held(self._held_by_open_blocks())
 
 
 class AsyncReentrantLock(AsyncLock):
     """An `AsyncLock` whose `async with` blocks may be nested within one task. `AsyncCluster.rlock` returns one."""
 
     def _reenter(self) -> BaseHeld | None:
-        return innermost_hold(self._open_holds())
+        return innermost_held(self._held_by_open_blocks())
 
 
-def innermost_hold(blocks: list[BaseHeld]) -> BaseHeld | None:
-    """Return the hold of the innermost open block, or None if there is no block. Raises LockLost if the lock was lost."""
+def innermost_held(blocks: list[BaseHeld]) -> BaseHeld | None:
+    """Return the last of `blocks`, the `Held` objects of the caller's nested acquisitions of a lock, or None if there is none.
+
+    Raises LockLost if the lock was lost.
+    """
     if not blocks:
         return None
     blocks[-1].check()

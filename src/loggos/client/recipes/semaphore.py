@@ -1,11 +1,11 @@
 """A fair semaphore that admits a limited number of holders at once.
 
 Each holder has a lease: an ephemeral sequential znode that is valid while fewer than `leases` nodes precede it. That alone
-guarantees the limit. Waiters first queue for a gate lock, and only the gate's holder creates a lease and waits for it. So a
-released lease wakes one waiter instead of all.
+guarantees the limit. Waiters first queue for an ordinary lock, called the gate, and only its holder creates a lease and waits for
+it. So a released lease wakes one waiter instead of all.
 
-The leases and the gate are where kazoo's `Semaphore` or Curator's `InterProcessSemaphoreV2` keeps them, and those count in the
-same way.
+The leases and the gate use the same paths as kazoo's `Semaphore` or Curator's `InterProcessSemaphoreV2`, so clients of those
+libraries can share the semaphore.
 
 Sources: `recipe/lock.py` of kazoo 2.11, InterProcessSemaphoreV2.java of Curator 5.9.
 """
@@ -36,7 +36,11 @@ _LEASE: Final = re.compile(r"lease(?:-|__)(-?\d{10})$")
 
 
 class SemaphoreLayout(NamedTuple):
-    """Where one semaphore implementation keeps its gate and leases, as suffixes of its path, and how it names their nodes."""
+    """The znode paths and names that one library's semaphore uses, such as kazoo's or Curator's.
+
+    `gate` and `leases` are suffixes of the semaphore's path: that of the lock for which waiters queue first, and that of the
+    parent of the holders' znodes.
+    """
 
     gate: str
     gate_naming: NodeNaming
@@ -53,15 +57,18 @@ LAYOUTS: Final = {
 
 
 def _sequence_number(name: str) -> int | None:
-    """Return a lease's sequence number. kazoo's leases have none: it creates one only when a slot is free."""
+    """Return the sequence number in the name of a semaphore's lease znode, or None if it has none.
+
+    kazoo's lease znodes have none. It creates one only when a slot is free, so such a znode always counts as a holder.
+    """
     match = _LEASE.search(name)
     return None if match is None else int(match.group(1))
 
 
 class _LeaseQueue(LockQueue):
-    """The leases as a `LockQueue` in which the first `max_leases` nodes are all holders."""
+    """The lease znodes of a semaphore, as a lock queue in which the first `max_leases` znodes are all holders."""
 
-    failure = "no lease of the semaphore at {} was free"
+    timeout_prefix = "no lease of the semaphore at {} was free"
 
     def __init__(self, context: RecipeContext, path: str, identifier: bytes, naming: NodeNaming, max_leases: int) -> None:
         super().__init__(context, path, identifier, naming)
@@ -75,7 +82,7 @@ class _LeaseQueue(LockQueue):
 
 
 class _LeaseWaiter(QueueWaiter):
-    """Waits until fewer than `max_leases` leases precede this one."""
+    """Waits until fewer than `max_leases` lease znodes precede this client's, which then holds a slot of the semaphore."""
 
     def __init__(self, driver: Driver, node: LockNode, max_leases: int) -> None:
         super().__init__(driver, node)
@@ -114,6 +121,7 @@ class BaseSemaphore:
     def __init__(
         self, ground: RecipeContext, path: str, identifier: bytes, leases: int, timeout: float | None = None, names: str = "kazoo"
     ) -> None:
+        """Internal: use `Cluster.semaphore` to get a semaphore."""
         if leases < 1:
             raise ClientError(f"invalid number of leases {leases}: use 1 or more")
         if names not in LAYOUTS:
@@ -126,7 +134,7 @@ class BaseSemaphore:
         self._gate = LockQueue(ground, path + layout.gate, identifier, layout.gate_naming)
         self._lease_queue = _LeaseQueue(ground, path + layout.leases, identifier, layout.lease_naming, leases)
 
-    async def _acquire(self, seconds: float | None, make_hold: Callable[[RecipeContext, LockNode], H]) -> H:
+    async def _acquire(self, seconds: float | None, make_held: Callable[[RecipeContext, LockNode], H]) -> H:
         began_s = now_s()
         try:
             gate = await self._gate.acquire(seconds, BaseHeld)
@@ -135,9 +143,9 @@ class BaseSemaphore:
         except LockTimeout as error:
             raise await self._lease_queue.timeout_error(seconds) from error
         try:
-            return await self._lease_queue.acquire(seconds, make_hold, began_s)
+            return await self._lease_queue.acquire(seconds, make_held, began_s)
         finally:
-            gate.let_go()
+            gate.start_release()
 
 
 class Semaphore(BaseSemaphore, SyncAcquirable):
@@ -155,7 +163,10 @@ class Semaphore(BaseSemaphore, SyncAcquirable):
         return run_sync(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), Held))
 
     def holders(self) -> list[Contender]:
-        """Return the clients that have a lease node, in order. If all leases are taken, the last entry may be the next waiter."""
+        """Return the clients that hold the semaphore, in order.
+
+        If all its leases are taken, the last entry may be the next waiter.
+        """
         return run_sync(read_with_retry(self._context.driver, self._lease_queue.contenders, self.path))
 
     def _reenter(self) -> None:
@@ -171,7 +182,10 @@ class AsyncSemaphore(BaseSemaphore, AsyncAcquirable):
         return AwaitableContext(self._acquire(parse_acquire_timeout(blocking, timeout, self.timeout), AsyncHeld))
 
     async def holders(self) -> list[Contender]:
-        """Return the clients that have a lease node, in order. If all leases are taken, the last entry may be the next waiter."""
+        """Return the clients that hold the semaphore, in order.
+
+        If all its leases are taken, the last entry may be the next waiter.
+        """
         return await read_with_retry(self._context.driver, self._lease_queue.contenders, self.path)
 
     def _reenter(self) -> None:

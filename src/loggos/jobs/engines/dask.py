@@ -1,10 +1,11 @@
-"""The engine for Dask clusters. Dask's workers need Loggos installed, and access to the job's input and working directory.
+"""Runs a job's tasks on a Dask cluster. Its workers need Loggos installed, and access to the job's input and working directory.
 
-With Dask's P2P shuffle, a step is one graph and one commit. Frames cross the shuffle as an Arrow column, with the same bytes that
-shuffle files would hold. Dask may run a task twice, so counters travel with the data and are counted once.
+With Dask's P2P shuffle, all map and reduce tasks of a step form one Dask graph and are committed together. Map output crosses the
+shuffle as an Arrow column, with the same bytes that shuffle files would hold. Dask may run a task twice, so counters travel with
+the data and are counted once.
 
-With `shuffle=files`, each task is submitted separately, as on the local engine, so less work is lost when the scheduler fails. In
-both modes, mappers prefer the hosts that store their blocks.
+With `shuffle=files`, each task is submitted separately and map output is stored in files, so less work is lost when Dask's
+scheduler fails. In both modes, mappers prefer the hosts that store their input blocks.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from loggos.jobs.engines.isolation import run_in_subprocess
 from loggos.jobs.limits import CONNECT_S, LOGS_KEPT, SKIPPED_KEPT
 from loggos.jobs.records import WHOLE, AttemptFailure, AttemptResult, JobError, TaskAttempt, sum_counters
 from loggos.jobs.scheduler import AttemptKey, FreeSlot, key_of
-from loggos.jobs.task_planner import maps_of, reduce_of
+from loggos.jobs.task_planner import map_tasks_of, reduce_task_of
 
 _RESULT: Final = -1  # in place of a run's number, marks the row that holds the map task's result
 # A client without a scheduler raises AttributeError.
@@ -36,7 +37,7 @@ Row = tuple[int, int, int, int, bytes]  # partition, map, run, frame, payload
 
 
 class _Failed(Exception):
-    """Carries an AttemptFailure out of a Dask graph."""
+    """The exception that carries a task's AttemptFailure out of a Dask graph."""
 
 
 def _supervised(task: TaskAttempt) -> AttemptResult | AttemptFailure:
@@ -49,7 +50,7 @@ def _attempt(task: bytes) -> AttemptResult | AttemptFailure:
 
 
 def _run_or_raise(task: TaskAttempt, runs: Iterable[list[bytes]] = ()) -> AttemptResult:
-    if isinstance(result := _supervised(replace(task, carried=tuple(runs))), AttemptFailure):
+    if isinstance(result := _supervised(replace(task, in_memory_runs=tuple(runs))), AttemptFailure):
         raise _Failed(result)
     return result
 
@@ -63,7 +64,9 @@ def _frame(rows: list[Row]) -> Any:
 
 
 def _map(pickled: bytes) -> Any:
-    done, rows = _run_or_raise(task := pickle.loads(pickled)), list[Row]()
+    task = pickle.loads(pickled)
+    done = _run_or_raise(task)
+    rows: list[Row] = []
     for run, (partition, payloads) in enumerate(done.carried):
         rows += [(partition, task.number, run, number, payload) for number, payload in enumerate(payloads)]
     return _frame([*rows, (0, task.number, _RESULT, 0, pickle.dumps(replace(done, carried=())))])
@@ -78,19 +81,19 @@ def _reduce(frame: Any, task: bytes) -> list[AttemptResult]:
 
 
 def _merge_results(*parts: list[AttemptResult]) -> AttemptResult:
-    all = [done for part in parts for done in part]
-    skipped = tuple([failure for done in all for failure in done.skipped][:SKIPPED_KEPT])
-    logs = tuple([log for done in all for log in done.logs][:LOGS_KEPT])
-    made = tuple([made for done in all for made in done.made])
-    return AttemptResult(sum_counters([done.counters for done in all]), made, skipped=skipped, logs=logs)
+    results = [done for part in parts for done in part]
+    skipped = tuple([failure for done in results for failure in done.skipped][:SKIPPED_KEPT])
+    logs = tuple([log for done in results for log in done.logs][:LOGS_KEPT])
+    made = tuple([made for done in results for made in done.made])
+    return AttemptResult(sum_counters([done.counters for done in results]), made, skipped=skipped, logs=logs)
 
 
 def _preferring(workers: list[str]) -> dict[str, Any]:
     return {"workers": workers, "allow_other_workers": True} if workers else {}
 
 
-def _holders(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
-    """Return the workers on the hosts of the task's block. `hosts` maps each worker to its host.
+def _preferred_workers(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
+    """Return the Dask workers that run on a host that stores the map task's input block. `hosts` maps each worker to its host.
 
     If all workers qualify, none is returned, because Dask holds back a task until a worker is free only if it has no preference.
     """
@@ -99,13 +102,16 @@ def _holders(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
 
 
 def _submit_step(client: Any, whole: TaskAttempt) -> Any:
-    """Submit a whole step and return its future.
+    """Submit all map and reduce tasks of the step that `whole` describes to Dask, and return the future of their result.
 
     Mappers are submitted separately, because a data frame's graph loses their placement. The graph has a higher priority and
     holds the only references to them, so each mapper's output is shuffled and freed before many more mappers run.
     """
     hosts = {worker: get_address_host(worker) for worker in client.nthreads()}
-    maps = [client.submit(_map, pickle.dumps(task), pure=False, **_preferring(_holders(task, hosts))) for task in maps_of(whole)]
+    maps = [
+        client.submit(_map, pickle.dumps(task), pure=False, **_preferring(_preferred_workers(task, hosts)))
+        for task in map_tasks_of(whole)
+    ]
     try:
         return client.compute(_graph(whole, maps), priority=1)
     finally:
@@ -120,12 +126,12 @@ def _graph(whole: TaskAttempt, maps: list[Any]) -> Any:
         mapped = dask.dataframe.from_delayed(maps, meta=_frame([]), verify_meta=False)
         parts = mapped.set_index("part", divisions=list(range(whole.plan.reducers + 1)), shuffle_method="p2p").to_delayed()
     assert len(parts) == whole.plan.reducers
-    reduced = [dask.delayed(_reduce)(part, pickle.dumps(reduce_of(whole, number))) for number, part in enumerate(parts)]
+    reduced = [dask.delayed(_reduce)(part, pickle.dumps(reduce_task_of(whole, number))) for number, part in enumerate(parts)]
     return dask.delayed(_merge_results)(*reduced)
 
 
 class DaskEngine(Engine):
-    """Runs attempts on a Dask cluster. If `address` is empty, it starts a LocalCluster."""
+    """Runs task attempts on the Dask cluster whose scheduler is at `address`. If that is empty, it starts a LocalCluster."""
 
     def __init__(self, address: str, shuffles: bool, workers: int = 0) -> None:
         self._address = address
@@ -146,7 +152,10 @@ class DaskEngine(Engine):
             ) from None
 
     def free(self) -> list[FreeSlot]:
-        """Return the free worker threads. If the scheduler was lost, reconnect once no attempt is pending."""
+        """Return one task slot per free Dask worker thread.
+
+        If Dask's scheduler was lost, reconnect once no attempt is pending.
+        """
         with suppress(*_LOST):
             if self._client.status == "running":
                 busy = [worker for _, worker in self._futures.values()]
@@ -161,6 +170,7 @@ class DaskEngine(Engine):
         return []
 
     def start(self, task: TaskAttempt, worker: str) -> str:
+        """Submit a task attempt to Dask, preferably to `worker`, and return the worker's name for display."""
         client = self._client
         future = None
         with suppress(*_LOST):
@@ -172,6 +182,10 @@ class DaskEngine(Engine):
         return "dask" if task.kind == WHOLE else worker
 
     def wait(self, seconds: float) -> EndedAttempts:
+        """Wait up to `seconds` for task attempts to end, and return their results.
+
+        If Dask's scheduler is lost, all of them fail.
+        """
         until_s = time.monotonic() + seconds
         while True:
             is_lost = self._client.status != "running"
@@ -181,18 +195,20 @@ class DaskEngine(Engine):
             time.sleep(0.01)
 
     def _result(self, key: AttemptKey, future: Any, is_lost: bool) -> AttemptResult | AttemptFailure:
-        result: AttemptResult | AttemptFailure = AttemptFailure("the Dask scheduler was lost", key[0], is_passing=True)
+        result: AttemptResult | AttemptFailure = AttemptFailure("the Dask scheduler was lost", key[0], is_transient=True)
         try:
             result = result if is_lost or future is None else future.result(CONNECT_S)
         except _Failed as failed:
             result = failed.args[0]
         except Exception as error:
-            result = AttemptFailure(f"Dask raised {type(error).__name__}: {error}", key[0], is_passing=True)
+            result = AttemptFailure(f"Dask raised {type(error).__name__}: {error}", key[0], is_transient=True)
         return result
 
     def stop(self, key: AttemptKey) -> None:
+        """Cancel the task attempt whose `key` is (task name, attempt number)."""
         self._futures.pop(key, None)  # Dask cancels a future that has no references.
 
     def close(self) -> None:
+        """Cancel all task attempts, and close the Dask client."""
         self._futures.clear()
         self._client.close()

@@ -1,4 +1,4 @@
-"""The default engine, which runs attempts in worker processes on this machine.
+"""The default way to run a job's task attempts: in a pool of worker processes on this machine.
 
 Workers are started on demand and reused. A worker that dies, makes no progress or exceeds its memory limit fails its attempt and
 is replaced, while the others continue.
@@ -57,50 +57,53 @@ class _Worker:
         self._progress_s = 0.0
 
     def assign(self, task: TaskAttempt) -> None:
-        self.task, self._progress_s = task, time.monotonic()
+        self.task = task
+        self._progress_s = time.monotonic()
         with suppress(ConnectionError):  # The next poll detects a dead worker.
             self.connection.send((sys.path, task))
 
-    def limit_violation(self, task: TaskAttempt, share_bytes: int) -> str:
+    def limit_violation(self, task: TaskAttempt, memory_limit_bytes: int) -> str:
         """Return why the worker must be stopped, for a timeout or for its memory use, or "" if it is within its limits."""
         import psutil
 
         settings = task.spec.settings
         count = worker.HEARTBEAT.unpack(os.pread(self._heartbeat_file, worker.HEARTBEAT.size, 0))[0]
         if count != self._count:
-            self._count, self._progress_s = count, time.monotonic()
-        if settings.timeout_s and time.monotonic() - self._progress_s > settings.timeout_s + (0 if count else CONNECT_S):
+            self._count = count
+            self._progress_s = time.monotonic()
+        startup_s = 0 if count else CONNECT_S  # A worker that has sent no heartbeat yet is still importing its modules.
+        if settings.timeout_s and time.monotonic() - self._progress_s > settings.timeout_s + startup_s:
             return f"it made no progress for {settings.timeout_s:g} s (--timeout)"
         with suppress(psutil.Error):
             process = psutil.Process(self.process.pid)
-            most = settings.memory_bytes or share_bytes
+            most = settings.memory_bytes or memory_limit_bytes
             if sum([each.memory_info().rss for each in (process, *process.children(recursive=True))]) > most:
                 return f"it took more than {most >> 20} MiB of memory (--memory-mb)"
         return ""
 
     def collect_failure(self, task: TaskAttempt, reason: str) -> AttemptFailure:
-        """Clean up after the worker and return its failure.
+        """Clean up after a worker process that failed during `task`, and return an AttemptFailure with its stack and last record.
 
-        If `reason` is given, the worker is still alive and is stopped first.
+        If `reason` is given, the process is still alive, having exceeded a limit, and is stopped first.
         """
         if reason:
             self.process.send_signal(signal.SIGUSR1)
         with suppress(subprocess.TimeoutExpired):
             self.process.wait(5)
-        pulse = os.pread(self._heartbeat_file, worker.HEARTBEAT_BYTES, 0)
+        heartbeat = os.pread(self._heartbeat_file, worker.HEARTBEAT_BYTES, 0)
         stack = os.pread(self._stack, TRACE_CHARS, 0)
         self.end()
-        blame = AttemptFailure("", task.name)
+        crash_report = AttemptFailure("", task.name)
         status = self.process.returncode
         with suppress(msgspec.MsgspecError, ValueError):
-            blame = msgspec.msgpack.decode(
-                pulse[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(pulse)[1]], type=AttemptFailure
+            crash_report = msgspec.msgpack.decode(
+                heartbeat[worker.HEARTBEAT.size :][: worker.HEARTBEAT.unpack_from(heartbeat)[1]], type=AttemptFailure
             )
         how = f"was ended by a signal: {signal.strsignal(-status)}" if status < 0 else f"exited with the status {status}"
         trace = stack.decode(errors="replace").partition(f'  File "{_SOURCE}/loggos/jobs')[0]
         trace = trace if '  File "' in trace else ""  # Without any of the user's frames, only a heading remains.
-        reason = "; ".join(filter(None, [reason or f"its worker {how}", blame.hot_key]))
-        return replace(blame, why=reason, task=task.name, trace=trace, is_death=True)
+        reason = "; ".join(filter(None, [reason or f"its worker {how}", crash_report.hot_key]))
+        return replace(crash_report, why=reason, task=task.name, trace=trace, is_crash=True)
 
     def end(self) -> None:
         with suppress(ProcessLookupError, PermissionError):
@@ -110,32 +113,43 @@ class _Worker:
 
 
 class LocalEngine(Engine):
-    """Runs attempts in worker processes. `workers` defaults to one per core, and `share_bytes` is each one's memory limit."""
+    """Runs task attempts in worker processes on this machine.
 
-    def __init__(self, workers: int = 0, share_bytes: int = 0) -> None:
+    `workers` defaults to one per core. `memory_limit_bytes` applies to each, and defaults to a share of the physical memory.
+    """
+
+    def __init__(self, workers: int = 0, memory_limit_bytes: int = 0) -> None:
         self._workers_max = workers or (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
-        self._share_bytes = share_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (self._workers_max + 1)
+        self._memory_limit_bytes = memory_limit_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // (
+            self._workers_max + 1
+        )
         self._hosts = "127.0.0.1", "localhost", socket.gethostname()
         self._workers = [_Worker()]  # The first worker starts while the job is being planned.
         self._polled_s = time.monotonic() + POLL_INTERVAL_S
 
     def free(self) -> list[FreeSlot]:
+        """Return one task slot for each worker process that is idle or may still be started."""
         return [("", self._hosts)] * (self._workers_max - sum([each.task is not None for each in self._workers]))
 
     def start(self, task: TaskAttempt, worker: str) -> str:
+        """Send a task attempt to an idle worker process, starting one if necessary. Return the process as "host:pid"."""
         if (idle := next((each for each in self._workers if each.task is None), None)) is None:
             self._workers.append(idle := _Worker())
         idle.assign(task)
         return f"{self._hosts[-1]}:{idle.process.pid}"
 
     def wait(self, seconds: float) -> EndedAttempts:
+        """Wait up to `seconds` for task attempts to end, and return their results.
+
+        A worker process that has exceeded its timeout or its memory limit is killed, and its attempt fails.
+        """
         busy = [(each, each.task) for each in self._workers if each.task is not None]
         ready = wait([each.connection for each, _ in busy], seconds)
         ended: EndedAttempts = [(key_of(task), self._result(each, task)) for each, task in busy if each.connection in ready]
         if time.monotonic() - self._polled_s >= POLL_INTERVAL_S:
             self._polled_s = time.monotonic()
             for each, task in busy:
-                if each.connection not in ready and (reason := each.limit_violation(task, self._share_bytes)):
+                if each.connection not in ready and (reason := each.limit_violation(task, self._memory_limit_bytes)):
                     self._workers.remove(each)
                     ended.append((key_of(task), each.collect_failure(task, reason)))
         return ended
@@ -150,10 +164,12 @@ class LocalEngine(Engine):
         return result
 
     def stop(self, key: AttemptKey) -> None:
+        """Kill the worker process that runs the attempt whose `key` is (task name, attempt number)."""
         for each in [each for each in self._workers if each.task is not None and key_of(each.task) == key]:
             self._workers.remove(each)
             each.end()
 
     def close(self) -> None:
+        """Kill all worker processes."""
         while self._workers:
             self._workers.pop().end()

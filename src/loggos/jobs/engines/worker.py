@@ -1,8 +1,10 @@
-"""A worker process of the local engine. It receives tasks and returns results over a socket, and exits when its coordinator does.
+"""A local worker process that runs map and reduce tasks.
 
-The heartbeat is in shared memory, so the coordinator can read it even if the worker hangs or has died. It consists of a progress
-counter (u64), a size (u32), and in MessagePack the failure to record if the worker dies. The worker writes its stack to a file
-when it crashes or receives SIGUSR1.
+It receives them over a socket from its parent process, which coordinates the job, and exits when the parent does.
+
+The worker's heartbeat is in shared memory, so the parent can read it even if the worker hangs or has died. It consists of a
+progress counter (u64), a size (u32), and in MessagePack the failure to record if the worker dies. The worker writes its stack to
+a file when it crashes or receives SIGUSR1.
 """
 
 from __future__ import annotations
@@ -36,20 +38,33 @@ _COLLECTED_AFTER: Final = 200_000
 
 
 def _watch(lifeline: int, scratch: str, running: list[Attempt]) -> None:
-    """Send heartbeats while a slow mapper advances between records, and kill the process group when the coordinator exits."""
+    """Run the worker's monitor thread: send a heartbeat whenever the task in `running` has advanced to another record.
+
+    `lifeline` is a pipe that closes when the parent process exits. Then the temporary directory `scratch` is deleted, and the
+    worker's process group is killed.
+    """
     last = 0
     with selectors.PollSelector() as parent:
         parent.register(lifeline, selectors.EVENT_READ)
         while not parent.select(POLL_INTERVAL_S):
             for attempt in running[:]:
-                if not attempt.task.is_careful and (current := attempt.current) and last != (last := current()[0]):
+                current = attempt.current
+                if attempt.task.reports_each_record or current is None:
+                    continue
+                record_number = current()[0]
+                if record_number != last:
+                    last = record_number
                     attempt.heartbeat(None)
     shutil.rmtree(scratch, ignore_errors=True)
     os.killpg(0, signal.SIGKILL)  # The group includes the commands that this worker runs.
 
 
 def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scratch: str) -> None:
-    """Run attempts until the coordinator closes the socket. All arguments except `scratch` are inherited file descriptors."""
+    """Run the task attempts that arrive on `socket`, until the parent process closes it.
+
+    `scratch` is the worker's temporary directory. The other arguments are inherited file descriptors: `lifeline` is a pipe that
+    closes when the parent exits, `heartbeat_file` is shared with the parent, and `stack_file` receives the stack on a crash.
+    """
     gc.set_threshold(_COLLECTED_AFTER)
     from loggos.jobs.attempt import Attempt
     from loggos.jobs.shipping import enter_job_environment
@@ -65,8 +80,8 @@ def main(socket: int, lifeline: int, heartbeat_file: int, stack_file: int, scrat
     count = itertools.count(1)
     connection = Connection(socket)
 
-    def heartbeat(blame: AttemptFailure | None) -> None:
-        encoded = msgspec.msgpack.encode(blame) if blame else b""
+    def heartbeat(crash_report: AttemptFailure | None) -> None:
+        encoded = msgspec.msgpack.encode(crash_report) if crash_report else b""
         shared[: HEARTBEAT.size + len(encoded)] = HEARTBEAT.pack(next(count), len(encoded)) + encoded
 
     try:

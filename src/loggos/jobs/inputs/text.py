@@ -1,7 +1,7 @@
-"""Reads text files as blocks of whole lines, with any compression, encoding and line ends.
+"""Reads text files in chunks of whole lines, with any compression, encoding and line ends.
 
-A range contains the lines that begin in it. A file is splittable only if it need not be decompressed or transcoded from its
-start.
+As in Hadoop, a line belongs to the byte range in which it begins. A file is splittable only if it need not be decompressed or
+transcoded from its start.
 """
 
 from __future__ import annotations
@@ -37,31 +37,37 @@ def compression_of(head: bytes) -> str:
 
 
 class TextLayout(NamedTuple):
-    """How a text file is stored.
+    """A text file's encoding and line ends, as detected from its first bytes.
 
-    `encoding` is "" unless the file needs transcoding. `mark` is the size of its byte-order mark.
+    `encoding` is "" unless the file must be transcoded to UTF-8. `bom_bytes` is the size of its byte-order mark.
     """
 
     encoding: str
-    mark: int
-    ends_by_return: bool
+    bom_bytes: int
+    has_cr_line_ends: bool
     is_binary: bool
 
     @property
     def is_splittable(self) -> bool:
         """Whether a reader can start in the middle of the file."""
-        return not self.encoding and not self.ends_by_return
+        return not self.encoding and not self.has_cr_line_ends
 
 
 def layout_of(head: bytes, configured: str) -> TextLayout:
-    """Detect the layout of a file from its first bytes. `configured` is the encoding that the user named, or ""."""
-    encoding, mark = encoding_of(head, configured)
-    return TextLayout("" if encoding == "utf-8" else encoding, mark, has_cr_line_ends(head, encoding), not encoding)
+    """Detect a text file's encoding and line ends from its first bytes.
+
+    `configured` is the encoding that the user named, or "".
+    """
+    encoding, bom_bytes = encoding_of(head, configured)
+    return TextLayout("" if encoding == "utf-8" else encoding, bom_bytes, has_cr_line_ends(head, encoding), not encoding)
 
 
 @contextmanager
 def open_decompressed(input_range: InputRange) -> Iterator[tuple[IO[bytes], bytes]]:
-    """Open and decompress a file. Yields the file and its first bytes, with the position after those bytes."""
+    """Open an input file, decompressing it if necessary, as a context manager.
+
+    It yields the file object and the first decompressed bytes, which have already been read from it.
+    """
     with ExitStack() as stack:
         file = stack.enter_context(resolve_url(input_range.url)[0].open(input_range.path, "rb"))
         compression = compression_of(head := file.read(HEAD_BYTES))
@@ -97,20 +103,20 @@ def _whole(file: IO[bytes], head: bytes) -> Iterator[bytes]:
         yield block
 
 
-def _cut(file: IO[bytes], input_range: InputRange, mark: int) -> Iterator[bytes]:
-    """Yield the bytes of the lines that begin in the range. The last line may extend beyond the range's end."""
-    at = max(input_range.start - 1, mark)
-    is_behind = input_range.start > 0
+def _read_range(file: IO[bytes], input_range: InputRange, bom_bytes: int) -> Iterator[bytes]:
+    """Yield the bytes of the lines that begin in a byte range of a file. The last line may extend beyond the range's end."""
+    at = max(input_range.start - 1, bom_bytes)
+    is_skipping_first_line = input_range.start > 0
     file.seek(at)
     while block := file.read(min(BLOCK_BYTES, max(input_range.end - at, 0) + HEAD_BYTES)):
         last = block.find(b"\n", max(input_range.end - 1 - at, 0))
         at += len(block)
         block = block if last < 0 else block[: last + 1]
-        if is_behind:
+        if is_skipping_first_line:
             _, end, block = block.partition(b"\n")
-            is_behind = not end
+            is_skipping_first_line = not end
         yield block
-        if last >= 0 or (is_behind and at >= input_range.end):
+        if last >= 0 or (is_skipping_first_line and at >= input_range.end):
             return
 
 
@@ -129,9 +135,9 @@ def _utf8_blocks(
         advice = "name its --format (parquet, records:SIZE, bytes) or its --encoding, or leave it out"
         raise InputError(f"{input_range.path} is not text: {advice}")
     blocks = (
-        _whole(file, head[layout.mark :])
+        _whole(file, head[layout.bom_bytes :])
         if input_range.end - input_range.start == input_range.size
-        else _cut(file, input_range, layout.mark)
+        else _read_range(file, input_range, layout.bom_bytes)
     )
     return _recoded(blocks, layout.encoding, input_range.path) if layout.encoding else blocks
 
@@ -141,7 +147,7 @@ def _too_long(input_range: InputRange) -> InputError:
 
 
 def exact_lines(input_range: InputRange, encoding: str) -> Iterator[str]:
-    """Yield the lines of a whole file with their own line ends, which belong to the cell inside a quoted CSV cell."""
+    """Yield the lines of a whole file with their original line ends, because a line end inside a quoted CSV field is data."""
     with open_decompressed(input_range) as (file, head):
         rest = ""
         try:
@@ -158,12 +164,15 @@ def exact_lines(input_range: InputRange, encoding: str) -> Iterator[str]:
 
 
 def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> Iterator[bytes]:
-    """Yield blocks of UTF-8 lines that each end with a line feed. With `is_text`, a binary file raises InputError."""
+    """Yield the input in chunks of whole UTF-8 lines, each ending in a line feed.
+
+    With `is_text`, a binary file raises InputError.
+    """
     with open_decompressed(input_range) as (file, head):
         layout = layout_of(head, encoding)
         rest = b""
         for block in _utf8_blocks(file, head, input_range, layout, is_text=is_text):
-            block = block.replace(b"\r", b"\n") if layout.ends_by_return else block
+            block = block.replace(b"\r", b"\n") if layout.has_cr_line_ends else block
             if end := block.rfind(b"\n") + 1:
                 whole = b"".join((rest, memoryview(block)[:end]))
                 rest = block[end:]
@@ -175,7 +184,7 @@ def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> It
 
 
 def fixed_size_records(input_range: InputRange, size: int) -> Iterator[bytes]:
-    """Yield blocks of whole records of `size` bytes each. Raises InputError if the file ends inside a record."""
+    """Yield the input in chunks of whole records of `size` bytes each. Raises InputError if the file ends inside a record."""
     with open_decompressed(input_range) as (file, head):
         start = input_range.start + -input_range.start % size
         end = input_range.end + -input_range.end % size

@@ -1,7 +1,7 @@
 """Runs a step whose mapper, combiner and reducer are commands, as in Hadoop Streaming.
 
-A command reads and writes lines, reports counters on stderr, gets settings from its environment, and finds side files in its
-working directory. Commands are split into words and run without a shell.
+A command reads and writes lines, reports counters on stderr, gets settings from its environment, and finds the files given with
+-files in its working directory. Commands are split into words and run without a shell.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ COMPRESS: Final = "mapreduce.output.fileoutputformat.compress"
 
 @dataclass
 class CommandStep(Step):
-    """A Hadoop Streaming step. An empty command passes its lines through.
+    """A map-reduce step whose mapper, combiner and reducer are commands, as in Hadoop Streaming. "" is the identity command.
 
     `conf` holds the -D options. `partitioning` and `comparing` hold the -k options of the partitioner and the comparator.
     """
@@ -63,91 +63,96 @@ class CommandStep(Step):
     format = "bytes"
 
     def is_script(self, name: str, head: bytes) -> bool:
+        """Return whether a file that was shipped with -files is a script, judging by its `name` and its first bytes, `head`."""
         commands = filter(None, (self.mapper, self.combiner, self.reducer))
         programs = {shlex.split(command)[0].removeprefix("./") for command in commands}
         return name in programs or name.endswith(_SCRIPT_SUFFIXES) or head.startswith(b"#!")
 
-    def _keyed(self, side: str) -> KeyFields:
+    def _key_fields(self, side: str) -> KeyFields:
         separator = self.conf.get(f"stream.{side}.output.field.separator") or "\t"
         return KeyFields(separator.encode(), int(self.conf.get(f"stream.num.{side}.output.key.fields", 1)))
 
-    def _by(self, options: str) -> Callable[[bytes], list[Any]]:
+    def _key_function(self, options: str) -> Callable[[bytes], list[Any]]:
         fields = field_key_function(options, (self.conf.get("mapreduce.map.output.key.field.separator") or "\t").encode())
-        key = self._keyed("map").key
+        key = self._key_fields("map").key
         return lambda line: fields(key(line))
 
     def _order(self) -> RecordOrder:
         """Return the sort order. Lines with equal keys are ordered by their bytes, which makes the output deterministic."""
-        by = self._by(self.comparing)
+        by = self._key_function(self.comparing)
         return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
     def map(self, attempt: Attempt) -> None:
-        keyed = self._keyed("map")
+        """Run one map task: pipe its input through the mapper command, then partition, sort, combine and spill the output."""
+        keyed = self._key_fields("map")
         order = self._order()
         with self._runner(attempt) as runner:
             given = (block for input_range in attempt.ranges() for block in runner.run_mapper(self._input(attempt, input_range)))
             if not attempt.task.plan.reducers:
                 self._emit(attempt, map(keyed.with_tab, given))
             for data in concatenate_blocks(map(keyed.with_tab, given), attempt.settings.spill_bytes // 16):
-                for partition, part in enumerate(map(order.sorted, self._parts(data, attempt.task.plan.reducers))):
+                for partition, part in enumerate(map(order.sorted, self._partition(data, attempt.task.plan.reducers))):
                     if part and self.combiner:
                         part = order.sorted(b"".join(map(keyed.with_tab, runner.pipe(self.combiner, [part]))))
                     attempt.spill(partition, order.frames(part, 0, len(part)))
 
     def _input(self, attempt: Attempt, input_range: InputRange) -> Iterable[bytes]:
-        """With NLineInputFormat, Hadoop sends each line after its key, which is its offset in the file, and a tab."""
+        """Return the mapper command's input for part of a file, in chunks of lines.
+
+        With NLineInputFormat, each line is preceded by its byte offset in the file and a tab, as in Hadoop.
+        """
         self._reject_container(input_range)
         if not self.lines_per_split or self.conf.get("stream.map.input.ignoreKey", "").lower() == "true":
             return attempt.reader.blocks(input_range)
         offset = input_range.start
         keyed = []
-        for line in (
-            resolve_url(input_range.url)[0]
-            .cat_file(input_range.path, start=input_range.start, end=input_range.end)
-            .splitlines(keepends=True)
-        ):
+        data = resolve_url(input_range.url)[0].cat_file(input_range.path, start=input_range.start, end=input_range.end)
+        for line in data.splitlines(keepends=True):
             content = line if offset else line.removeprefix(codecs.BOM_UTF8)
             keyed.append(b"%d\t%b\n" % (offset, content.rstrip(b"\r\n")))
             offset += len(line)
         return [b"".join(keyed)]
 
     def _reject_container(self, input_range: InputRange) -> None:
-        """A class such as SequenceFileAsTextInputFormat reads text files here, but it cannot decode its own kind of file."""
+        """Raise JobError if the job names a custom -inputformat class and the file is a SequenceFile, or is Avro, Parquet or LZO.
+
+        Loggos accepts a class such as SequenceFileAsTextInputFormat for text files, but runs no Java to decode binary formats.
+        """
         name = self.conf.get("inputformat", "TextInputFormat")
         if name.rpartition(".")[2] == "TextInputFormat" or topics.is_topic(input_range.url):
             return
-        if match := _CONTAINER.match(
-            resolve_url(input_range.url)[0].cat_file(input_range.path, start=0, end=min(8, input_range.size))
-        ):
+        head = resolve_url(input_range.url)[0].cat_file(input_range.path, start=0, end=min(8, input_range.size))
+        if match := _CONTAINER.match(head):
             reason = f"{name} is a Java class, and Loggos runs no Java"
             raise JobError(
                 f"cannot read {input_range.path}, whose format is {match.lastgroup}: {reason}; convert the file to text"
             )
 
-    def _parts(self, data: bytes, count: int) -> list[bytes]:
+    def _partition(self, data: bytes, count: int) -> list[bytes]:
         if count == 1:
             return [data]
         parts = [list[bytes]() for _ in range(count)]
-        by = self._by(self.partitioning)
-        key = self._keyed("map").key
+        by = self._key_function(self.partitioning)
+        key = self._key_fields("map").key
         for line in data.split(b"\n")[:-1]:
             parts[crc32(repr(by(line)).encode() if self.partitioning else key(line)) % count].append(line)
         return [b"\n".join([*lines, b""]) for lines in parts]
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        """Run one reduce task: merge the sorted map outputs `runs`, and pipe their lines through the reducer command."""
         lines = self._order().merged(runs, attempt, attempt.settings.spill_bytes // 32)
         with self._runner(attempt) as runner:
-            self._emit(attempt, map(self._keyed("reduce").with_tab, runner.pipe(self.reducer, lines)))
+            self._emit(attempt, map(self._key_fields("reduce").with_tab, runner.pipe(self.reducer, lines)))
 
     def _emit(self, attempt: Attempt, blocks: Iterable[bytes]) -> None:
-        sink = attempt.sink()
-        packs = self.conf.get(COMPRESS, "").lower() == "true"
+        writer = attempt.writer()
+        is_compressed = self.conf.get(COMPRESS, "").lower() == "true"
         for block in blocks:
             attempt.count("loggos:output records", block.count(b"\n"))
-            sink.write(gzip.compress(block, 6, mtime=0) if packs else block)
-        if packs:
-            sink.write(gzip.compress(b"", mtime=0))  # so that an empty part is a gzip file, too
-            sink.name += ".gz"
+            writer.write(gzip.compress(block, 6, mtime=0) if is_compressed else block)
+        if is_compressed:
+            writer.write(gzip.compress(b"", mtime=0))  # so that an empty part is a gzip file, too
+            writer.name += ".gz"
 
     @contextmanager
     def _runner(self, attempt: Attempt) -> Iterator[_CommandRunner]:
@@ -173,13 +178,13 @@ class _CommandFailed(JobError):
 
 
 class _CommandRunner:
-    """Runs one task's commands in its temporary directory."""
+    """Runs the mapper, combiner or reducer commands of one Hadoop Streaming task, in the task's temporary directory."""
 
     def __init__(self, step: CommandStep, attempt: Attempt, directory: str) -> None:
         self._step = step
         self._attempt = attempt
         self._directory = directory
-        self._lines = 0  # the input lines that a careful attempt has read so far
+        self._lines = 0  # the input lines read so far, counted only with `reports_each_record`
 
     def _environment(self) -> dict[str, str]:
         task = self._attempt.task
@@ -204,14 +209,16 @@ class _CommandRunner:
             raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
 
     def run_mapper(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
-        """Pipe the blocks through the mapper.
+        """Pipe chunks of input lines through the mapper command, and yield its output.
 
-        A command reads ahead, so the line on which it failed is unknown. A careful attempt finds that line by bisecting the last
-        input.
+        A command reads ahead, so the line on which it failed is unknown. When a failed task is retried and the command fails
+        again, that line is found by running the command on halves of its most recent input.
         """
         fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
         try:
-            yield from self.pipe(self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.is_careful else blocks)
+            yield from self.pipe(
+                self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.reports_each_record else blocks
+            )
         except _CommandFailed as ended:
             if not (suspects := [each for block in fed for each in block]) or self._fails_at([]):
                 raise
@@ -223,13 +230,16 @@ class _CommandRunner:
             raise FatalRecordError(str(ended)) from None
 
     def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
-        """Yield the blocks without the lines that must be skipped, and keep their numbered lines in `fed`."""
+        """Yield chunks of input without the lines that crashed earlier attempts.
+
+        Each chunk's (line number, line) pairs are appended to `fed`, so that the line that causes a failure can be found.
+        """
         attempt = self._attempt
-        deadly = {failure.number: failure for failure in self._attempt.task.deadly}
+        fatal_records = {failure.number: failure for failure in self._attempt.task.fatal_records}
         for block in blocks:
             lines = list(enumerate(block.split(b"\n")[:-1], self._lines + 1))
             self._lines += len(lines)
-            fed.append([each for each in lines if each[0] not in deadly or not attempt.try_skip(deadly[each[0]])])
+            fed.append([each for each in lines if each[0] not in fatal_records or not attempt.try_skip(fatal_records[each[0]])])
             yield b"".join([line + b"\n" for _, line in fed[-1]])
 
     def _fails_at(self, lines: list[tuple[int, bytes]]) -> bool:
@@ -239,7 +249,7 @@ class _CommandRunner:
         return True
 
     def pipe(self, command: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
-        """Run a command on the blocks, and yield its output in blocks of whole lines."""
+        """Run a command with `blocks` as its stdin, and yield its stdout in chunks of whole lines."""
         if not command:
             yield from blocks
             return
@@ -254,7 +264,9 @@ class _CommandRunner:
                     raise JobError(f"`{command}` wrote a line of more than {RECORD_BYTES_MAX >> 20} MiB: {block[-80:]!r}")
                 self._attempt.heartbeat(None)
                 yield (block.removesuffix(b"\n") + b"\n").replace(b"\r\n", b"\n")
-            status, (counts, stderr_tail), _ = process.wait(), stderr_result.result(), fed.result()
+            status = process.wait()
+            counts, stderr_tail = stderr_result.result()
+            fed.result()  # raises the error of the thread that wrote the input
         finally:
             process.kill()
             process.wait()

@@ -1,4 +1,7 @@
-"""Runs a step that a user wrote as a class (see model.py). It tracks the current record, so that a failure can identify it."""
+"""Runs the map and reduce functions of a class that is decorated with `@loggos.job`.
+
+It tracks which input record is being processed, so that a failure can identify the record.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ _WRITTEN_MAX: Final = 256  # items that are encoded at once
 
 
 class FunctionStep(Step):
-    """A step that is defined by a user's class. The constructor raises JobError if the class is invalid."""
+    """A map-reduce step whose functions are the methods of a user's class.
+
+    The constructor raises JobError if the class is invalid.
+    """
 
     def __init__(self, kind: type) -> None:
         self.kind = kind
@@ -58,9 +64,11 @@ class FunctionStep(Step):
             raise JobError(f"the job {self.name} {found[-1]}")
 
     def map(self, attempt: Attempt) -> None:
+        """Run one map task with the methods of the user's class."""
         _FunctionTask(self, attempt).map()
 
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:
+        """Run one reduce task on the sorted map outputs `runs`, with the methods of the user's class."""
         _FunctionTask(self, attempt).reduce(runs)
 
 
@@ -69,7 +77,10 @@ def _is_table(given: object) -> bool:
 
 
 def _items(given: Any) -> Any:
-    """Convert a function's return value to an iterable of records. An Arrow table is returned unchanged."""
+    """Convert the return value of a user's map or reduce function to an iterable of records.
+
+    An Arrow table is returned unchanged.
+    """
     if type(given) in (GeneratorType, list) or _is_table(given):
         return given
     if isinstance(given, Mapping):
@@ -87,7 +98,7 @@ def _read_back(file: IO[bytes], count: int) -> Iterator[Any]:
 
 
 class _FunctionTask:
-    """Runs one map or reduce task of a FunctionStep."""
+    """Runs one map or reduce task by calling the methods of the user's job class."""
 
     def __init__(self, step: FunctionStep, attempt: Attempt) -> None:
         self._step = step
@@ -95,8 +106,8 @@ class _FunctionTask:
         self._job = step.kind()
         self._written: list[tuple[str, Any]] = []  # records for named outputs that are not yet in their files
         self._seen = 0
-        self._deadly = {failure.number: failure for failure in attempt.task.deadly}
-        self._flush_at = 4  # the length of _written
+        self._fatal_records = {failure.number: failure for failure in attempt.task.fatal_records}
+        self._flush_at = 4  # flush when _written has this many records
         self._may_roll_back = False
         encoder = ENCODERS[step.output]
         self._encoders: dict[str, Encoder] = defaultdict(lambda: encoder(attempt.warn))  # by output
@@ -112,15 +123,17 @@ class _FunctionTask:
         mapper = self._step.mapper
         function = getattr(self._job, mapper) if mapper else lambda record: [record]
         collector = MapOutputCollector(attempt, self._combine, getattr(self._job, "partition", None))
-        take = self._emit if self._step.reducers == 0 else collector.take_keys if mapper == "map_keys" else collector.take
+        collect = (
+            self._emit if self._step.reducers == 0 else collector.collect_keys if mapper == "map_keys" else collector.collect
+        )
         for records in self._blocks():
             if mapper in ("map_block", "map_batch"):
                 tables: list[Any] = []
-                take(self._separate_tables(self._call_on_each(function, records), tables))
+                collect(self._separate_tables(self._call_on_each(function, records), tables))
                 for table in tables:
-                    collector.take_table(table)
+                    collector.collect_table(table)
             else:
-                take(self._call_on_each(function, records))
+                collect(self._call_on_each(function, records))
             self._flush()
         collector.spill()
         attempt.count("loggos:map calls", self._seen)
@@ -136,8 +149,9 @@ class _FunctionTask:
                 yield from reader.records(input_range)
 
     def _separate_tables(self, given: Iterator[Any], tables: list[Any]) -> Iterator[Any]:
-        """Yield the mapper's results, but divert the Arrow tables that will be shuffled into `tables`, where they
-        stay columnar.
+        """Yield the results of a mapper, except for Arrow tables of keys and values, which are appended to `tables`.
+
+        That lets them be combined without conversion to Python objects. In a map-only job, a table's rows are yielded instead.
         """
         for each in given:
             if not _is_table(each):
@@ -168,17 +182,18 @@ class _FunctionTask:
             attempt.count("loggos:keys", len(keys))
             if is_text and (text := plain_lines(keys, values)):
                 attempt.count("loggos:output records", len(keys))
-                attempt.sink().write(text)
+                attempt.writer().write(text)
             else:
                 groups = list(zip(keys, values, strict=True))
                 self._emit([groups] if combine and not reduce else self._call_on_each(function, groups))
-            hot.passed(keys[-1])
+            hot.mark_reduced(keys[-1])
             self._flush()
 
     def _call_on_each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
-        """Return an iterator over the function's result for each record.
+        """Return an iterator over the results of a user's map or reduce function for each of `records`.
 
-        The current record is derived from the position of the list iterator, so tracking it costs nothing until it is needed.
+        An error report must name the record being processed. That record is derived from the position of the list iterator, so
+        tracking it costs nothing until it is needed.
         """
         attempt = self._attempt
         left = iter(records)
@@ -190,26 +205,29 @@ class _FunctionTask:
             return self._seen - behind, records[-1 - behind] if is_map else records[-1 - behind][0]
 
         attempt.current = current if records else None
-        if attempt.task.is_careful or (is_map and (attempt.settings.skip or attempt.reader.has_bad(records))):
+        if attempt.task.reports_each_record or (is_map and (attempt.settings.skip or attempt.reader.has_bad_record(records))):
             given: Iterator[Any] = (self._call_guarded(function, record, current()[0]) for record in left)
         elif isgeneratorfunction(function):
             given = map(function, left)
         else:  # The built-in `map` would mistake a StopIteration from the function for the end of the input.
             given = (each if type(each := function(record)) is list else _items(each) for record in left)
-        return chain(given, self._blame_none())
+        return chain(given, self._clear_current_record())
 
-    def _blame_none(self) -> Iterator[Any]:
+    def _clear_current_record(self) -> Iterator[Any]:
         self._attempt.current = None
         self._attempt.heartbeat(None)
         yield from ()
 
     def _call_guarded(self, function: Callable[[Any], Any], record: Any, number: int) -> Any:
-        """Process one record atomically. If it fails and may be skipped, its output, counters and named writes are discarded."""
+        """Call a user's map or reduce function on one record, which is at position `number` of the task, and return its output.
+
+        If the call fails and the job may skip bad records, all its output and counter updates are discarded, and () is returned.
+        """
         attempt = self._attempt
-        if number in self._deadly and attempt.try_skip(self._deadly[number]):
+        if number in self._fatal_records and attempt.try_skip(self._fatal_records[number]):
             return ()
-        if attempt.task.is_careful:
-            attempt.heartbeat(attempt.blame(""))
+        if attempt.task.reports_each_record:
+            attempt.heartbeat(attempt.failure_at_current_record(""))
         counters = dict(attempt.counters)
         written = len(self._written)
         self._may_roll_back = True
@@ -231,7 +249,10 @@ class _FunctionTask:
             self._may_roll_back = False
 
     def _materialize(self, items: Iterator[Any]) -> Iterable[Any]:
-        """Run one record to its end. If it yields more than a batch, the earlier batches wait in a temporary file."""
+        """Consume all output that a user's function yields for one input record, and return it as an iterable.
+
+        Any exception is thus raised before the output is used. Output beyond about 1 MiB is buffered in a temporary file.
+        """
         held = self._validate(list(islice(items, _FEW)))
         if len(held) < _FEW:
             return held
@@ -260,22 +281,22 @@ class _FunctionTask:
         return items
 
     def _emit(self, given: Iterable[Iterable[Any]]) -> None:
-        """Write records to the main output, which is intermediate data unless this is the last step."""
+        """Write records to the task's output file: encoded in the output format in a job's last step, and otherwise pickled."""
         attempt = self._attempt
         items = chain.from_iterable(given)
         if not attempt.task.is_last:
             for some in batches(items, FRAME_VALUES):
                 payload = frames.dumps(attempt.task.secret, some)
-                attempt.sink().write(frames.header(payload) + payload)
+                attempt.writer().write(frames.header(payload) + payload)
             return
         count = 4
         while some := list(islice(items, count)):
             current = attempt.current
-            attempt.current = None  # the batch comes from many records; a careful attempt finds the one that cannot be written
+            attempt.current = None  # the batch comes from many records; the retry finds the one that cannot be written
             data = self._encoders[""](some)
             attempt.current = current
             attempt.count("loggos:output records", len(some))
-            attempt.sink().write(data)
+            attempt.writer().write(data)
             count = next_count(count, len(data), _WRITTEN_MAX)
 
     def _write(self, output: str, item: Any) -> None:
@@ -291,7 +312,7 @@ class _FunctionTask:
         self._written.clear()
         for output, items in by_output.items():
             data = self._encoders[output](items)
-            self._attempt.sink(output or "?").write(data)
+            self._attempt.writer(output or "?").write(data)
             size += len(data)
         if size:
             self._flush_at = next_count(sum(map(len, by_output.values())), size, _WRITTEN_MAX)

@@ -37,7 +37,10 @@ Formatter = Callable[[float], str]
 
 
 class Line(NamedTuple):
-    """A named line. `low` and `high` optionally give an interval at each point. `dashed` marks values that were not measured."""
+    """One named data series of a line chart. `low` and `high` optionally give an interval at each point.
+
+    `dashed` draws it as a dashed line, for values that were not measured.
+    """
 
     name: str
     points: Sequence[Point]
@@ -54,7 +57,7 @@ class ReferenceLine(NamedTuple):
 
 
 class StackedBar(NamedTuple):
-    """One horizontal bar, with its parts in the order of the legend."""
+    """One bar of a horizontal stacked bar chart. `parts` holds the values of its segments, in the order of the legend."""
 
     name: str
     parts: Sequence[float]
@@ -81,7 +84,10 @@ class Bar(NamedTuple):
 
 
 class Axis(NamedTuple):
-    """A linear mapping from the values `low` … `high` to the positions `at_low` … `at_high`, with the tick values in `marks`."""
+    """A chart axis, which maps the data values `low` … `high` linearly to the SVG coordinates `at_low` … `at_high`.
+
+    `marks` holds the values of its ticks.
+    """
 
     low: float
     high: float
@@ -90,11 +96,11 @@ class Axis(NamedTuple):
     marks: Sequence[float]
 
     def at(self, value: float) -> float:
-        """Return the position of a value."""
+        """Return the SVG coordinate of a data value on this axis."""
         return self.at_low + (self.at_high - self.at_low) * (value - self.low) / (self.high - self.low)
 
     def share(self, value: float) -> str:
-        """Return the position of a value on an x axis, as a CSS percentage."""
+        """Return the position of a data value on this x axis as a CSS percentage of the chart's width, such as "37.50%"."""
         return f"{100 * self.at(value) / X_UNITS:.2f}%"
 
 
@@ -104,32 +110,34 @@ def format_number(value: float) -> str:
 
 
 def round_ticks(low: float, high: float, wanted: int = 5) -> list[float]:
-    """Return round ticks that cover `low` … `high`, in steps of 1, 2 or 5 times a power of ten."""
+    """Return about `wanted` axis tick values that cover `low` … `high`, in steps of 1, 2 or 5 times a power of ten."""
     assert isfinite(low) and isfinite(high) and low <= high
     most = max(abs(low), abs(high))
     span = max(high - low, 1e-6 * most)
     span = span if span > TINY else 1.0
     size = 10.0 ** floor(log10(span / wanted))
     step = next(factor * size for factor in (1, 2, 5, 10) if factor * size * wanted >= span * (1 - 1e-9))
-    first, last = floor(low / step + 1e-9), ceil(high / step - 1e-9)
+    first = floor(low / step + 1e-9)
+    last = ceil(high / step - 1e-9)
     digits = max(0, -floor(log10(step)))
     return [round(index * step, digits) for index in range(first, max(last, first + 1) + 1)]
 
 
 def ticks_from_zero(maximum: float, wanted: int = 4) -> list[float]:
-    """Return about `wanted` round steps from 0 to at least `maximum`."""
+    """Return about `wanted` evenly spaced, round axis tick values from 0 to at least `maximum`."""
     return round_ticks(0.0, maximum, wanted) if maximum > 0 else [0.0, 1.0]
 
 
 def downsample(points: Sequence[Point], columns: int = COLUMNS_MAX) -> list[Point]:
-    """Keep only the lowest and the highest point of each of `columns` groups, and both ends. The points must be sorted by x."""
+    """Thin out x-sorted chart points: keep both ends, and the lowest and highest of each of `columns` groups."""
     if len(points) <= 2 * columns:
         return list(points)
     kept: list[Point] = [points[0]]
     edges = [len(points) * index // columns for index in range(columns + 1)]
     for begin, end in pairwise(edges):
         column = range(begin, end)
-        lowest, highest = min(column, key=lambda i: points[i][1]), max(column, key=lambda i: points[i][1])
+        lowest = min(column, key=lambda i: points[i][1])
+        highest = max(column, key=lambda i: points[i][1])
         kept += [points[index] for index in sorted({lowest, highest}) if points[index][0] > kept[-1][0]]
     return kept if kept[-1] == points[-1] else [*kept, points[-1]]
 
@@ -138,9 +146,11 @@ def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Seq
     """Return the x and y axes for these values. The y axis includes 0, and the x ticks default to round values."""
     assert all(isfinite(value) for value in (*x_values, *y_values)), "a plot of what is not finite"
     y_marks = round_ticks(min([0.0, *y_values]), max([0.0, *y_values]), 4)
-    x_low, x_high = min(x_values, default=0.0), max(x_values, default=1.0)
+    x_low = min(x_values, default=0.0)
+    x_high = max(x_values, default=1.0)
     if x_low == x_high:
-        x_low, x_high = x_low - 0.5, x_high + 0.5
+        x_low = x_low - 0.5
+        x_high = x_high + 0.5
     x_marks = [mark for mark in x_ticks or round_ticks(x_low, x_high, 6) if x_low <= mark <= x_high]
     return Axis(x_low, x_high, 0.0, X_UNITS, x_marks), Axis(y_marks[0], y_marks[-1], BOTTOM, TOP, y_marks)
 
@@ -149,7 +159,7 @@ def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Seq
 
 
 def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence[str], margin: str = " axes") -> str:
-    """Wrap SVG elements in a figure, with a legend if there are `names`.
+    """Wrap the SVG elements `parts` in an HTML figure, with a legend if there are series `names`.
 
     `margin` is the CSS class that makes space for a y axis.
     """
@@ -160,19 +170,21 @@ def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence
 
 
 def text(x: str, y: float, content: str, kind: str = "tick", anchor: str = "middle", shift: int = 0) -> str:
-    """Return a text element at the percentage `x`, offset by `shift` pixels."""
+    """Return an SVG text element with the CSS class `kind`. `x` is a percentage of the width, and `shift` adds pixels to it."""
     aside = f' dx="{shift}"' if shift else ""
     return f'<text class="{kind}" x="{x}" y="{y:.1f}"{aside} text-anchor="{anchor}">{escape(content)}</text>'
 
 
 def inward_anchor(x: Axis, value: float) -> str:
-    """Return the text anchor that keeps a label at this x value inside the chart."""
+    """Return the SVG text-anchor ("start", "middle" or "end") that keeps a label at this x value inside the chart."""
     share = 100 * x.at(value) / X_UNITS
-    return "start" if share < EDGE_PERCENT else "end" if share > 100 - EDGE_PERCENT else "middle"
+    if share < EDGE_PERCENT:
+        return "start"
+    return "end" if share > 100 - EDGE_PERCENT else "middle"
 
 
 def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str) -> list[str]:
-    """Return the grid, the tick labels and the labels of both axes."""
+    """Return the SVG elements for a chart's grid lines, tick labels and axis titles."""
     parts = []
     for mark in y.marks:
         parts.append(f'<line class="grid" x1="0" x2="100%" y1="{y.at(mark):.1f}" y2="{y.at(mark):.1f}"/>')
@@ -181,24 +193,25 @@ def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str)
         parts.append(
             text(x.share(mark), BOTTOM + 18, format_x(mark), "tick odd" if index % 2 else "tick", inward_anchor(x, mark))
         )
-    parts += [text("50%", HEIGHT - 6, x_label)] if x_label else []
+    if x_label:
+        parts.append(text("50%", HEIGHT - 6, x_label))
     parts.append(text("0", TOP - 28, y_label, anchor="start", shift=-44))
     return parts
 
 
 def stretched(parts: Sequence[str]) -> list[str]:
-    """Wrap lines and areas, whose x runs from 0 to `X_UNITS`, in an SVG that stretches to the width of the chart."""
+    """Wrap SVG lines and areas in a nested SVG that stretches their x coordinates, 0 to `X_UNITS`, to the chart's width."""
     head = f'<svg width="100%" height="{HEIGHT}" viewBox="0 0 {X_UNITS:g} {HEIGHT}" preserveAspectRatio="none">'
     return [head, *parts, "</svg>"]
 
 
 def outline(points: Sequence[Point], x: Axis, y: Axis) -> str:
-    """Return the `points` attribute of a polyline or a polygon."""
+    """Convert data points to SVG coordinates on the axes `x` and `y`, as the `points` attribute of a polyline or a polygon."""
     return " ".join(f"{x.at(at):.1f},{y.at(value):.1f}" for at, value in points)
 
 
 def band(line: Line, x: Axis, y: Axis, kind: str) -> list[str]:
-    """Return the shaded area of a line's interval, if it has one."""
+    """Return the SVG polygon that shades the interval around a chart's line, in a list that is empty if there is none."""
     if not line.low:
         return []
     assert len(line.low) == len(line.high) == len(line.points)
@@ -209,14 +222,14 @@ def band(line: Line, x: Axis, y: Axis, kind: str) -> list[str]:
 
 
 def stroke(line: Line, x: Axis, y: Axis, kind: str) -> str:
-    """Return the polyline of a line."""
+    """Return the SVG polyline that draws a chart's line, with the CSS colour class `kind`."""
     dashed = " dashed" if line.dashed else ""
     points = outline(downsample(line.points), x, y)
     return f'<polyline class="{kind} stroke{dashed}" points="{points}"><title>{escape(line.name)}</title></polyline>'
 
 
 def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]:
-    """Return invisible circles with tooltips for a line's points, or for a sample of them if there are many."""
+    """Return invisible SVG circles that show a tooltip at each point of a chart's line, or at a sample if there are many."""
     parts = []
     every = max(1, ceil(len(line.points) / TITLED_MAX))
     for index in range(0, len(line.points), every):
@@ -229,10 +242,10 @@ def hover_titles(line: Line, x: Axis, y: Axis, format_x: Formatter) -> list[str]
     return parts
 
 
-def horizontal_references(levels: Sequence[ReferenceLine], y: Axis) -> list[str]:
-    """Return labelled horizontal reference lines."""
+def horizontal_references(horizontal_lines: Sequence[ReferenceLine], y: Axis) -> list[str]:
+    """Return the SVG elements for labelled horizontal lines across a chart, such as a latency objective."""
     parts = []
-    for level in levels:
+    for level in horizontal_lines:
         at = y.at(level.value)
         parts.append(f"<g><title>{escape(level.name)}: {format_number(level.value)}</title>")
         parts.append(f'<line class="level" x1="0" x2="100%" y1="{at:.1f}" y2="{at:.1f}"/></g>')
@@ -240,24 +253,27 @@ def horizontal_references(levels: Sequence[ReferenceLine], y: Axis) -> list[str]
     return parts
 
 
-def vertical_references(moments: Sequence[ReferenceLine], x: Axis) -> list[str]:
-    """Return vertical reference lines, labelled at the top."""
+def vertical_references(vertical_lines: Sequence[ReferenceLine], x: Axis) -> list[str]:
+    """Return the SVG elements for vertical lines across a chart, labelled at the top, such as a date."""
     parts = []
-    for name, at in moments:
+    for name, at in vertical_lines:
         parts.append(f'<line class="level" x1="{x.share(at)}" x2="{x.share(at)}" y1="{TOP - 8}" y2="{BOTTOM}"/>')
         parts.append(text(x.share(at), TOP - 11, name, "level-name", inward_anchor(x, at)))
     return parts
 
 
 def draw_lines(
-    lines: Sequence[Line], x: Axis, y: Axis, format_x: Formatter, levels: Sequence[ReferenceLine], first: int = 0
+    lines: Sequence[Line], x: Axis, y: Axis, format_x: Formatter, horizontal_lines: Sequence[ReferenceLine], first_colour: int = 0
 ) -> list[str]:
-    """Return bands, reference lines, lines and tooltips, from back to front. `first` is the index of the first line's colour."""
-    kinds = [f"s{index % COLOURS}" for index in range(first, first + len(lines))]
+    """Return the SVG elements of a line chart's contents, back to front: interval bands, reference lines, lines, tooltips.
+
+    `first_colour` is the palette index of the first line's colour.
+    """
+    kinds = [f"s{index % COLOURS}" for index in range(first_colour, first_colour + len(lines))]
     bands = [part for line, kind in zip(lines, kinds, strict=True) for part in band(line, x, y, kind)]
     strokes = [stroke(line, x, y, kind) for line, kind in zip(lines, kinds, strict=True)]
     titles = [part for line in lines for part in hover_titles(line, x, y, format_x)]
-    return [*stretched(bands), *horizontal_references(levels, y), *stretched(strokes), *titles]
+    return [*stretched(bands), *horizontal_references(horizontal_lines, y), *stretched(strokes), *titles]
 
 
 # --- charts that fill the page's width ------------------------------------------------------------------------------------------
@@ -268,35 +284,47 @@ def line_chart(
     drawn: Sequence[Line],
     x_label: str,
     y_label: str,
-    levels: Sequence[ReferenceLine] = (),
+    horizontal_lines: Sequence[ReferenceLine] = (),
     format_x: Formatter = format_number,
     *,
     x_ticks: Sequence[ReferenceLine] = (),
-    moments: Sequence[ReferenceLine] = (),
+    vertical_lines: Sequence[ReferenceLine] = (),
 ) -> str:
-    """Return a line chart with interval bands, and with a legend if there are several lines.
+    """Return a line chart as an HTML figure, with shaded intervals, and with a legend if `drawn` holds several lines.
 
-    `levels` and `moments` are horizontal and vertical reference lines. `format_x` formats an x value, for example as a date.
-    `x_ticks` replaces the round ticks of the x axis.
+    `horizontal_lines` and `vertical_lines` are labelled reference lines. `format_x` formats an x value, for example as a date.
+    `x_ticks` replaces the default ticks of the x axis.
     """
     x_values = [at for line in drawn for at, _ in line.points]
     y_values = [value for line in drawn for value in (*(v for _, v in line.points), *line.low, *line.high)]
-    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in levels)], [one.value for one in x_ticks])
+    x, y = make_axes(
+        x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in horizontal_lines)], [one.value for one in x_ticks]
+    )
     names = {one.value: one.name for one in x_ticks}
     parts = draw_axes(x, y, lambda at: names.get(at) or format_x(at), x_label, y_label)
-    parts += [*vertical_references(moments, x), *draw_lines(drawn, x, y, format_x, levels)]
-    return html_figure(label, HEIGHT if x_label else HEIGHT - 22, [line.name for line in drawn] if len(drawn) > 1 else [], parts)
+    parts += [*vertical_references(vertical_lines, x), *draw_lines(drawn, x, y, format_x, horizontal_lines)]
+    height = HEIGHT if x_label else HEIGHT - 22
+    legend = [line.name for line in drawn] if len(drawn) > 1 else []
+    return html_figure(label, height, legend, parts)
 
 
 def scatter_chart(
-    label: str, points: Sequence[Point], curves: Sequence[Line], x_label: str, y_label: str, levels: Sequence[ReferenceLine] = ()
+    label: str,
+    points: Sequence[Point],
+    curves: Sequence[Line],
+    x_label: str,
+    y_label: str,
+    horizontal_lines: Sequence[ReferenceLine] = (),
 ) -> str:
     """Return a scatter chart of measured points with fitted curves. The points get the first colour."""
     x_values = [at for at, _ in points] + [at for line in curves for at, _ in line.points]
     y_values = [value for _, value in points]
     y_values += [value for line in curves for value in (*(v for _, v in line.points), *line.low, *line.high)]
-    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in levels)])
-    parts = [*draw_axes(x, y, format_number, x_label, y_label), *draw_lines(curves, x, y, format_number, levels, first=1)]
+    x, y = make_axes(x_values, [*y_values, *(LEVEL_HEADROOM * level.value for level in horizontal_lines)])
+    parts = [
+        *draw_axes(x, y, format_number, x_label, y_label),
+        *draw_lines(curves, x, y, format_number, horizontal_lines, first_colour=1),
+    ]
     for at, value in points:
         parts.append(f'<circle class="s0 fill" cx="{x.share(at)}" cy="{y.at(value):.1f}" r="4">')
         parts.append(f"<title>measured at {format_number(at)}: {format_number(value)}</title></circle>")
@@ -305,12 +333,14 @@ def scatter_chart(
 
 def stacked_bar_chart(label: str, part_names: Sequence[str], rows: Sequence[StackedBar], unit: str = "") -> str:
     """Return a chart with one horizontal stacked bar per row. Each bar has its name, its total and its note above it."""
-    row_height, thick = 46, 16
+    row_height = 46
+    thick = 16
     longest = max((sum(row.parts) for row in rows), default=1.0) or 1.0
     parts = []
     for index, row in enumerate(rows):
         assert len(row.parts) == len(part_names) and all(isfinite(part) and part >= 0 for part in row.parts)
-        y, at = index * row_height, 0.0
+        y = index * row_height
+        at = 0.0
         parts.append(text("0", y + 14, f"{row.name}: {format_number(sum(row.parts))}{unit} {row.note}".rstrip(), "name", "start"))
         for colour, (name, value) in enumerate(zip(part_names, row.parts, strict=True)):
             wide = 100 * value / longest
@@ -325,63 +355,71 @@ def stacked_bar_chart(label: str, part_names: Sequence[str], rows: Sequence[Stac
 
 
 def scaled_svg(height: int, label: str, parts: Sequence[str]) -> str:
-    """Wrap SVG elements in a drawing that is `WIDTH` units wide and scales as a whole with the page."""
+    """Wrap SVG elements in an <svg> with a fixed coordinate system, which the browser scales as a whole to the page's width."""
     head = f'<svg class="chart" viewBox="0 0 {WIDTH} {height}" role="img" aria-label="{escape(label, quote=True)}">'
     return "\n".join([head, *parts, "</svg>"])
 
 
 def scaled_text(x: float, y: float, content: str, kind: str = "tick", anchor: str = "middle") -> str:
-    """Return a text element for `scaled_svg`. `kind` is its CSS class."""
+    """Return an SVG text element with the CSS class `kind`, for a chart that scales as a whole and has absolute coordinates."""
     return f'<text class="{kind}" x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}">{escape(content)}</text>'
 
 
-def horizontal_grid(levels: Sequence[float], bottom: float, top: float) -> list[str]:
-    """Return horizontal grid lines, with their values on the left."""
+def horizontal_grid(ticks: Sequence[float], bottom: float, top: float) -> list[str]:
+    """Return the SVG elements for a horizontal grid line at each of the y values `ticks`, labelled on the left."""
     parts = []
-    for level in levels:
-        y = bottom - (bottom - top) * level / levels[-1]
+    for tick in ticks:
+        y = bottom - (bottom - top) * tick / ticks[-1]
         parts.append(f'<line class="grid" x1="{LEFT}" x2="{WIDTH - RIGHT}" y1="{y:.1f}" y2="{y:.1f}"/>')
-        parts.append(scaled_text(LEFT - 8, y + 4, format_number(level), anchor="end"))
+        parts.append(scaled_text(LEFT - 8, y + 4, format_number(tick), anchor="end"))
     return parts
 
 
-def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: float, marks: Sequence[TimeSpan]) -> str:
-    """Return an area chart over seconds. `points` holds (start of the step, value), and each mark is a labelled band."""
-    top, bottom, height = 34.0, 236.0, 276
-    end = max([point[0] + step_s for point in points] + [mark.end for mark in marks] + [step_s])
-    levels = ticks_from_zero(max((value for _, value in points), default=1.0))
+def timeline_chart(label: str, points: Sequence[tuple[float, float]], step_s: float, spans: Sequence[TimeSpan]) -> str:
+    """Return an SVG area chart over time in seconds, with a shaded and labelled band for each of `spans`.
+
+    `points` holds (start time, value) for consecutive intervals of `step_s` seconds.
+    """
+    top = 34.0
+    bottom = 236.0
+    height = 276
+    end = max([point[0] + step_s for point in points] + [span.end for span in spans] + [step_s])
+    ticks = ticks_from_zero(max((value for _, value in points), default=1.0))
 
     def x(seconds: float) -> float:
         return LEFT + (WIDTH - RIGHT - LEFT) * seconds / end
 
     def y(value: float) -> float:
-        return bottom - (bottom - top) * value / levels[-1]
+        return bottom - (bottom - top) * value / ticks[-1]
 
     bands = []
-    for mark in marks:
-        left, width = x(mark.begin), max(2.0, x(mark.end) - x(mark.begin))
-        bands.append(f'<g class="{mark.kind}"><title>{escape(mark.title)}</title>')
+    for span in spans:
+        left = x(span.begin)
+        width = max(2.0, x(span.end) - x(span.begin))
+        bands.append(f'<g class="{span.kind}"><title>{escape(span.title)}</title>')
         bands.append(f'<rect class="band" x="{left:.1f}" y="{top}" width="{width:.1f}" height="{bottom - top}"/>')
         bands.append(f'<line class="edge" x1="{left:.1f}" x2="{left:.1f}" y1="{top - 6}" y2="{bottom}"/>')
         bands.append(f'<circle class="pin" cx="{left:.1f}" cy="{top - 16}" r="10"/>')
-        bands.append(scaled_text(left, top - 12, mark.label, "pin-text") + "</g>")
+        bands.append(scaled_text(left, top - 12, span.label, "pin-text") + "</g>")
     outline = " ".join(f"{x(at):.1f},{y(value):.1f} {x(at + step_s):.1f},{y(value):.1f}" for at, value in points)
     last = x(points[-1][0] + step_s) if points else LEFT
     area = f'<polygon class="area" points="{LEFT},{bottom} {outline} {last:.1f},{bottom}"/>'
     area += f'<polyline class="line" points="{outline}"/>'
     seconds = [scaled_text(x(at), bottom + 18, format_number(at)) for at in ticks_from_zero(end, 10) if at <= end]
     caption = scaled_text((LEFT + WIDTH - RIGHT) / 2, height - 4, "seconds since the beginning")
-    return scaled_svg(height, label, [*horizontal_grid(levels, bottom, top), *bands, area, *seconds, caption])
+    return scaled_svg(height, label, [*horizontal_grid(ticks, bottom, top), *bands, area, *seconds, caption])
 
 
 def column_chart(label: str, names: Sequence[str], counts: Sequence[int], caption: str) -> str:
     """Return a chart with one vertical column per name, and each count above its column."""
-    top, bottom, height = 24.0, 196.0, 238
-    levels = ticks_from_zero(max(counts, default=1))
+    top = 24.0
+    bottom = 196.0
+    height = 238
+    ticks = ticks_from_zero(max(counts, default=1))
     slot = (WIDTH - RIGHT - LEFT) / max(1, len(names))
-    parts = horizontal_grid(levels, bottom, top)
+    parts = horizontal_grid(ticks, bottom, top)
     for index, (name, count) in enumerate(zip(names, counts, strict=True)):
-        tall = (bottom - top) * count / levels[-1]
+        tall = (bottom - top) * count / ticks[-1]
         left = LEFT + slot * index + 1
         parts.append(f'<g><title>{escape(name)}: {count:,}</title><rect class="bar" x="{left:.1f}" y="{bottom - tall:.1f}" ')
         parts.append(f'width="{slot - 2:.1f}" height="{tall:.1f}" rx="2"/></g>')
@@ -393,7 +431,9 @@ def column_chart(label: str, names: Sequence[str], counts: Sequence[int], captio
 
 def bar_chart(label: str, rows: Sequence[Bar]) -> str:
     """Return a chart with one horizontal bar per row, and each row's text at the end of its bar."""
-    left, row_height, thick = 210, 34, 18
+    left = 210
+    row_height = 34
+    thick = 18
     height = row_height * len(rows) + 8
     longest = max((row.value for row in rows), default=1.0) or 1.0
     parts = []

@@ -33,28 +33,31 @@ class Distribution:
 def deterministic(mean_s: float) -> Distribution:
     """Return a distribution that always gives `mean_s`."""
     _check_positive("mean", mean_s)
-    return Distribution("deterministic", mean_s, 0.0, lambda _dice: lambda: mean_s)
+    return Distribution("deterministic", mean_s, 0.0, lambda _rng: lambda: mean_s)
 
 
 def exponential(mean_s: float) -> Distribution:
-    """Return an exponential distribution, whose cv² is 1."""
+    """Return an exponential distribution of durations with this mean."""
     _check_positive("mean", mean_s)
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, log = rng.random, math.log
+        uniform = rng.random
+        log = math.log
         return lambda: -mean_s * log(1.0 - uniform())
 
     return Distribution("exponential", mean_s, 1.0, sampler)
 
 
 def erlang(mean_s: float, phases: int) -> Distribution:
-    """Return the distribution of the sum of `phases` identical exponentials, whose cv² is 1 / phases."""
+    """Return an Erlang distribution of durations with this mean: the sum of `phases` identical exponential distributions."""
     _check_positive("mean", mean_s)
     if not 1 <= phases <= 256:  # with more, the product of the uniform numbers could underflow
         raise InputError(f"an Erlang distribution needs 1 to 256 phases, not {phases}: use gamma or deterministic for more")
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, log, scale = rng.random, math.log, -mean_s / phases
+        uniform = rng.random
+        log = math.log
+        scale = -mean_s / phases
         counted = range(phases)
 
         def draw() -> float:
@@ -69,22 +72,27 @@ def erlang(mean_s: float, phases: int) -> Distribution:
 
 
 def hyperexponential(mean_s: float, cv2: float) -> Distribution:
-    """Return a mixture of two exponentials with balanced means. `cv2` must be at least 1."""
+    """Return a mixture of two exponential distributions that contribute equally to the mean, for highly variable durations.
+
+    `cv2` is the squared coefficient of variation, and must be at least 1.
+    """
     _check_positive("mean", mean_s)
     if not 1.0 <= cv2 < math.inf:
         raise InputError(f"a hyperexponential cv² of {cv2}: it must be at least 1 and finite; below 1 use gamma or Erlang")
-    often = 0.5 * (1.0 + math.sqrt((cv2 - 1.0) / (cv2 + 1.0)))
-    short_s, long_s = mean_s / (2.0 * often), mean_s / (2.0 * (1.0 - often))
+    short_probability = 0.5 * (1.0 + math.sqrt((cv2 - 1.0) / (cv2 + 1.0)))
+    short_s = mean_s / (2.0 * short_probability)
+    long_s = mean_s / (2.0 * (1.0 - short_probability))
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, log = rng.random, math.log
-        return lambda: (-short_s if uniform() < often else -long_s) * log(1.0 - uniform())
+        uniform = rng.random
+        log = math.log
+        return lambda: (-short_s if uniform() < short_probability else -long_s) * log(1.0 - uniform())
 
     return Distribution("hyperexponential", mean_s, cv2, sampler)
 
 
 def gamma(mean_s: float, cv2: float) -> Distribution:
-    """Return a gamma distribution, whose shape is 1 / cv². `cv2` may be any positive number."""
+    """Return a gamma distribution of durations with this mean and any positive squared coefficient of variation `cv2`."""
     _check_positive("mean", mean_s)
     _check_positive("cv²", cv2)
     shape = 1.0 / cv2
@@ -94,7 +102,8 @@ def gamma(mean_s: float, cv2: float) -> Distribution:
     scale_s = mean_s * cv2
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, normal = rng.random, _normal(rng)
+        uniform = rng.random
+        normal = _normal(rng)
 
         def draw() -> float:
             value = 0.0
@@ -120,7 +129,8 @@ def lognormal(mean_s: float, cv2: float) -> Distribution:
     mu = math.log(mean_s) - 0.5 * sigma * sigma
 
     def sampler(rng: RandomSource) -> Sampler:
-        normal, exp = _normal(rng), math.exp
+        normal = _normal(rng)
+        exp = math.exp
         return lambda: exp(mu + sigma * normal())
 
     return Distribution("lognormal", mean_s, cv2, sampler)
@@ -141,7 +151,8 @@ def bounded_pareto(low_s: float, high_s: float, shape: float) -> Distribution:
         return whole * (math.pow(low_s, k - shape) - math.pow(high_s, k - shape)) / (shape - k)
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, power = rng.random, -1.0 / shape
+        uniform = rng.random
+        power = -1.0 / shape
         return lambda: low_s * math.pow(1.0 - uniform() * rest, power)
 
     mean_s = moment(1.0)
@@ -165,16 +176,17 @@ def recorded(durations_s: Sequence[float]) -> Distribution:
     variance = math.fsum((value - mean_s) ** 2 for value in values) / len(values)
 
     def sampler(rng: RandomSource) -> Sampler:
-        uniform, count = rng.random, len(values)
+        uniform = rng.random
+        count = len(values)
         return lambda: values[int(uniform() * count)]
 
     return Distribution("recorded", mean_s, variance / mean_s**2, sampler)
 
 
 def from_moments(mean_s: float, cv2: float) -> Distribution:
-    """Return a distribution with this mean and cv².
+    """Return a distribution of durations with this mean and this squared coefficient of variation (variance / mean²).
 
-    It is deterministic at 0, gamma below 1, exponential at 1, and hyperexponential above.
+    It is constant if `cv2` is 0, gamma below 1, exponential at 1, and hyperexponential above.
     """
     if not 0.0 <= cv2 < math.inf:
         raise InputError(f"a cv² of {cv2}: it must be finite and not negative")

@@ -3,7 +3,7 @@
 A table has one format, so all its columns are examined together. Some cells determine it (0,5 or 1.234,5 or 1.234.567), while
 others are ambiguous (1.234). If there are only ambiguous cells, a comma is a thousands separator. A point is one too if a column
 has numbers such as 797 and 1.235, but no longer number without a separator. Otherwise a point is a decimal mark.
-`NumberFormat.doubt` describes such a guess.
+`NumberFormat.ambiguity` describes such a guess.
 
 The separators are those of Unicode's CLDR number patterns.
 """
@@ -28,14 +28,15 @@ _UNITS: Final = re.compile(
     r"|rps|rpm|qps|count|number|utc|gmt|iso|local",
     re.IGNORECASE,
 )
-_LIKE: Final = re.compile(r"(?=.*\d)[+-]?[\d.,](?:[\d.,'\u2019 \t\u00a0\u2009\u202f]*\d)?[.,]?(?:[eE][+-]?\d+)?\s?%?", re.ASCII)
+_ANY_NUMBER: Final = re.compile(
+    r"(?=.*\d)[+-]?[\d.,](?:[\d.,'\u2019 \t\u00a0\u2009\u202f]*\d)?[.,]?(?:[eE][+-]?\d+)?\s?%?", re.ASCII
+)
 
 
 def _unambiguous(decimal: str, other: str) -> re.Pattern[str]:
-    """Return a pattern for numbers that can only have this decimal mark.
+    """Return a regular expression for numbers that prove `decimal` to be the decimal mark, and `other` the thousands separator.
 
-    Either the mark is not followed by exactly three digits, or the digits before it cannot begin a grouped number, or the other
-    mark separates thousands, twice or before this one.
+    For a decimal comma, 0,5 and 1.234,5 and 1.234.567 match, but 1,234 does not, because it could also mean 1234.
     """
     d = re.escape(decimal)
     o = re.escape(other)
@@ -56,10 +57,13 @@ _GROUPS: Final = {mark: re.compile(rf"[+-]?\d{{1,3}}(?:{re.escape(mark)}\d{{3}})
 
 
 class NumberFormat(NamedTuple):
-    """A table's decimal mark; the other mark separates thousands. `doubt` describes an ambiguity, or is "" if there is none."""
+    """How a table writes its numbers: `decimal` is the decimal mark ("." or ","), and the other of the two separates thousands.
+
+    If the format had to be guessed, `ambiguity` is a message about that guess for the user. Otherwise it is "".
+    """
 
     decimal: str = "."
-    doubt: str = ""
+    ambiguity: str = ""
 
     def number(self, cell: str) -> float | None:
         """Parse a cell, or return None if it is not a number in this format."""
@@ -80,19 +84,19 @@ PLAIN: Final = NumberFormat()
 
 
 def normalize(text: str) -> str:
-    """Normalize full-width digits and brackets, accents and the minus sign (Unicode NFKC)."""
+    """Convert full-width digits and the Unicode minus sign to ASCII, and compose accents (Unicode NFKC normalization)."""
     return text if text.isascii() else unicodedata.normalize("NFKC", text).replace("\u2212", "-")
 
 
 def _signed(text: str) -> str:
-    """Rewrite the negative numbers (5) and 5- as -5."""
+    """Rewrite the accounting notations for a negative number, "(5)" and "5-", as "-5". Other text is returned unchanged."""
     found = _ACCOUNTING_NEGATIVE.fullmatch(text) if text[-1:] in ("-", ")") else None
     return f"-{found[1] or found[2]}" if found else text
 
 
 def looks_like_number(cell: str) -> bool:
     """Return whether the cell is a number in any supported format."""
-    return len(cell) <= _CELL_MAX and _LIKE.fullmatch(_signed(normalize(cell))) is not None
+    return len(cell) <= _CELL_MAX and _ANY_NUMBER.fullmatch(_signed(normalize(cell))) is not None
 
 
 def is_unit(text: str) -> bool:
@@ -112,21 +116,21 @@ def common_unit(cells: Iterable[str]) -> str:
 
 
 def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
-    """Return the number format of a table with these columns."""
+    """Detect from a table's columns of text cells whether its decimal mark is a point or a comma."""
     texts = ["\n".join(column).translate(_BLANKS) for column in columns]
     texts = [text for text in texts if "." in text or "," in text]
-    firm = [mark for mark in ".," if any(_UNAMBIGUOUS[mark].search(text) for text in texts)]
-    if firm:
-        return NumberFormat(firm[0])  # A stray cell in the other format is then reported as not a number.
+    certain = [mark for mark in ".," if any(_UNAMBIGUOUS[mark].search(text) for text in texts)]
+    if certain:
+        return NumberFormat(certain[0])  # A stray cell in the other format is then reported as not a number.
     for mark, other in ((".", ","), (",", ".")):
         doubtful = [text for text in texts if _AMBIGUOUS[mark].search(text)]
         if not doubtful:
             continue
         example = next(cell for cell in doubtful[0].split("\n") if _AMBIGUOUS[mark].match(cell))
-        parts_thousands = any(_HUNDREDS.search(text) and not _LONGER.search(text) for text in doubtful) or mark == ","
-        taken = "as a mark of thousands" if parts_thousands else "as a decimal mark"
+        separates_thousands = any(_HUNDREDS.search(text) and not _LONGER.search(text) for text in doubtful) or mark == ","
+        taken = "as a mark of thousands" if separates_thousands else "as a decimal mark"
         return NumberFormat(
-            other if parts_thousands else mark, f"{example.strip()} can be read in two ways: {mark!r} is taken {taken}"
+            other if separates_thousands else mark, f"{example.strip()} can be read in two ways: {mark!r} is taken {taken}"
         )
     return PLAIN
 
@@ -139,7 +143,7 @@ class NumericColumn(NamedTuple):
 
 
 def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
-    """Parse all cells of a column, with a fast path for plain numbers."""
+    """Parse a column of text cells as numbers in the format `marks`, and return the values and the indexes of invalid cells."""
     text = "\n".join(cells)
     plain = cells
     if marks.decimal == "," and "." not in text:
@@ -151,19 +155,19 @@ def parse_column(cells: Sequence[str], marks: NumberFormat) -> NumericColumn:
             pass
     values = array("d")
     bad = []
-    for place, cell in enumerate(cells):
+    for index, cell in enumerate(cells):
         value = marks.number(cell)
         if value is None:
             value = _special_value(cell)
             if value is None:
-                bad.append(place)
+                bad.append(index)
                 value = math.nan
         values.append(value)
     return NumericColumn(values, bad)
 
 
 def _special_value(cell: str) -> float | None:
-    """Return NaN for a missing value, an infinity for "inf", and None for anything else."""
+    """Return NaN for a cell that marks a missing value (such as "n/a"), an infinity for "inf", and None for anything else."""
     lowered = cell.strip().lower()
     if lowered in MISSING:
         return math.nan

@@ -1,4 +1,4 @@
-"""The rows of a CSV or TSV file as dicts of text, keyed by the header.
+"""Reads the rows of a CSV or TSV file as dicts from column name to text, which are the input records of MapReduce jobs.
 
 With a named delimiter nothing is guessed: the first row is the header and every other row is a record. Otherwise the file is
 read as spreadsheets save it: titles above the header and empty rows are left out, and the caller is notified of both.
@@ -21,7 +21,7 @@ GROUP_LINES: Final = 8_192
 
 @dataclass(frozen=True)
 class BadRecord:
-    """Stands in for a record that cannot be read."""
+    """A placeholder for an input record that cannot be parsed, with its raw content and the reason."""
 
     raw: object
     why: str
@@ -41,7 +41,7 @@ class CsvOptions(NamedTuple):
 CsvRecord = dict[str, str] | BadRecord
 
 
-def _group(lines: Iterator[str]) -> list[str]:
+def _read_line_group(lines: Iterator[str]) -> list[str]:
     group: list[str] = []
     size = 0
     for line in lines:
@@ -53,7 +53,11 @@ def _group(lines: Iterator[str]) -> list[str]:
 
 
 class RecordReader:
-    """Reads one file. `lines` keep their line ends. `warn` receives a message for each thing that is left out or doubtful."""
+    """Reads the lines of one CSV or TSV file into dicts from column name to text.
+
+    `lines` must keep their line ends. `warn` is called with a message for skipped rows and for uncertain guesses about the
+    format.
+    """
 
     def __init__(
         self, lines: Iterator[str], source: str, options: CsvOptions, cell_chars_max: int, warn: Callable[[str], None]
@@ -70,8 +74,8 @@ class RecordReader:
 
     def blocks(self) -> Iterator[list[CsvRecord]]:
         """Yield the records in lists of bounded size. Raises InputError if the header or the quoting is invalid."""
-        group = _group(self._lines)
-        reader, header_line = self._start(group)
+        group = _read_line_group(self._lines)
+        reader, header_line = self._create_reader(group)
         while group:
             first_line = reader.lines_read + 1
             rows = reader.rows(group, self._lines)
@@ -79,22 +83,28 @@ class RecordReader:
                 rows = self._take_header([row for row in rows if row.cells and row.line >= header_line], group)
             if records := self._records(rows, group, first_line):
                 yield records
-            group = _group(self._lines)
+            group = _read_line_group(self._lines)
         if self._empty_rows:
-            advice = f"{_option(reader.dialect.delimiter)} keeps them"
+            advice = f"{_format_option(reader.dialect.delimiter)} keeps them"
             self._warn(f"{self._source}: {self._empty_rows:,} row(s) with only empty cells were left out; {advice}")
 
-    def _start(self, group: list[str]) -> tuple[CsvReader, int]:
-        """Return the reader, and the line on which the header ends or an earlier line after the titles."""
+    def _create_reader(self, group: list[str]) -> tuple[CsvReader, int]:
+        """Detect the CSV dialect from the file's first lines (`group`), and return a reader for it and the header's line number.
+
+        Rows that end before that line are titles, to be skipped. The number is 0 if nothing is to be skipped.
+        """
         options = self._options
         if self._is_exact:
-            return CsvReader(Dialect(options.delimiter, options.quoted, False, True, self._cell_chars_max), self._source), 0
-        if delimiter := delimited.declared_delimiter(group[0]) if group else "":
+            return CsvReader(
+                Dialect(options.delimiter, options.quoted, strict=True, cell_chars_max=self._cell_chars_max), self._source
+            ), 0
+        delimiter = delimited.declared_delimiter(group[0]) if group else ""
+        if delimiter:
             group[0] = "\n"
         elif delimited.is_column_of_decimal_commas(group):
-            advice = f"if the first line is a title above two columns, remove it; {_option(';')} avoids this warning"
+            advice = f"if the first line is a title above two columns, remove it; {_format_option(';')} avoids this warning"
             self._warn(f"{self._source} is read as one column of numbers with a decimal comma: {advice}")
-            return CsvReader(Dialect(";", True, False, True, self._cell_chars_max), self._source), 0
+            return CsvReader(Dialect(";", strict=True, cell_chars_max=self._cell_chars_max), self._source), 0
         delimiter = delimiter or delimited.delimiter_of(group, cell_chars_max=self._cell_chars_max)
         dialect = delimited.dialect_of(delimiter)._replace(cell_chars_max=self._cell_chars_max)
         sample = delimited.sample_rows(group, dialect)
@@ -109,14 +119,16 @@ class RecordReader:
             if index:
                 title = delimiter.join(sample[0].cells)[:80]
                 what = f"{index} row(s) above the header were left out as a title, beginning with {title!r}"
-                self._warn(f"{self._source}: {what}; if that is the header, name the delimiter, as in {_option(',')}")
+                self._warn(f"{self._source}: {what}; if that is the header, name the delimiter, as in {_format_option(',')}")
             elif not later_names and (mark := delimited.delimiter_below_title(group)):
-                advice = f"if the first line is a title, put an empty line after it; {_option(delimiter)} avoids this warning"
+                advice = (
+                    f"if the first line is a title, put an empty line after it; {_format_option(delimiter)} avoids this warning"
+                )
                 self._warn(f"{self._source} is read as one column, although its values contain {mark!r}: {advice}")
         return CsvReader(dialect._replace(strict=True), self._source), header_line
 
     def _take_header(self, rows: list[Row], group: Sequence[str]) -> list[Row]:
-        """Set the column names, and return the rows that are data."""
+        """Take the column names from the first of `rows`, or number the columns if there is no header. Returns the data rows."""
         if not rows:
             return rows
         if not self._options.header:
@@ -128,31 +140,34 @@ class RecordReader:
         if not self._is_exact:
             is_quoted = header.line > len(group) or group[header.line - 1].rstrip("\r\n").endswith('"')
             names = header.cells if is_quoted else [name.strip().lstrip("\ufeff") for name in header.cells]
-            self._names = self._completed(names, body)
-            if any(map(delimited.is_number_or_date, names)) and body and _kinds(names) == _kinds(body[0].cells):
+            self._names = self._name_unnamed_columns(names, body)
+            if any(map(delimited.is_number_or_date, names)) and body and _numeric_flags(names) == _numeric_flags(body[0].cells):
                 advice = "if the file has no header, use --format 'csv?header=no'"
                 self._warn(f"{self._source}: the header {names[:5]} looks like a row of data; {advice}")
-        elif not self._options.quoted and (doubt := _doubt_about_tsv(header.cells)):
+        elif not self._options.quoted and (doubt := _describe_tsv_anomaly(header.cells)):
             self._warn(f"{self._source} is read as plain TSV, but its header {doubt}; --format csv detects the layout")
         if repeated := [name for name, count in Counter(self._names).items() if count > 1]:
             advice = "give them different names, or use --format 'csv?header=no'"
             raise InputError(f"{self._source} has several columns called {repeated[0]!r}: {advice}")
         return rows[1:]
 
-    def _completed(self, names: list[str], body: Sequence[Row]) -> list[str]:
-        """Name the unnamed columns by their position. The first keeps "", which is how pandas writes its index."""
-        filled = Counter(place for row in body for place, cell in enumerate(row.cells) if cell)
+    def _name_unnamed_columns(self, names: list[str], body: Sequence[Row]) -> list[str]:
+        """Return the header's `names` with each empty one replaced by "column N", and unused trailing columns dropped.
+
+        An empty first name is kept, because that is how pandas writes its index column.
+        """
+        filled = Counter(position for row in body for position, cell in enumerate(row.cells) if cell)
         names = list(names)
         # A delimiter at the end of every line is no column, and a stray value there is a row that has slipped.
         while len(names) > 1 and not names[-1] and 2 * filled[len(names) - 1] <= len(body):
             names.pop()
-        unnamed = [place for place, name in enumerate(names) if place and not name]
+        unnamed = [position for position, name in enumerate(names) if position and not name]
         if unnamed and body and all(body[0].cells[: len(names)]) and delimited.is_header_of(body[0].cells, body[1:]):
             raise InputError(f"{self._source} has a column without a name in {names[:9]}: give it one row of header")
-        for place in unnamed:
-            names[place] = f"column {place + 1}"
-            if not filled[place]:
-                self._blank_names.append(names[place])
+        for position in unnamed:
+            names[position] = f"column {position + 1}"
+            if not filled[position]:
+                self._blank_names.append(names[position])
         return names
 
     def _records(self, rows: Sequence[Row], group: Sequence[str], first_line: int) -> list[CsvRecord]:
@@ -179,7 +194,10 @@ class RecordReader:
         return records
 
     def _is_left_out(self, cells: list[str], text: str) -> bool:
-        """Blank lines are no records, except in one unquoted column, which cannot write an empty cell in any other way."""
+        """Return whether a CSV row is blank and is to be skipped. `text` is its raw line.
+
+        In an unquoted file with a single column, a blank line is kept, because it is the only way to write an empty cell.
+        """
         if not cells:
             return self._options.quoted or len(self._names) > 1
         if len(cells) == 1 and len(self._names) > 1:
@@ -189,12 +207,12 @@ class RecordReader:
         return is_empty_row
 
 
-def _option(delimiter: str) -> str:
+def _format_option(delimiter: str) -> str:
     return f"--format 'csv?delimiter={delimiter}'".replace("\t", "tab")
 
 
-def _doubt_about_tsv(names: Sequence[str]) -> str:
-    """Return what suggests that a file with this header is not plain tab-separated values, or "" if nothing does."""
+def _describe_tsv_anomaly(names: Sequence[str]) -> str:
+    """Return a phrase for a warning if these header cells suggest that a file is not plain tab-separated values, else ""."""
     if len(names) == 1 and any(mark in names[0] for mark in delimited.DELIMITERS):
         return f"{names[0][:80]!r} contains no tab"
     if len(names) > 1 and not any(names[1:]):
@@ -204,5 +222,5 @@ def _doubt_about_tsv(names: Sequence[str]) -> str:
     return ""
 
 
-def _kinds(cells: Sequence[str]) -> list[bool]:
+def _numeric_flags(cells: Sequence[str]) -> list[bool]:
     return [delimited.is_number_or_date(cell.strip()) for cell in cells]

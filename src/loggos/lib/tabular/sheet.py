@@ -1,4 +1,4 @@
-"""Finds the table in a text: its delimiter, title rows, header and number format.
+"""Finds the table in a CSV file as people and spreadsheets write it: its delimiter, title rows, header and number format.
 
 The first SAMPLE_BYTES of the text decide, so a small file is examined completely. `Sheet.assumptions` describes what was guessed,
 and nothing that the caller gives in `CsvHints` is guessed. The rows are then returned in blocks with their line numbers, which
@@ -45,7 +45,10 @@ _ABOVE_MAX: Final = 20  # data-like rows that may precede a header; with more, t
 
 @dataclass(frozen=True, slots=True)
 class CsvHints:
-    """What the caller knows about a table. A field that is None is detected."""
+    """The format of a CSV file as far as the user has specified it: delimiter, header and decimal mark.
+
+    None means to detect it.
+    """
 
     delimiter: str | None = None
     header: bool | None = None
@@ -53,14 +56,17 @@ class CsvHints:
 
 
 class RowBlock(NamedTuple):
-    """Consecutive rows, with the line number of each."""
+    """A batch of consecutive CSV rows, split into cells, with the line number of each."""
 
     lines: list[int]
     rows: list[list[str]]
 
 
 class PlainRows(NamedTuple):
-    """Consecutive rows as unparsed text. All have the same number of cells, no quotes, and a non-empty first cell."""
+    """A batch of consecutive CSV rows as unparsed text, which is simple enough to split at every delimiter.
+
+    All rows have the same number of cells, no quotes, and a non-empty first cell.
+    """
 
     lines: Sequence[int]
     text: str
@@ -69,14 +75,16 @@ class PlainRows(NamedTuple):
         """Split the text into columns of cells."""
         cells = self.text.removesuffix("\n").replace("\n", delimiter).split(delimiter)
         width = len(cells) // len(self.lines)
-        return [cells[place::width] for place in range(width)]
+        return [cells[index::width] for index in range(width)]
 
 
 class Sheet:
-    """One table in a text. The constructor reads the sample, and raises InputError if it has no rows.
+    """Reads a CSV table, detecting its delimiter, header and number format from its first 8 MiB.
 
-    `names` holds the column names, such as "column 3" for an unnamed one. `first` holds the data rows of the sample, which may be
-    none.
+    Raises InputError if it has no rows.
+
+    `names` holds the column names, such as "column 3" for an unnamed one. `first` holds the data rows in that first part, which
+    may be none. `marks` is the number format, and `assumptions` describes what was guessed.
     """
 
     def __init__(self, lines: Iterator[str], source: str, known: CsvHints | None = None) -> None:
@@ -91,14 +99,14 @@ class Sheet:
             self.delimiter = self._hints.delimiter or named
         else:
             self.delimiter = self._hints.delimiter or separator_of(begin, self._hints.decimal or "")
-        self._commented = _uncommented(begin, self.delimiter) if self._hints.header is not False else ""
+        self._commented_header = _uncomment_header(begin, self.delimiter) if self._hints.header is not False else ""
         # Blanks before a number or a time mean nothing, and a row with bad quoting becomes a finding, not an error.
         self._reader = CsvReader(dialect_of(self.delimiter)._replace(padded=True), source)
         sample = [_Row(line, row) for line, row in self._parse_rows(begin)]
         if not sample:
             raise InputError(f"{source} holds no rows; expected a heading and rows of data")
         _join_units(sample)
-        heading = self._heading(sample)
+        heading = self._find_header(sample)
         self.line = sample[heading].line if heading is not None else sample[0].line
         body = sample[heading + 1 :] if heading is not None else sample
         self.names = self._column_names(sample[heading].cells if heading is not None else [], body)
@@ -106,51 +114,60 @@ class Sheet:
         self.first = RowBlock([row.line for row in body], [row.cells for row in body])
         self.percentages: set[int] = set()  # the columns whose cells end in "%"
         self._units = self._take_units()
-        self.marks = self._marks()
+        self.marks = self._detect_number_format()
         if heading:
             self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
 
-    def without_unit(self, place: int, cells: Sequence[str]) -> Sequence[str]:
-        """Return a column's cells without the unit that they all repeat. That unit is part of the column's name."""
-        unit = self._units.get(place)
+    def without_unit(self, index: int, cells: Sequence[str]) -> Sequence[str]:
+        """Strip the unit, as in "12 ms", from the cells of the column `index`, if the whole column carries the same unit."""
+        unit = self._units.get(index)
         return cells if unit is None else [number_formats.normalize(cell).strip().removesuffix(unit) for cell in cells]
 
     @property
     def is_plain(self) -> bool:
-        """Whether the numbers have a decimal point and no unit, so that `float` can parse them."""
+        """Whether the table's numbers use a decimal point and carry no unit, so that `float` can parse them."""
         return self.marks.decimal == "." and not self._units
 
     # --- rows -------------------------------------------------------------------------------------------------------------------
 
     def blocks(self) -> Iterator[RowBlock]:
-        """Yield all rows below the header. Cells keep their surrounding blanks. The rows can be iterated only once."""
+        """Yield all rows below the header, in batches. Cells are not stripped of spaces. The rows can be iterated only once."""
         for part in self.parts():
             if isinstance(part, PlainRows):
                 part = RowBlock(list(part.lines), [list(row) for row in zip(*part.columns(self.delimiter), strict=True)])
             yield part
 
     def parts(self) -> Iterator[RowBlock | PlainRows]:
-        """Like `blocks`, but yields simple rows as unparsed text, which is faster."""
+        """Yield all rows below the header in batches like `blocks`, but leave those without quotes or comments unparsed.
+
+        The caller can then give them to a faster parser.
+        """
         lines, rows = self.first
         for at in range(0, len(rows), BLOCK_ROWS):
             yield self._without_headers(lines[at : at + BLOCK_ROWS], rows[at : at + BLOCK_ROWS])
         while group := list(islice(self._lines, BLOCK_ROWS)):
-            even = self._as_plain_rows(group)
-            if even is not None:
+            plain = self._as_plain_rows(group)
+            if plain is not None:
                 self._reader.lines_read += len(group)
-                yield even
+                yield plain
             elif parsed := list(self._parse_rows(group)):
                 yield self._without_headers([line for line, _ in parsed], [row for _, row in parsed])
 
     def _as_plain_rows(self, group: Sequence[str]) -> PlainRows | None:
-        """Return the lines as PlainRows, or None if any of them needs the CSV reader."""
-        mark = self.delimiter
-        others = len(self.names) - 1
-        if {*map(str.count, group, repeat(mark))} != {others}:
+        """Return a batch of lines as unparsed text if splitting at the delimiter is enough, or None if they need parsing."""
+        delimiter = self.delimiter
+        delimiters_per_line = len(self.names) - 1
+        if {*map(str.count, group, repeat(delimiter))} != {delimiters_per_line}:
             return None
         text = "\n" + "".join(group)
-        begins = [mark, *_COMMENTS, *filter(None, self._heading_cells[:1])]
-        if '"' in text or mark + " " in text or any("\n" + begin in text for begin in begins) or (not others and "\n\n" in text):
+        special_prefixes = [delimiter, *_COMMENTS, *filter(None, self._heading_cells[:1])]
+        needs_reader = (
+            '"' in text
+            or delimiter + " " in text
+            or any("\n" + prefix in text for prefix in special_prefixes)
+            or (not delimiters_per_line and "\n\n" in text)  # an empty line in a table of one column
+        )
+        if needs_reader:
             return None
         first = self._reader.lines_read + 1
         return PlainRows(range(first, first + len(group)), text[1:])
@@ -158,13 +175,14 @@ class Sheet:
     def _without_headers(self, lines: list[int], rows: list[list[str]]) -> RowBlock:
         heading = self._heading_cells
         if heading and heading in rows:
-            kept = [place for place, row in enumerate(rows) if row != heading]
-            return RowBlock([lines[place] for place in kept], [rows[place] for place in kept])
+            kept = [index for index, row in enumerate(rows) if row != heading]
+            return RowBlock([lines[index] for index in kept], [rows[index] for index in kept])
         return RowBlock(lines, rows)
 
     def _parse_rows(self, group: list[str]) -> Iterator[tuple[int, list[str]]]:
-        """Yield the line number and cells of each row that is neither a comment nor empty. A quoted cell may continue after
-        `group`.
+        """Parse a batch of lines, and yield the line number and cells of each row that is neither a comment nor empty.
+
+        If the last row has a quoted cell with line breaks, further lines are read from the file.
         """
         first = self._reader.lines_read + 1
         lines = list(self._without_comments(group, first))
@@ -181,71 +199,76 @@ class Sheet:
             if not line.startswith(_COMMENTS):
                 yield line
                 continue
-            if self._commented and self._commented != line and _are_names(line, self.delimiter):
+            if self._commented_header and self._commented_header != line and _are_names(line, self.delimiter):
                 what = "another table begins here, with other columns"
                 raise InputError(f"{self.source}:{number}: {what}: save each in a file of its own (sadf -d FILE -- -u)")
             yield "\n"
 
     # --- layout detection -------------------------------------------------------------------------------------------------------
 
-    def _heading(self, sample: Sequence[_Row]) -> int | None:
-        """Return the index of the header among the sample rows, or None if there is no header."""
+    def _find_header(self, sample: Sequence[_Row]) -> int | None:
+        """Return the index of the header among the file's first rows (`sample`), or None if there is no header."""
         if self._hints.header is not None:
             return 0 if self._hints.header else None
         data_above = 0
-        for place, row in enumerate(sample[:_SAMPLE_ROWS]):
-            is_above_data = place + 1 < len(sample) and row.names(sample[place + 1])
+        for index, row in enumerate(sample[:_SAMPLE_ROWS]):
+            is_above_data = index + 1 < len(sample) and row.is_header_above(sample[index + 1])
             if row.is_data and not is_above_data:
                 data_above += 1
                 if data_above > _ABOVE_MAX:
                     return None
                 continue
-            if row.filled >= 2 and (is_above_data or place + 1 == len(sample) or place + 2 == len(sample) == 2):
-                return place if not data_above or self._is_above(sample, place) else None
+            has_no_data_below = index + 1 == len(sample) or index + 2 == len(sample) == 2
+            if row.filled >= 2 and (is_above_data or has_no_data_below):
+                return index if not data_above or self._has_title_above(sample, index) else None
         single = all(row.filled <= 1 for row in sample[:_SAMPLE_ROWS])
         return 0 if single and not sample[0].is_data else None
 
-    def _is_above(self, sample: Sequence[_Row], place: int) -> bool:
-        """Return whether the rows above this one are a title: they have fewer cells than it or the next row, or an empty line
-        follows them.
+    def _has_title_above(self, sample: Sequence[_Row], index: int) -> bool:
+        """Return whether the rows before `sample[index]` are a title, and not data of the table.
+
+        They are if they have fewer cells than that row or the next, or if an empty line follows them.
         """
-        if place + 1 >= len(sample):
+        if index + 1 >= len(sample):
             return False
-        most = max(row.filled for row in sample[place : place + 2])
-        return all(row.filled < most for row in sample[:place]) or sample[place].line > sample[place - 1].line + 1
+        most = max(row.filled for row in sample[index : index + 2])
+        return all(row.filled < most for row in sample[:index]) or sample[index].line > sample[index - 1].line + 1
 
     def _take_units(self) -> dict[int, str]:
-        """Return the unit of each column whose cells all have the same one, and add that unit to the column's name."""
+        """Find the columns whose cells all carry the same unit, as in "12 ms", and append it to their names.
+
+        Returns the units by index.
+        """
         units = {}
         rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
-        for place, cells in enumerate(zip(*rows, strict=True)):
+        for index, cells in enumerate(zip(*rows, strict=True)):
             unit = number_formats.common_unit(cells)
             if unit == "%":
-                self.percentages.add(place)
+                self.percentages.add(index)
             elif unit and not any(map(is_date, map(str.strip, cells))):
-                units[place] = unit
-                if not self.names[place].endswith((")", "]")):
-                    self.names[place] += f" ({unit})"
+                units[index] = unit
+                if not self.names[index].endswith((")", "]")):
+                    self.names[index] += f" ({unit})"
         return units
 
     def _column_names(self, heading: Sequence[str], body: Sequence[_Row]) -> list[str]:
         width = max((len(row.cells) for row in body[:_SAMPLE_ROWS]), default=len(heading))
-        names = [number_formats.normalize(cell).strip() or f"column {place + 1}" for place, cell in enumerate(heading)]
+        names = [number_formats.normalize(cell).strip() or f"column {index + 1}" for index, cell in enumerate(heading)]
         while len(names) > width and names[-1] == f"column {len(names)}":
             names.pop()
-        names += [f"column {place + 1}" for place in range(len(names), width)]
+        names += [f"column {index + 1}" for index in range(len(names), width)]
         twice = next((name for name in names if names.count(name) > 1), None)
         if twice is not None:
             raise InputError(f"{self.source}:{self.line}: two columns have the same name, {twice!r}; rename one")
         return names
 
-    def _marks(self) -> NumberFormat:
+    def _detect_number_format(self) -> NumberFormat:
         if self._hints.decimal is not None:
             return NumberFormat(self._hints.decimal)
         width = len(self.names)
         rows = self.first.rows
         even = [row for row in rows if len(row) == width]
-        columns = [self.without_unit(place, cells) for place, cells in enumerate(zip(*even, strict=True))]
+        columns = [self.without_unit(index, cells) for index, cells in enumerate(zip(*even, strict=True))]
         marks = number_formats.detect_number_format(
             [cells for cells in columns if any(map(number_formats.looks_like_number, map(str.strip, cells[:_SAMPLE_ROWS])))]
         )
@@ -255,7 +278,10 @@ class Sheet:
 
 
 class _Row:
-    """A sample row. `filled` counts its non-empty cells, and `is_data` is true if any cell is a number or a time."""
+    """One of a CSV file's first rows, which are examined to find the header.
+
+    `filled` counts its non-empty cells, and `is_data` is true if any cell is a number or a time.
+    """
 
     __slots__ = ("_is_data", "cells", "line")
 
@@ -266,17 +292,20 @@ class _Row:
 
     @property
     def filled(self) -> int:
+        """The number of cells in this row that are not blank."""
         return sum(1 for cell in self.cells if cell.strip())
 
     @property
     def is_data(self) -> bool:
+        """Whether any cell in this row is a number or a time."""
         if self._is_data is None:
             self._is_data = any(is_number_or_date(cell.strip()) for cell in self.cells)
         return self._is_data
 
-    def names(self, below: _Row) -> bool:
-        """Return whether this row has a word above a number or a time in the next row. Other names, such as "50%", may be
-        numbers.
+    def is_header_above(self, below: _Row) -> bool:
+        """Return whether this row looks like a header: it has a word in some column where the row `below` has a number or a time.
+
+        One such column is enough, because other column names, such as "50%", may look like numbers.
         """
         return any(
             not is_number_or_date(cell) and cell.lower() not in number_formats.MISSING and is_number_or_date(datum)
@@ -285,15 +314,15 @@ class _Row:
 
 
 def _join_units(sample: list[_Row]) -> None:
-    """Merge a row of units below the header into the header."""
-    for place in range(1, min(len(sample) - 1, _ABOVE_MAX)):
-        above, row, below = sample[place - 1 : place + 2]
-        if above.filled < 2 or not above.names(below):
+    """If the row below a table's header holds only units, append them to the column names and remove that row from `sample`."""
+    for index in range(1, min(len(sample) - 1, _ABOVE_MAX)):
+        above, row, below = sample[index - 1 : index + 2]
+        if above.filled < 2 or not above.is_header_above(below):
             continue
         if all(not cell.strip("- ") or number_formats.is_unit(cell) for cell in row.cells):
             pairs = zip(above.cells, row.cells, strict=False)
             above.cells = [_with_unit(name.strip(), unit.strip("- ")) for name, unit in pairs]
-            del sample[place]
+            del sample[index]
             return
 
 
@@ -301,13 +330,16 @@ def _with_unit(name: str, unit: str) -> str:
     return name if not unit or name.endswith((f"({unit})", f"[{unit}]")) else f"{name} ({unit})"
 
 
-def _uncommented(lines: list[str], delimiter: str) -> str:
-    """Uncomment the first comment that has as many names as the next row has cells. Returns that line, or "" if there is none."""
-    for place, line in enumerate(lines[:_SAMPLE_ROWS]):
+def _uncomment_header(lines: list[str], delimiter: str) -> str:
+    """Find a header that is written as a comment ("# time;cpu"), and remove its "#" in `lines`.
+
+    Such a comment has as many names as the next row has cells. Returns the original line, or "" if there is none.
+    """
+    for index, line in enumerate(lines[:_SAMPLE_ROWS]):
         if line.startswith("#") and _are_names(line, delimiter):
-            below = next((row for row in lines[place + 1 : place + _SAMPLE_ROWS] if row.strip() and row[0] != "#"), "")
+            below = next((row for row in lines[index + 1 : index + _SAMPLE_ROWS] if row.strip() and row[0] != "#"), "")
             if len(_cells(line, delimiter)) == len(_cells(below, delimiter)):
-                lines[place] = line.lstrip("#")
+                lines[index] = line.lstrip("#")
                 return line
     return ""
 

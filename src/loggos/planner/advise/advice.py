@@ -1,4 +1,4 @@
-"""Evaluates the advice rules for an application's requirements.
+"""Turns an application's requirements into advice on which Loggos services to use, by evaluating the rules in rules.py.
 
 A service is listed only if the application needs something that it provides. A service that is not built yet is never
 recommended; the advice names an alternative instead. A requirement beyond what a service was measured to handle is reported as a
@@ -22,7 +22,10 @@ RULE_KINDS: Final = ("why", "configure", "give up", "limit", "measure")
 
 @dataclass(frozen=True, slots=True)
 class ServiceVerdict:
-    """The advice about one service."""
+    """The advice about one Loggos service: whether to use it, why, its configuration, trade-offs and exceeded limits.
+
+    `measure` lists what the user should benchmark before relying on the advice.
+    """
 
     service: CatalogEntry
     answer: Answer
@@ -34,18 +37,21 @@ class ServiceVerdict:
 
     @property
     def instead(self) -> str:
-        """The alternative to use, or an empty string if this service is recommended."""
+        """The name of another system to use in place of this Loggos service, or an empty string if the service is recommended."""
         if self.answer == "use it":
             return ""
-        return self.service.beyond if self.answer == "use something else" and self.service.beyond else self.service.instead
+        if self.answer == "use something else" and self.service.beyond:
+            return self.service.beyond
+        return self.service.instead
 
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """The advice for one application.
+    """The advice on which Loggos services one application should use, and where to place the cluster's voting members.
 
-    `layouts` holds possible voter placements, the recommended one first. It is empty if the application needs no coordination
-    service. `meets` is true if the recommended layout has the requested fault tolerance and availability.
+    `layouts` holds possible placements of those voters across regions, the recommended one first. It is empty if the application
+    needs no coordination service. `meets` is true if the recommended placement has the requested fault tolerance and
+    availability.
     """
 
     needs: Needs
@@ -55,25 +61,26 @@ class Advice:
 
     @property
     def fits(self) -> bool:
-        """Whether the existing services meet every requirement."""
+        """Whether Loggos, as it exists today, meets every requirement of the application."""
         return self.meets and all(verdict.answer == "use it" for verdict in self.verdicts)
 
     @property
     def summary(self) -> str:
-        """The advice in one or two sentences."""
-        by_answer = {answer: [v for v in self.verdicts if v.answer == answer] for answer in ANSWERS}
+        """One or two sentences on which of the needed services Loggos provides, and what to use for the others."""
+        by_answer = {answer: [verdict for verdict in self.verdicts if verdict.answer == answer] for answer in ANSWERS}
         parts = []
         for answer, verdicts in by_answer.items():
             if verdicts:
-                names = [f"{v.service.name} ({v.instead} today)" if v.instead else v.service.name for v in verdicts]
+                names = [
+                    f"{verdict.service.name} ({verdict.instead} today)" if verdict.instead else verdict.service.name
+                    for verdict in verdicts
+                ]
                 parts.append(f"{ANSWERS[answer]} {', '.join(names)}")
         text = "; ".join(parts)
         if not self.meets:
             why = voter_layouts.explain_infeasible(self.needs)
-            text += (
-                f". {why[:1].upper()}{why[1:]}" if why else ". No voter layout has the requested fault tolerance and availability"
-            )
-            text += "; the layouts below come closest"
+            why = why or "no voter layout has the requested fault tolerance and availability"
+            text += f". {why[:1].upper()}{why[1:]}; the layouts below come closest"
         return text[:1].upper() + text[1:] + "."
 
 
@@ -85,26 +92,30 @@ ANSWERS: Final[dict[Answer, str]] = {
 
 
 def advise(needs: Needs) -> Advice:
-    """Return the advice for these requirements. Raises InputError if they contradict each other."""
+    """Return which Loggos services suit an application's requirements (`needs`), and how to deploy them.
+
+    Raises InputError if the requirements contradict each other.
+    """
     check(needs)
-    found = voter_layouts.ranked_layouts(needs)
-    situation = RuleContext(needs, found[0])
+    layouts = voter_layouts.ranked_layouts(needs)
+    context = RuleContext(needs, layouts[0])
     wanted = [service for service in SERVICES if needs.uses_any(*USES_BY_SERVICE[service.name])]
-    verdicts = tuple(evaluate_service(service, situation) for service in wanted)
-    needs_cluster = any(v.service.name == "coordination" for v in verdicts)
-    shown = tuple(voter_layouts.select_alternatives(needs, found)) if needs_cluster else ()
-    return Advice(needs, verdicts, shown, not needs_cluster or voter_layouts.meets_needs(needs, found[0]))
+    verdicts = tuple(evaluate_service(service, context) for service in wanted)
+    needs_cluster = any(verdict.service.name == "coordination" for verdict in verdicts)
+    shown = tuple(voter_layouts.select_alternatives(needs, layouts)) if needs_cluster else ()
+    meets = not needs_cluster or voter_layouts.meets_needs(needs, layouts[0])
+    return Advice(needs, verdicts, shown, meets)
 
 
-def evaluate_service(service: CatalogEntry, situation: RuleContext) -> ServiceVerdict:
-    """Apply the rules of one service and return its verdict."""
-    parts: dict[str, list[str]] = {kind: [] for kind in RULE_KINDS}
+def evaluate_service(service: CatalogEntry, context: RuleContext) -> ServiceVerdict:
+    """Apply the advice rules for one Loggos service, and return whether to use it, with the reasons and trade-offs."""
+    texts: dict[str, list[str]] = {kind: [] for kind in RULE_KINDS}
     for rule in RULES:
-        if rule.service == service.name and rule.when(situation):
-            parts[rule.kind].append(rule.text(situation))
+        if rule.service == service.name and rule.when(context):
+            texts[rule.kind].append(rule.text(context))
     answer: Answer = "use it"
-    if parts["limit"]:
+    if texts["limit"]:
         answer = "use something else"
     elif service.state == "planned":
         answer = "use it when it is built"
-    return ServiceVerdict(service, answer, *(tuple(parts[kind]) for kind in RULE_KINDS))
+    return ServiceVerdict(service, answer, *(tuple(texts[kind]) for kind in RULE_KINDS))

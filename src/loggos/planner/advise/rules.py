@@ -1,8 +1,8 @@
-"""The advice rules as data. Each rule has a service, a condition, and a text that it adds to that service's verdict.
+"""The rules behind `loggos plan advise`. Each adds a sentence to the advice about one service if its condition is true.
 
-A condition sees only the requirements and the best voter layout. A text gives the reason in one sentence, with the deciding
-number. The kinds of rule are "why", "configure", "give up" (a trade-off), "limit" (the requirement exceeds the service) and
-"measure".
+A condition sees only the application's requirements and the best placement of the cluster's voting members. The kinds of rule are
+"why" (a reason to use the service), "configure", "give up" (a trade-off), "limit" (the requirement exceeds the service) and
+"measure" (a benchmark to run).
 
 Sources: Gilbert and Lynch, Brewer's Conjecture (2002), for CAP; Abadi (2012) for PACELC; service_catalog.py for benchmark
 results.
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple
 
-from loggos.planner.advise import service_catalog as s
+from loggos.planner.advise import service_catalog as catalog
 from loggos.planner.advise.requirements import WAN_MS, Needs, Use
 from loggos.planner.advise.voter_layouts import VoterLayout
 
@@ -21,14 +21,14 @@ RuleKind = Literal["why", "configure", "give up", "limit", "measure"]
 
 
 class RuleContext(NamedTuple):
-    """The input of a rule: the requirements and the best voter layout."""
+    """The input of an advice rule: the application's requirements, and the best placement of the cluster's voting members."""
 
     needs: Needs
     best: VoterLayout
 
 
 class AdviceRule(NamedTuple):
-    """A rule that adds `text` to the verdict about `service` if `when` is true."""
+    """A rule that adds the sentence `text(context)` to the advice about a Loggos `service` if `when(context)` is true."""
 
     service: str
     kind: RuleKind
@@ -48,12 +48,12 @@ USES_BY_SERVICE: Final[dict[str, tuple[Use, ...]]] = {
 
 
 def always(_: RuleContext) -> bool:
-    """Return true: the condition of an unconditional rule."""
+    """Return True. This is the condition of the advice rules that apply to every application."""
     return True
 
 
 def constant_text(text: str) -> Callable[[RuleContext], str]:
-    """Return a rule text that does not depend on the context."""
+    """Return a function that ignores its argument and returns `text`, for an advice rule whose sentence never varies."""
     return lambda _: text
 
 
@@ -63,18 +63,18 @@ def several_regions(context: RuleContext) -> bool:
 
 
 def spans_regions(context: RuleContext) -> bool:
-    """Return whether the best layout has voters in more than one region."""
+    """Return whether the recommended deployment has voting members in more than one region."""
     return sum(count > 0 for count in context.best.voters) > 1
 
 
 def describe_remote_writes(context: RuleContext) -> str:
-    """Describe the write latency of clients that are far from the leader."""
+    """Return a sentence of advice on the write latency of clients in regions that are far from the leader."""
     text = f"clients far from the leader add their own round trip: up to {context.best.write_far_ms:.3g} ms per write"
     return f"{text}, compared with {context.best.write_home_ms:.3g} ms from {context.needs.home_region}"
 
 
 def describe_pacelc(context: RuleContext) -> str:
-    """Describe the trade-off between consistency, availability and latency."""
+    """Return a sentence of advice on what consistency costs in availability and latency (the CAP and PACELC theorems)."""
     if context.needs.consistency == "eventual":
         return (
             "in a partition the minority side stops writing although stale reads would be acceptable (CAP: consistency before"
@@ -86,13 +86,13 @@ def describe_pacelc(context: RuleContext) -> str:
 
 
 def tree_gb(context: RuleContext) -> float:
-    """Return the GB of data that the znode tree would hold: all of it, unless streams, files or jobs hold the bulk."""
+    """Return the GB of application data to be stored in znodes: all of it, or 0 if it also uses streams, files or jobs."""
     return 0.0 if context.needs.uses_any("events", "files", "batch") else context.needs.data_gb
 
 
 def misses_latency_objective(context: RuleContext) -> bool:
-    """Return whether a write from the home region exceeds the latency objective."""
-    return context.best.write_home_ms + s.WRITE_MS > context.needs.latency_ms
+    """Return whether a write from the application's main region would take longer than its latency objective allows."""
+    return context.best.write_home_ms + catalog.WRITE_MS > context.needs.latency_ms
 
 
 COORDINATION_RULES: Final = (
@@ -112,7 +112,9 @@ COORDINATION_RULES: Final = (
         "coordination",
         "why",
         lambda context: context.needs.uses_any("election"),
-        lambda context: f"when the leader is killed, writes resume after {s.FAILOVER_MS:g} ms at the median (measured, 3 nodes)",
+        lambda context: (
+            f"when the leader is killed, writes resume after {catalog.FAILOVER_MS:g} ms at the median (measured, 3 nodes)"
+        ),
     ),
     AdviceRule(
         "coordination",
@@ -123,10 +125,12 @@ COORDINATION_RULES: Final = (
     AdviceRule(
         "coordination",
         "why",
-        lambda context: context.needs.writes_per_s <= s.WRITES_PER_S / 2 and context.needs.reads_per_s <= s.READS_PER_S / 2,
+        lambda context: (
+            context.needs.writes_per_s <= catalog.WRITES_PER_S / 2 and context.needs.reads_per_s <= catalog.READS_PER_S / 2
+        ),
         lambda context: (
             f"{context.needs.writes_per_s:,.0f} writes/s and {context.needs.reads_per_s:,.0f} reads/s are within half of what was"
-            f" measured ({s.WRITES_PER_S:,.0f} and {s.READS_PER_S:,.0f} on 3 nodes of one 2-core machine)"
+            f" measured ({catalog.WRITES_PER_S:,.0f} and {catalog.READS_PER_S:,.0f} on 3 nodes of one 2-core machine)"
         ),
     ),
     AdviceRule("coordination", "configure", always, lambda context: context.best.describe(context.needs.regions)),
@@ -142,10 +146,10 @@ COORDINATION_RULES: Final = (
     AdviceRule(
         "coordination",
         "configure",
-        lambda context: s.WRITES_PER_S / 2 < context.needs.writes_per_s <= s.WRITES_PIPELINED_PER_S / 2,
+        lambda context: catalog.WRITES_PER_S / 2 < context.needs.writes_per_s <= catalog.WRITES_PIPELINED_PER_S / 2,
         lambda context: (
-            f"pipeline writes (do not wait for each reply): {s.WRITES_PIPELINED_PER_S:,.0f}/s were measured that way,"
-            f" {s.WRITES_PER_S:,.0f}/s one at a time"
+            f"pipeline writes (do not wait for each reply): {catalog.WRITES_PIPELINED_PER_S:,.0f}/s were measured that way,"
+            f" {catalog.WRITES_PER_S:,.0f}/s one at a time"
         ),
     ),
     AdviceRule(
@@ -183,9 +187,9 @@ COORDINATION_RULES: Final = (
     AdviceRule(
         "coordination",
         "limit",
-        lambda context: context.needs.writes_per_s > s.WRITES_PIPELINED_PER_S / 2,
+        lambda context: context.needs.writes_per_s > catalog.WRITES_PIPELINED_PER_S / 2,
         lambda context: (
-            f"{context.needs.writes_per_s:,.0f} writes/s are too close to the {s.WRITES_PIPELINED_PER_S:,.0f} that were"
+            f"{context.needs.writes_per_s:,.0f} writes/s are too close to the {catalog.WRITES_PIPELINED_PER_S:,.0f} that were"
             " measured with deep pipelines: shard the data over several clusters, or use a partitioned store (Kafka for events,"
             " Cassandra for records)"
         ),
@@ -194,27 +198,29 @@ COORDINATION_RULES: Final = (
         "coordination",
         "limit",
         lambda context: (
-            context.needs.item_kb > s.ITEM_KB_MAX and context.needs.uses_any(*COORDINATION_USES) and tree_gb(context) > 0
+            context.needs.item_kb > catalog.ITEM_KB_MAX and context.needs.uses_any(*COORDINATION_USES) and tree_gb(context) > 0
         ),
         lambda context: (
-            f"items of {context.needs.item_kb:,.0f} KB: one request is at most {s.ITEM_KB_MAX:,.0f} KB. Keep the bulk in"
+            f"items of {context.needs.item_kb:,.0f} KB: one request is at most {catalog.ITEM_KB_MAX:,.0f} KB. Keep the bulk in"
             " files and only its name here"
         ),
     ),
     AdviceRule(
         "coordination",
         "limit",
-        lambda context: tree_gb(context) > s.TREE_GB_MAX,
+        lambda context: tree_gb(context) > catalog.TREE_GB_MAX,
         lambda context: (
-            f"{context.needs.data_gb:,.4g} GB: the whole tree is in every node's memory; beyond about {s.TREE_GB_MAX:g} GB"
+            f"{context.needs.data_gb:,.4g} GB: the whole tree is in every node's memory; beyond about {catalog.TREE_GB_MAX:g} GB"
             " restarts get slow. Keep the bulk in a database or in files, and coordination for what must be agreed on"
         ),
     ),
     AdviceRule(
         "coordination",
         "limit",
-        lambda context: context.needs.clients > s.CLIENTS_MAX,
-        lambda context: f"{context.needs.clients:,} clients: beyond about {s.CLIENTS_MAX:,} sessions add a proxy or local caches",
+        lambda context: context.needs.clients > catalog.CLIENTS_MAX,
+        lambda context: (
+            f"{context.needs.clients:,} clients: beyond about {catalog.CLIENTS_MAX:,} sessions add a proxy or local caches"
+        ),
     ),
     AdviceRule(
         "coordination",
@@ -276,9 +282,9 @@ OTHER_RULES: Final = (
     AdviceRule(
         "streams",
         "limit",
-        lambda context: context.needs.write_mb_per_s > s.STREAM_MB_PER_S_MAX,
+        lambda context: context.needs.write_mb_per_s > catalog.STREAM_MB_PER_S_MAX,
         lambda context: (
-            f"{context.needs.write_mb_per_s:,.4g} MB/s: beyond about {s.STREAM_MB_PER_S_MAX:g} MB/s use Kafka or Redpanda"
+            f"{context.needs.write_mb_per_s:,.4g} MB/s: beyond about {catalog.STREAM_MB_PER_S_MAX:g} MB/s use Kafka or Redpanda"
         ),
     ),
     AdviceRule("files", "why", always, constant_text("large objects are written once, replicated whole, and read in sequence")),
@@ -297,8 +303,10 @@ OTHER_RULES: Final = (
     AdviceRule(
         "files",
         "limit",
-        lambda context: context.needs.data_gb > 1000 * s.FILES_TB_MAX,
-        lambda context: f"{context.needs.data_gb / 1000:,.4g} TB: beyond about {s.FILES_TB_MAX:g} TB use HDFS or an object store",
+        lambda context: context.needs.data_gb > 1000 * catalog.FILES_TB_MAX,
+        lambda context: (
+            f"{context.needs.data_gb / 1000:,.4g} TB: beyond about {catalog.FILES_TB_MAX:g} TB use HDFS or an object store"
+        ),
     ),
     AdviceRule(
         "files", "give up", always, constant_text("no TLS and no authentication yet: keep its ports in a network that you trust")
@@ -324,7 +332,7 @@ OTHER_RULES: Final = (
     AdviceRule(
         "jobs",
         "limit",
-        lambda context: context.needs.data_gb > 1000 * s.FILES_TB_MAX,
+        lambda context: context.needs.data_gb > 1000 * catalog.FILES_TB_MAX,
         constant_text("beyond seven machines use Apache Spark or Dask on a cluster made for it"),
     ),
     AdviceRule(

@@ -1,4 +1,4 @@
-"""Ranks the ways to place voters across regions by write latency, availability and fault tolerance.
+"""Ranks the ways to place a cluster's voters (its Paxos members) across regions by latency, availability and fault tolerance.
 
 A write commits when a majority of the voters has it, so it takes one round trip from the leader to the farthest member of the
 nearest majority. A client in another region adds its own round trip to the leader. More voters raise availability but never lower
@@ -20,10 +20,10 @@ SHOWN_MAX: Final = 4
 
 
 class VoterLayout(NamedTuple):
-    """A placement of voters: `voters` holds a count per region, in the order of `Needs.regions`, and `leader` is a region.
+    """A placement of a cluster's voting members: `voters` holds their number in each region, and `leader` is the leader's region.
 
-    The latencies cover network time only. `write_home_ms` applies to clients in the home region, and `write_far_ms` to clients in
-    the farthest region.
+    `write_home_ms` is the network time of a write from the region where most writes originate, and `write_far_ms` from the region
+    that is farthest from the leader. `survives` is the largest tolerated failure: "region", "zone", "node" or "nothing".
     """
 
     voters: tuple[int, ...]
@@ -35,7 +35,7 @@ class VoterLayout(NamedTuple):
 
     @property
     def total(self) -> int:
-        """The number of voters."""
+        """The number of voting members in all regions together."""
         return sum(self.voters)
 
     def describe(self, regions: Sequence[str]) -> str:
@@ -45,41 +45,42 @@ class VoterLayout(NamedTuple):
 
 
 def ranked_layouts(needs: Needs) -> list[VoterLayout]:
-    """Return all layouts of 1, 3, 5 or 7 voters, best first.
+    """Return all ways to place 1, 3, 5 or 7 voting members and their leader in the application's regions, best first.
 
-    Layouts that meet the requirements come first. Ties are broken by write latency from the home region, then by the number of
-    voters, then by write latency from the farthest region.
+    Placements that meet the requirements come first. Ties are broken by the latency of writes from the application's main region,
+    then by the number of voters, then by the latency of writes from the farthest region.
     """
-    found = []
-    shares: dict[tuple[int, ...], float] = {}  # regions are alike, so availability depends only on the split
+    layouts = []
+    availabilities: dict[tuple[int, ...], float] = {}  # regions are alike, so availability depends only on the split
     for total in range(1, VOTERS_MAX + 1, 2):
         for voters in voter_splits(total, len(needs.regions)):
             split = tuple(sorted(voters, reverse=True))
-            if split not in shares:
-                shares[split] = majority_availability(needs, split)
+            if split not in availabilities:
+                availabilities[split] = majority_availability(needs, split)
             leaders = [region for region, count in zip(needs.regions, voters, strict=True) if count]
-            found += [evaluate_layout(needs, voters, leader, shares[split]) for leader in leaders]
-    return sorted(found, key=lambda layout: rank_key(needs, layout))
+            layouts += [evaluate_layout(needs, voters, leader, availabilities[split]) for leader in leaders]
+    return sorted(layouts, key=lambda layout: rank_key(needs, layout))
 
 
 def rank_key(needs: Needs, layout: VoterLayout) -> tuple[int, float, int, float, float, tuple[int, ...]]:
-    """Return a sort key, smaller for better layouts.
+    """Return a key that sorts placements of voting members from best to worst for an application's requirements.
 
-    Layouts that miss the requirements rank by how large a failure they survive.
+    Those that meet the requirements come first, and the others follow by how large a failure they survive.
     """
-    missing = (
-        0 if meets_needs(needs, layout) else 1 + max(0, LOSS_LEVELS.index(needs.survive) - LOSS_LEVELS.index(layout.survives))
-    )
+    shortfall = 0
+    if not meets_needs(needs, layout):
+        shortfall = 1 + max(0, LOSS_LEVELS.index(needs.survive) - LOSS_LEVELS.index(layout.survives))
     speed = (round(layout.write_home_ms, 6), layout.total, round(layout.write_far_ms, 6))
-    return (missing, *speed, -layout.availability, tuple(-count for count in layout.voters))
+    return (shortfall, *speed, -layout.availability, tuple(-count for count in layout.voters))
 
 
 LOSS_LEVELS: Final = ("nothing", "node", "zone", "region")
 
 
 def meets_needs(needs: Needs, layout: VoterLayout) -> bool:
-    """Return whether the layout has the requested fault tolerance and availability."""
-    return LOSS_LEVELS.index(layout.survives) >= LOSS_LEVELS.index(needs.survive) and layout.availability >= needs.availability
+    """Return whether a placement of voting members has the fault tolerance and availability that the application requires."""
+    survives_failure = LOSS_LEVELS.index(layout.survives) >= LOSS_LEVELS.index(needs.survive)
+    return survives_failure and layout.availability >= needs.availability
 
 
 def voter_splits(total: int, region_count: int) -> Iterator[tuple[int, ...]]:
@@ -93,15 +94,21 @@ def voter_splits(total: int, region_count: int) -> Iterator[tuple[int, ...]]:
 
 
 def evaluate_layout(needs: Needs, voters: tuple[int, ...], leader: str, available: float) -> VoterLayout:
-    """Compute the write latencies and fault tolerance of one placement of voters and leader."""
-    chosen = commit_ms(needs, voters, leader)
-    far = max(needs.rtt(region, leader) if region != leader else 0.0 for region in needs.regions)
-    home = needs.rtt(needs.home_region, leader) if needs.home_region != leader else 0.0
-    return VoterLayout(voters, leader, home + chosen, far + chosen, available, largest_loss_survived(needs, voters))
+    """Compute the write latency and fault tolerance of a cluster with `voters` members per region, led from the region `leader`.
+
+    `available` is its availability, which the caller has already computed.
+    """
+    quorum_ms = commit_ms(needs, voters, leader)
+    far_ms = max(needs.rtt(region, leader) if region != leader else 0.0 for region in needs.regions)
+    home_ms = needs.rtt(needs.home_region, leader) if needs.home_region != leader else 0.0
+    return VoterLayout(voters, leader, home_ms + quorum_ms, far_ms + quorum_ms, available, largest_loss_survived(needs, voters))
 
 
 def commit_ms(needs: Needs, voters: Sequence[int], leader: str) -> float:
-    """Return the round-trip time in ms from the leader to the nearest voters that form a majority with it."""
+    """Return the network time in ms that a leader in the region `leader` needs to get a write acknowledged by a majority.
+
+    `voters` holds the number of voting members in each region.
+    """
     trips: list[float] = []
     for region, count in zip(needs.regions, voters, strict=True):
         others = count - (region == leader)
@@ -116,15 +123,15 @@ def split_over_zones(count: int, zones: int) -> list[int]:
 
 
 def largest_loss_survived(needs: Needs, voters: Sequence[int]) -> str:
-    """Return the largest single failure that leaves a majority: "region", "zone", "node" or "nothing"."""
+    """Return the largest single failure after which a majority of the voters is left: "region", "zone", "node" or "nothing"."""
     total = sum(voters)
-    left_needed = total // 2 + 1
-    if len(needs.regions) > 1 and total - max(voters) >= left_needed:
+    quorum = total // 2 + 1
+    if len(needs.regions) > 1 and total - max(voters) >= quorum:
         return "region"
     fullest = max(max(split_over_zones(count, needs.zones)) for count in voters)
-    if needs.zones * len(needs.regions) > 1 and total - fullest >= left_needed:
+    if needs.zones * len(needs.regions) > 1 and total - fullest >= quorum:
         return "zone"
-    return "node" if total - 1 >= left_needed else "nothing"
+    return "node" if total - 1 >= quorum else "nothing"
 
 
 def majority_availability(needs: Needs, voters: Sequence[int]) -> float:
@@ -142,7 +149,10 @@ def majority_availability(needs: Needs, voters: Sequence[int]) -> float:
 
 
 def explain_infeasible(needs: Needs) -> str:
-    """Return why no layout can survive the requested failure, and what would help. The result is empty if no reason is known."""
+    """Return a message on why there are too few regions or zones to keep a majority after the failure that must be survived.
+
+    The result is empty if there are enough of them.
+    """
     if needs.survive == "region" and len(needs.regions) < 3:
         named = " and ".join(needs.regions)
         count = "two regions" if len(needs.regions) == 2 else "one region"
@@ -152,20 +162,22 @@ def explain_infeasible(needs: Needs) -> str:
     return ""
 
 
-def select_alternatives(needs: Needs, found: Sequence[VoterLayout]) -> list[VoterLayout]:
-    """Return the best layout, followed by alternatives that tolerate more failures or have lower latency."""
-    if not found:
+def select_alternatives(needs: Needs, ranked: Sequence[VoterLayout]) -> list[VoterLayout]:
+    """Pick the voter placements to show to the user: the first of `ranked`, then a few that are faster or more fault-tolerant."""
+    if not ranked:
         return []
-    shown = [found[0]]
-    for kind in ("zone", "region"):
-        shown += [layout for layout in sorted(found, key=latency_key) if layout.survives == kind][:1]
-    found = [layout for layout in found if layout.survives != "nothing"] if needs.survive != "nothing" else found
-    shown += sorted(found, key=lambda layout: (-LOSS_LEVELS.index(layout.survives), layout.write_far_ms, layout.total))[:1]
-    shown += [layout for layout in sorted(found, key=latency_key) if layout.survives != "nothing"][:1]
-    unique = dict.fromkeys(shown)
+    by_latency = sorted(ranked, key=latency_key)
+    fastest_for_zone = [layout for layout in by_latency if layout.survives == "zone"][:1]
+    fastest_for_region = [layout for layout in by_latency if layout.survives == "region"][:1]
+    fastest_redundant = [layout for layout in by_latency if layout.survives != "nothing"][:1]
+    eligible = [layout for layout in ranked if needs.survive == "nothing" or layout.survives != "nothing"]
+    most_tolerant = sorted(eligible, key=lambda layout: (-LOSS_LEVELS.index(layout.survives), layout.write_far_ms, layout.total))[
+        :1
+    ]
+    unique = dict.fromkeys([ranked[0], *fastest_for_zone, *fastest_for_region, *most_tolerant, *fastest_redundant])
     return list(unique)[:SHOWN_MAX]
 
 
 def latency_key(layout: VoterLayout) -> tuple[float, int, float, tuple[int, ...]]:
-    """Return a sort key that orders layouts by write latency from the home region."""
+    """Return a key that sorts voter placements by the latency of writes from the application's main region."""
     return (layout.write_home_ms, layout.total, layout.write_far_ms, tuple(-count for count in layout.voters))

@@ -1,8 +1,8 @@
-"""Selects the model with the smallest cross-validation error, and predicts with it.
+"""Fits several curves to measurements of a value against load, selects the best by cross-validation, and predicts with it.
 
-Unordered points are split into folds by load, one load (or a tenth of the loads) per fold. Points in time order use a rolling
-origin: each is predicted from the earlier ones. Predictions beyond twice the largest measured load are rejected unless forced,
-because no measurement supports them.
+Unordered measurements are split into folds by load, one load (or a tenth of the loads) per fold. Measurements in time order are
+each predicted from the earlier ones. Predictions beyond twice the largest measured load are rejected unless forced, because no
+measurement supports them.
 
 Sources: Hastie, Tibshirani, Friedman, The Elements of Statistical Learning (2nd ed.), section 7.10; Hyndman and Athanasopoulos,
 Forecasting: Principles and Practice (3rd ed.), section 5.10.
@@ -19,7 +19,7 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.limits import PLANNER_FOLDS_MAX
-from loggos.planner.fit import models as known
+from loggos.planner.fit import models as curves
 from loggos.planner.fit import regression as regress
 from loggos.planner.fit.models import CurveModel
 from loggos.planner.fit.points import Points
@@ -34,21 +34,25 @@ Status = Literal["measured", "extrapolated", "out of range"]
 
 
 class Candidate(NamedTuple):
-    """A model that was tried.
+    """The result of trying one curve model during model selection. `parameters` is the number of its parameters.
 
-    `held_back_error` is its cross-validation error, in units of the value or as a fraction for a relative fit. It is infinite if
-    it could not be computed. `trouble` is the error message if the model could not be fitted.
+    `cross_validation_error` is in the unit of the measured values, or a fraction of them if relative errors were minimised. It is
+    infinite if it could not be computed. `fit_error` is the error message if the model could not be fitted.
     """
 
     name: str
-    held_back_error: float
+    cross_validation_error: float
     parameters: int
-    trouble: str = ""
+    fit_error: str = ""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fit:
-    """A fitted model. `words` explains the choice and the valid range, and `rivals` lists all candidates, best first."""
+    """A curve that was fitted to measurements of a value (such as throughput) against load, and that predicts other loads.
+
+    `words` is a text for the user on why this curve was chosen and where it is valid. `candidates` lists all curves that were
+    tried, best first.
+    """
 
     model: CurveModel
     points: Points
@@ -56,8 +60,8 @@ class Fit:
     standard_errors: dict[str, float]
     r_squared: float
     residual_standard_error: float
-    held_back_error: float
-    rivals: tuple[Candidate, ...]
+    cross_validation_error: float
+    candidates: tuple[Candidate, ...]
     words: str
     level: float
     relative: bool
@@ -65,7 +69,10 @@ class Fit:
 
     @property
     def valid_range(self) -> tuple[float, float]:
-        """The range of loads that `predict` accepts without `force`."""
+        """The lowest and highest load that `predict` accepts without `force`.
+
+        The range ends at twice the largest measured load, or where the model saturates if that is earlier.
+        """
         end = self.model.saturation_load(self.regression.parameters)
         return (0.0, min(RANGE_FACTOR * float(self.points.load.max()), end))
 
@@ -91,7 +98,7 @@ class Fit:
         return self._estimate_at(load, force, noise=0.0)
 
     def derive(self, function: Callable[[Floats], float]) -> Estimate:
-        """Evaluate a function of the parameter array, with an interval from the delta method."""
+        """Evaluate a function of the fitted parameters, and return its value with a confidence interval from the delta method."""
         value = function(self.regression.parameters)
         half_width = self._t_multiplier() * self._standard_error(lambda parameters: np.array([function(parameters)]))
         return Estimate(value, value - half_width, value + half_width, self.level)
@@ -100,15 +107,17 @@ class Fit:
         self._check_in_range(load, force)
         value = float(self.values([load])[0])
         noise *= value if self.relative else 1.0
-        half_width = self._t_multiplier() * math.hypot(
-            noise, self._standard_error(lambda parameters: self.model.curve(np.array([load]), parameters))
-        )
+        curve_error = self._standard_error(lambda parameters: self.model.curve(np.array([load]), parameters))
+        half_width = self._t_multiplier() * math.hypot(noise, curve_error)
         return Estimate(value, max(0.0, value - half_width), value + half_width, self.level)
 
     def _standard_error(self, function: Callable[[Floats], Floats]) -> float:
         """Return the standard error of a function of the parameters, by the delta method."""
-        at, low, high = self.regression.parameters, np.array(self.model.low), np.array(self.model.high(self.points))
-        slope = regress.jacobian(function, at, low, high, np.sqrt(np.diag(self.regression.covariance)))[0]
+        at = self.regression.parameters
+        low = np.array(self.model.low)
+        high = np.array(self.model.high(self.points))
+        standard_errors = np.sqrt(np.diag(self.regression.covariance))
+        slope = regress.jacobian(function, at, low, high, standard_errors)[0]
         variance = float(slope @ self.regression.covariance @ slope) if np.isfinite(slope).all() else math.inf
         return math.sqrt(max(0.0, variance))
 
@@ -130,44 +139,53 @@ class Fit:
 
 
 def fit(models: CurveModel | Sequence[CurveModel], points: Points, *, relative: bool = False, level: float = 0.95) -> Fit:
-    """Fit each model, and return the fit with the smallest cross-validation error.
+    """Fit each curve model to the measured `points`, and return the fit with the smallest cross-validation error.
 
-    Set `relative` if errors grow with the value, as they do for response times. Raises InputError if no model fits: there are too
-    few points, the load or the value is constant, or the noise exceeds the signal.
+    Set `relative` to minimise relative errors, which suits response times. `level` is the confidence level of the intervals.
+    Raises InputError if no model fits: there are too few points, the load or the value is constant, or the noise exceeds the
+    signal.
     """
     if not 0 < level < 1:
         raise InputError(f"level is {level:g}: a confidence level must be between 0 and 1")
-    candidates = [models] if isinstance(models, CurveModel) else list(models)
-    if not candidates:
+    to_try = [models] if isinstance(models, CurveModel) else list(models)
+    if not to_try:
         raise InputError("no model to fit: give at least one")
     if len(points) and np.ptp(points.load) == 0:
         raise InputError(
             f"{points.message_prefix}{points.load_name} is {points.load[0]:g} at all {len(points)} points: measure at other loads"
             " too, from a tenth of the expected peak up to saturation"
         )
-    rivals, fitted, first_error = [], {}, None
-    for model in candidates:
+    candidates = []
+    fitted = {}
+    first_error = None
+    for model in to_try:
         try:
             found = _require_signal(model, points, regress.regress(model, points, relative))
             fitted[model.name] = model, found
-            cv_error = held_back_error(model, points, relative, near=found.parameters)
-            rivals.append(Candidate(model.name, cv_error, len(model.parameters)))
-        except InputError as trouble:
-            first_error = first_error or trouble
-            rivals.append(Candidate(model.name, math.inf, len(model.parameters), str(trouble)))
+            cv_error = cross_validation_error(model, points, relative, near=found.parameters)
+            candidates.append(Candidate(model.name, cv_error, len(model.parameters)))
+        except InputError as error:
+            first_error = first_error or error
+            candidates.append(Candidate(model.name, math.inf, len(model.parameters), str(error)))
     if not fitted:
         assert first_error is not None
         raise first_error
-    rivals.sort(key=lambda candidate: (candidate.name not in fitted, candidate.held_back_error))
-    best = rivals[0].held_back_error
-    chosen = min((r for r in rivals if r.name in fitted and r.held_back_error <= best * TIE_FACTOR), key=lambda r: r.parameters)
-    return _build_fit(*fitted[chosen.name], points, chosen, tuple(rivals), relative, level)
+    candidates.sort(key=lambda candidate: (candidate.name not in fitted, candidate.cross_validation_error))
+    best = candidates[0].cross_validation_error
+    tied = [
+        candidate
+        for candidate in candidates
+        if candidate.name in fitted and candidate.cross_validation_error <= best * TIE_FACTOR
+    ]
+    chosen = min(tied, key=lambda candidate: candidate.parameters)
+    return _build_fit(*fitted[chosen.name], points, chosen, tuple(candidates), relative, level)
 
 
-def held_back_error(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> float:
-    """Return the root-mean-square cross-validation error, or infinity if a fold cannot be fitted.
+def cross_validation_error(model: CurveModel, points: Points, relative: bool = False, near: Floats | None = None) -> float:
+    """Return a curve model's root-mean-square cross-validation error on `points`, or infinity if a fold cannot be fitted.
 
-    `near` holds the parameters fitted to all points. Starting each search there only saves time.
+    With `relative`, errors are fractions of the measured values. `near` optionally gives the parameters that were fitted to all
+    points, as a starting guess that makes the fit of each fold faster.
     """
     squares: list[float] = []
     for train, test in _folds(points, len(model.parameters)):
@@ -175,9 +193,11 @@ def held_back_error(model: CurveModel, points: Points, relative: bool = False, n
             parameters, _ = regress.solve(model, points.subset(train), relative, near)
         except InputError:
             return math.inf
-        held = points.subset(test)
-        residuals = (model.curve(held.load, parameters) - held.value) / regress.residual_scales(held, relative)
-        squares.extend(float(miss) ** 2 for miss in residuals)
+        test_points = points.subset(test)
+        residuals = (model.curve(test_points.load, parameters) - test_points.value) / regress.residual_scales(
+            test_points, relative
+        )
+        squares.extend(float(residual) ** 2 for residual in residuals)
     return math.sqrt(sum(squares) / len(squares)) if squares else math.inf
 
 
@@ -186,7 +206,7 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
 
     The upper ends of both intervals are infinite if the curve may have no peak.
     """
-    if fitted.model is not known.USL:
+    if fitted.model is not curves.USL:
         raise InputError(f"{fitted.model.name} has no peak: fit the universal scalability law")
     # beta / (1 - alpha) stays well-behaved when beta is 0 and the peak is at infinity.
     bend = fitted.derive(lambda p: float(p[1] / max(1 - p[0], 1e-12)))
@@ -194,16 +214,19 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
     alpha, beta, gamma = fitted.regression.parameters
     throughput = usl.peak(alpha, beta, gamma).throughput_per_s
     if fitted.parameters["beta"].low > 0:
-        most = fitted.derive(lambda p: usl.peak(*p).throughput_per_s)
+        peak_interval = fitted.derive(lambda p: usl.peak(*p).throughput_per_s)
     else:  # beta may be 0: the interval runs from a refit with the largest likely beta to infinity
-        bent, _ = regress.solve(_with_beta(fitted.parameters["beta"].high), fitted.points, fitted.relative)
-        most = Estimate(throughput, usl.peak(bent[0], fitted.parameters["beta"].high, bent[1]).throughput_per_s, math.inf)
-    return Estimate(load, low, high, fitted.level), Estimate(throughput, max(0.0, most.low), most.high, fitted.level)
+        beta_high = fitted.parameters["beta"].high
+        (refit_alpha, refit_gamma), _ = regress.solve(_with_beta(beta_high), fitted.points, fitted.relative)
+        peak_interval = Estimate(throughput, usl.peak(refit_alpha, beta_high, refit_gamma).throughput_per_s, math.inf)
+    return Estimate(load, low, high, fitted.level), Estimate(
+        throughput, max(0.0, peak_interval.low), peak_interval.high, fitted.level
+    )
 
 
 def _with_beta(beta: float) -> CurveModel:
-    """Return the scalability law with a fixed coherency parameter."""
-    amdahl = known.AMDAHL
+    """Return a curve model of the universal scalability law in which beta (coherency) is fixed, and the rest is fitted."""
+    amdahl = curves.AMDAHL
     return replace(amdahl, name="usl", curve=lambda loads, p: usl.curve(loads, p[0], beta, p[1]))
 
 
@@ -220,21 +243,21 @@ def _require_signal(model: CurveModel, points: Points, found: regress.Regression
 
 
 def _folds(points: Points, parameter_count: int) -> Iterator[tuple[list[int], list[int]]]:
-    """Yield the training rows and the test rows of each fold."""
+    """Yield the indices of the training points and of the test points for each cross-validation fold."""
     if points.ordered:
         first = max(parameter_count + 1, len(points) // 2)
-        origins = sorted({first + (len(points) - first) * part // PLANNER_FOLDS_MAX for part in range(PLANNER_FOLDS_MAX)})
+        origins = sorted({first + (len(points) - first) * fold // PLANNER_FOLDS_MAX for fold in range(PLANNER_FOLDS_MAX)})
         for origin, end in zip(origins, [*origins[1:], len(points)], strict=True):
             if origin < end:
                 yield list(range(origin)), list(range(origin, end))
         return
     loads = np.unique(points.load)
-    parts = min(PLANNER_FOLDS_MAX, loads.size)
-    turn = np.searchsorted(loads, points.load) % parts
-    for part in range(parts):
-        train = np.flatnonzero(turn != part).tolist()
+    fold_count = min(PLANNER_FOLDS_MAX, loads.size)
+    fold_of_point = np.searchsorted(loads, points.load) % fold_count
+    for fold in range(fold_count):
+        train = np.flatnonzero(fold_of_point != fold).tolist()
         if np.unique(points.load[train]).size >= parameter_count:
-            yield train, np.flatnonzero(turn == part).tolist()
+            yield train, np.flatnonzero(fold_of_point == fold).tolist()
 
 
 def _build_fit(
@@ -242,7 +265,7 @@ def _build_fit(
     found: regress.Regression,
     points: Points,
     chosen: Candidate,
-    rivals: tuple[Candidate, ...],
+    candidates: tuple[Candidate, ...],
     relative: bool,
     level: float,
 ) -> Fit:
@@ -260,9 +283,9 @@ def _build_fit(
         standard_errors=dict(zip(model.parameters, (float(error) for error in errors), strict=True)),
         r_squared=found.r_squared,
         residual_standard_error=found.residual_standard_error,
-        held_back_error=chosen.held_back_error,
-        rivals=rivals,
-        words=_explain(model, found, points, chosen, rivals, relative),
+        cross_validation_error=chosen.cross_validation_error,
+        candidates=candidates,
+        words=_explain(model, found, points, chosen, candidates, relative),
         level=level,
         relative=relative,
         regression=found,
@@ -270,31 +293,37 @@ def _build_fit(
 
 
 def _explain(
-    model: CurveModel, found: regress.Regression, points: Points, chosen: Candidate, rivals: tuple[Candidate, ...], relative: bool
+    model: CurveModel,
+    found: regress.Regression,
+    points: Points,
+    chosen: Candidate,
+    candidates: tuple[Candidate, ...],
+    relative: bool,
 ) -> str:
-    """Explain in a few sentences why this model was chosen and where it is valid."""
+    """Return a text for the user on why the `chosen` curve was preferred to the others, and for which loads it is valid."""
 
-    def size(error: float) -> str:
+    def format_error(error: float) -> str:
         return f"{error:.1%}" if relative else f"{error:.4g}"
 
-    others = [candidate for candidate in rivals if candidate.name != chosen.name]
-    way = "each was predicted from those before it" if points.ordered else "some were held back and predicted from the others"
+    others = [candidate for candidate in candidates if candidate.name != chosen.name]
+    method = "each was predicted from those before it" if points.ordered else "some were held back and predicted from the others"
     sentences = [f"{model.name} is {model.description}."]
-    if math.isfinite(chosen.held_back_error):
+    if math.isfinite(chosen.cross_validation_error):
+        chosen_error = format_error(chosen.cross_validation_error)
         sentences.append(
-            f"It was fitted to {len(points)} points; when {way}, its error was {size(chosen.held_back_error)} (root mean square)."
+            f"It was fitted to {len(points)} points; when {method}, its error was {chosen_error} (root mean square)."
         )
     for candidate in others:
-        if candidate.trouble:
-            sentences.append(f"{candidate.name} could not be fitted: {candidate.trouble.split(';')[0]}.")
-        elif candidate.held_back_error < chosen.held_back_error:
-            sentences.append(
-                f"{candidate.name} had an error of {size(candidate.held_back_error)}, about the same, but more parameters."
-            )
+        error = format_error(candidate.cross_validation_error)
+        if candidate.fit_error:
+            sentences.append(f"{candidate.name} could not be fitted: {candidate.fit_error.split(';')[0]}.")
+        elif candidate.cross_validation_error < chosen.cross_validation_error:
+            sentences.append(f"{candidate.name} had an error of {error}, about the same, but more parameters.")
         else:
-            sentences.append(f"{candidate.name} had an error of {size(candidate.held_back_error)}.")
+            sentences.append(f"{candidate.name} had an error of {error}.")
+    scatter = format_error(found.residual_standard_error)
     sentences.append(
-        f"It explains {found.r_squared:.1%} of the variation, points scatter by {size(found.residual_standard_error)} around it,"
+        f"It explains {found.r_squared:.1%} of the variation, points scatter by {scatter} around it,"
         f" and it is valid up to {RANGE_FACTOR:g} times the largest measured {points.load_name}, {points.load.max():g}."
     )
     end = model.saturation_load(found.parameters)

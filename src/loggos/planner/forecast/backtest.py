@@ -1,16 +1,16 @@
-"""Rolling-origin backtesting: each model forecasts parts of the history from the data before them.
+"""Backtests forecasting models: the measured history is cut at several points, and each model predicts what followed each cut.
 
-Up to 8 origins are spread evenly over the second half of the history. Each test window is as long as the horizon, if the history
-allows. Values that were filled in are not scored. There are two scores:
+Up to 8 cuts (forecast origins) are spread evenly over the second half of the history. Each test window is as long as the
+requested forecast, if the history allows. Values that only fill gaps are not scored. There are two scores: MASE is the mean
+absolute error divided by that of the seasonal naive forecast on the training data, and coverage is the fraction of the actual
+values that fell within the model's prediction interval.
 
-- MASE is the mean absolute error divided by that of the seasonal naive forecast on the training data.
-- Coverage is the fraction of the actual values that fell within the model's interval.
+The seasonal naive forecast, which repeats the last day or week, is one of the candidates. The simplest model whose error is
+within two standard errors of the best is chosen, so a trend is used only if the data clearly show one. The standard error counts
+only test windows that do not overlap.
 
-The seasonal naive forecast is one of the candidates. The simplest model whose error is within two standard errors of the best is
-chosen, so a trend is used only if the data clearly show one. The standard error counts only test windows that do not overlap.
-
-As in conformal prediction, a bounded factor is computed that would have given the intervals their nominal coverage. The paths are
-scaled by its square root only, because the backtest forecasts had less data than the final one.
+As in conformal prediction, a bounded factor is computed that would have given the intervals their nominal coverage. The final
+forecast is widened by its square root only, because the backtest forecasts had less data than the final one.
 
 Sources: Hyndman and Koehler (2006), "Another look at measures of forecast accuracy"; Tashman (2000), "Out-of-sample tests of
 forecasting accuracy".
@@ -29,9 +29,9 @@ from numpy.typing import NDArray
 from loggos.base.limits import FORECAST_ORIGINS_MAX
 from loggos.planner.forecast.history import History
 from loggos.planner.forecast.models import (
+    LEVEL_AND_SEASON,
     MODELS,
     NAIVE,
-    USUAL,
     FittedModel,
     Generator,
     ModelFitter,
@@ -51,10 +51,11 @@ _TEST_WINDOW_SHARE = 2 / 3  # the longest test window, as a fraction of the rest
 
 
 class Score(NamedTuple):
-    """A model's backtest result.
+    """How well one forecasting model predicted past data, over `origins` test forecasts.
 
-    `mase` is the mean over the origins, and `coverage` belongs to the 80 % and 95 % intervals. `wins` counts the origins at which
-    the model beat the seasonal naive forecast. `spread` is the factor to scale its intervals by.
+    `mase` is the mean absolute scaled error. `coverage` holds the fractions of actual values within the 80 % and 95 % prediction
+    intervals. `wins` counts the tests in which the model beat the seasonal naive forecast. `spread` is the factor by which its
+    intervals should be widened.
     """
 
     model: str
@@ -67,9 +68,10 @@ class Score(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Backtest:
-    """The chosen model, and all scores with the seasonal naive one first.
+    """The result of testing forecasting models on past data: the name of the `chosen` model, and the scores of all.
 
-    `test_steps` is 0 if the history was too short to test.
+    The seasonal naive model's score comes first. `test_steps` is the length of each test forecast in time steps, or 0 if the
+    history was too short to test.
     """
 
     chosen: str
@@ -78,17 +80,18 @@ class Backtest:
     fits: dict[str, ModelFitter] = field(default_factory=dict)
 
     def score(self, model: str) -> Score | None:
-        """Return a model's score, or None if it was not tested."""
+        """Return the backtest result of the forecasting model with this name, or None if it was not tested."""
         return next((score for score in self.scores if score.model == model), None)
 
     def beats_naive(self, model: str) -> bool:
-        """Return whether a model's MASE is below that of the seasonal naive forecast."""
-        ours, naive = self.score(model), self.score(NAIVE)
+        """Return whether the named model had a lower backtest error than the seasonal naive forecast (the last cycle again)."""
+        ours = self.score(model)
+        naive = self.score(NAIVE)
         return ours is not None and naive is not None and ours.mase < naive.mase
 
 
 class _OriginResult(NamedTuple):
-    """The result of one model at one origin."""
+    """The error and the interval coverage of one model in one test forecast of a backtest."""
 
     mase: float
     coverage: tuple[float, ...]
@@ -96,7 +99,11 @@ class _OriginResult(NamedTuple):
 
 
 def rolling_origins(size: int, season: int, steps: int) -> tuple[tuple[int, ...], int]:
-    """Return the forecast origins and the length of the test window. There are no origins if the history is too short."""
+    """Return the indices at which a backtest cuts a history of `size` values, and how many values it predicts after each cut.
+
+    `season` is the seasonal period and `steps` the length of the requested forecast, both in time steps. There are no cuts if the
+    history is too short.
+    """
     cycles = 2 if 2.5 * season <= size <= 4 * season else 3  # seasonal cycles to train on: 2 if the history is short
     first = max(cycles * season, round(_TRAINING_SHARE * size), 8)
     test_length = min(steps, max(1, int((size - first) * _TEST_WINDOW_SHARE)))
@@ -110,7 +117,10 @@ def rolling_origins(size: int, season: int, steps: int) -> tuple[tuple[int, ...]
 def backtest(
     history: History, periods: tuple[int, ...], steps: int, rng: Generator, models: Sequence[tuple[str, ModelFitter]] = MODELS
 ) -> Backtest:
-    """Evaluate every model at every origin, and choose the one to forecast `steps` ahead with."""
+    """Test how well each forecasting model predicts earlier parts of `history`, and choose the one to forecast with.
+
+    `steps` is the length of the requested forecast and `periods` holds the seasonal periods, both in time steps.
+    """
     fits: dict[str, ModelFitter] = {NAIVE: fit_seasonal_naive, **dict(models)}
     origins, test_length = rolling_origins(len(history.values), periods[-1] if periods else 1, steps)
     if not origins:
@@ -118,7 +128,8 @@ def backtest(
     outcomes: dict[str, list[_OriginResult | None]] = {name: [] for name in fits}
     for origin in origins:
         training = prepare_training(history.values[:origin], periods, history.day)
-        actual, is_measured = history.values[origin : origin + test_length], history.measured[origin : origin + test_length]
+        actual = history.values[origin : origin + test_length]
+        is_measured = history.measured[origin : origin + test_length]
         for name, fit in fits.items():
             fitted = fit(training)
             outcomes[name].append(None if fitted is None else _evaluate(fitted, training, actual, is_measured, rng))
@@ -130,14 +141,19 @@ def backtest(
     return Backtest(_simplest_adequate_model(errors, independent), scores, test_length, fits)
 
 
-def _simplest_adequate_model(errors: dict[str, Floats], independent: float) -> str:
-    """Return the simplest model that is not significantly worse than the best. `USUAL` is simplest, then the given order."""
+def _simplest_adequate_model(errors: dict[str, Floats], independent_windows: float) -> str:
+    """Return the name of the simplest forecasting model whose backtest error is not significantly above the lowest one.
+
+    `errors` maps each model's name to its error in each test window, and `independent_windows` counts the windows that do not
+    overlap. The model without a trend counts as the simplest, followed by the others in the order of `errors`.
+    """
     if not errors:
         return NAIVE
     best = min(errors, key=lambda name: float(errors[name].mean()))
-    for name in sorted(errors, key=lambda name: name != USUAL):
-        more = errors[name] - errors[best]
-        if float(more.mean()) <= _TOLERANCE_STANDARD_ERRORS * float(more.std()) / math.sqrt(independent):
+    for name in sorted(errors, key=lambda name: name != LEVEL_AND_SEASON):
+        excess = errors[name] - errors[best]
+        tolerance = _TOLERANCE_STANDARD_ERRORS * float(excess.std()) / math.sqrt(independent_windows)
+        if float(excess.mean()) <= tolerance:
             return name
     return best
 
@@ -145,7 +161,8 @@ def _simplest_adequate_model(errors: dict[str, Floats], independent: float) -> s
 def _evaluate(
     fitted: FittedModel, training: TrainingData, actual: Floats, is_measured: NDArray[np.bool_], rng: Generator
 ) -> _OriginResult | None:
-    steps, season = len(actual), training.season
+    steps = len(actual)
+    season = training.season
     median = fitted.median(steps)
     paths = fitted.paths(steps, _PATHS, rng)
     if not (np.isfinite(median).all() and np.isfinite(paths).all()):
@@ -157,13 +174,16 @@ def _evaluate(
     scale = max(float(naive.mean()), 1e-9 * float(np.abs(training.raw).max()))
     if scale == 0:  # the load was 0 up to this origin, so no model can do better than another
         return _OriginResult(1.0, LEVELS, np.ones(1))
-    coverage, scaled_errors = [], np.ones(1)
+    coverage = []
+    scaled_errors = np.ones(1)
     ordered = np.sort(np.ascontiguousarray(paths.T), axis=1)
     for level in LEVELS:
-        low, high = ordered[:, round((1 - level) / 2 * (_PATHS - 1))], ordered[:, round((1 + level) / 2 * (_PATHS - 1))]
-        coverage.append(float(((actual >= low) & (actual <= high))[is_measured].mean()))
-        side = np.where(actual >= median, high - median, median - low)[is_measured]
-        scaled_errors = errors / np.maximum(side, 1e-12 * scale)
+        low = ordered[:, round((1 - level) / 2 * (_PATHS - 1))]
+        high = ordered[:, round((1 + level) / 2 * (_PATHS - 1))]
+        is_covered = (actual >= low) & (actual <= high)
+        coverage.append(float(is_covered[is_measured].mean()))
+        half_width = np.where(actual >= median, high - median, median - low)[is_measured]
+        scaled_errors = errors / np.maximum(half_width, 1e-12 * scale)
     return _OriginResult(float(errors.mean()) / scale, tuple(coverage), scaled_errors)
 
 
@@ -172,5 +192,6 @@ def _score(name: str, found: Sequence[_OriginResult | None], naive: Sequence[_Or
     wins = sum(a.mase < b.mase for a, b in zip(outcomes, naive, strict=True) if b is not None)
     coverage = tuple(float(np.mean([outcome.coverage[i] for outcome in outcomes])) for i in range(len(LEVELS)))
     scaled_errors = np.concatenate([outcome.scaled_errors for outcome in outcomes])
-    spread = math.sqrt(float(np.clip(np.quantile(scaled_errors, LEVELS[-1]), *_SCALE_RANGE)))
+    covering_factor = float(np.clip(np.quantile(scaled_errors, LEVELS[-1]), *_SCALE_RANGE))
+    spread = math.sqrt(covering_factor)
     return Score(name, float(np.mean([outcome.mase for outcome in outcomes])), coverage, wins, len(outcomes), spread)

@@ -1,4 +1,4 @@
-"""Widens simulated paths by the uncertainty that a model cannot learn from the history.
+"""Widens a forecast's simulated future loads by the uncertainty that a model cannot learn from the measured history.
 
 The models assume that the future has the same distribution as the past. Real loads change their level, and break their record
 peaks more often and by more than resampled noise does. The constants here were tuned on one half of the series in
@@ -30,7 +30,10 @@ _BLOCKS = 40  # blocks that replace days if the history is under 4 days, or its 
 
 
 class MeasuredCoverage(NamedTuple):
-    """Out of `cuts` forecasts of real series, the fraction `held` in which the capacity at `percentile` was enough."""
+    """How reliable the forecast peak proved to be on real data.
+
+    Of `cuts` test forecasts, the actual peak stayed within the `percentile` quantile of the forecast peak in the fraction `held`.
+    """
 
     percentile: float
     held: float
@@ -40,43 +43,54 @@ class MeasuredCoverage(NamedTuple):
 MEASURED_COVERAGE = MeasuredCoverage(percentile=0.95, held=78 / 88, cuts=88)
 
 
-def add_drift(futures: Floats, median: Floats, history: Floats, season: int, rng: np.random.Generator) -> None:
-    """Move each path (paths × steps, changed in place) by a change of level that grows with the root of the time ahead."""
+def add_drift(paths: Floats, median: Floats, history: Floats, season: int, rng: np.random.Generator) -> None:
+    """Add a random drift to each simulated future load (a row of `paths`), in place, to allow for unforeseen changes of level.
+
+    The drift grows with the square root of the time ahead. Its size depends on the `median` forecast, and on the noise in
+    `history` around its seasonal cycle of `season` time steps.
+    """
     around_season = history - np.resize(phase_levels(history, season), len(history))
     scale = _DRIFT_OF_LEVEL * np.abs(median) + _DRIFT_OF_DEVIATION * float(around_season.std())
     scale *= np.sqrt(np.arange(1, len(median) + 1) / len(history))
-    draws = np.clip(rng.standard_t(_DRIFT_FREEDOM, len(futures)), -_DRIFT_SCALES_MAX, _DRIFT_SCALES_MAX)
+    draws = np.clip(rng.standard_t(_DRIFT_FREEDOM, len(paths)), -_DRIFT_SCALES_MAX, _DRIFT_SCALES_MAX)
     idle = _IDLE_OF_MEAN * float(history.mean()) if history.min() >= 0 else -math.inf
-    for path, draw in zip(futures, draws, strict=True):  # row by row: no second array of that size
+    for path, draw in zip(paths, draws, strict=True):  # row by row: no second array of that size
         np.add(path, draw * scale, out=path, where=path >= idle)
 
 
-def raise_record_peaks(futures: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
-    """Raise the peak of the upper half of the paths (paths × steps, changed in place) to a Pareto tail.
+def raise_record_peaks(paths: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
+    """Raise the peaks of the higher half of the simulated future loads (rows of `paths`), in place, to follow a Pareto tail.
 
-    The tail starts at the median peak, and passes the recent record plus a margin at the 95th percentile. `history` has no
-    yearly season, and `yearly_factor` is the highest factor of that season within the paths."""
-    count, steps = futures.shape
+    Real loads break their records more often than the models predict. The tail starts at the median simulated peak, and at the
+    95th percentile it exceeds the recent record in `history` by a margin. `day` is the number of time steps per day. `history`
+    has its yearly seasonality removed, so that record is multiplied by `yearly_factor`, the highest yearly factor in the forecast
+    period.
+    """
+    count, steps = paths.shape
     rows = np.arange(count)
-    positions = futures.argmax(axis=1)
-    peaks = futures[rows, positions]
-    usual = float(np.median(peaks))
-    if usual <= 0:
+    positions = paths.argmax(axis=1)
+    peaks = paths[rows, positions]
+    median_peak = float(np.median(peaks))
+    if median_peak <= 0:
         return
-    record = max(usual, yearly_factor * float(history[-_RECENT_HORIZONS * steps :].max()))
+    record = max(median_peak, yearly_factor * float(history[-_RECENT_HORIZONS * steps :].max()))
     margin = _MARGIN + _MARGIN_OF_TAIL * tail_index(history, day)
     share_above = 1 - (np.argsort(np.argsort(peaks)) + 0.5) / count
     rarity = np.minimum(np.log10(0.5 / share_above), _MARGINS_MAX)  # 0 at the median, 1 at the 95th percentile
-    tail = usual * (record / usual) ** np.minimum(rarity, 1.0) * np.exp(margin * rarity)
-    futures[rows, positions] = np.where(rarity > 0, np.maximum(peaks, tail), peaks)
+    tail = median_peak * (record / median_peak) ** np.minimum(rarity, 1.0) * np.exp(margin * rarity)
+    paths[rows, positions] = np.where(rarity > 0, np.maximum(peaks, tail), peaks)
 
 
 def tail_index(history: Floats, day: int) -> float:
-    """Return Hill's estimator for the highest daily peaks: near 0 if they are alike, large if a few stand out."""
+    """Return Hill's tail index of the daily peaks in `history`: near 0 if the highest are alike, and larger if a few stand out.
+
+    `day` is the number of values per day.
+    """
     width = day if day > 1 and len(history) >= 4 * day else max(1, len(history) // _BLOCKS)
-    peaks = np.sort(history[len(history) % width :].reshape(-1, width).max(axis=1))[::-1]
+    days = history[len(history) % width :].reshape(-1, width)
+    peaks = np.sort(days.max(axis=1))[::-1]
     if peaks[0] <= 0:
         return 0.0
-    upper = min(len(peaks) - 1, max(2, round(math.sqrt(len(peaks)))))
-    logs = np.log(np.maximum(peaks[: upper + 1], 0.05 * peaks[0]))  # idle days have a peak of 0
-    return min(float((logs[:upper] - logs[upper]).mean()), _TAIL_INDEX_MAX)
+    tail_size = min(len(peaks) - 1, max(2, round(math.sqrt(len(peaks)))))
+    logs = np.log(np.maximum(peaks[: tail_size + 1], 0.05 * peaks[0]))  # idle days have a peak of 0
+    return min(float((logs[:tail_size] - logs[tail_size]).mean()), _TAIL_INDEX_MAX)

@@ -1,9 +1,9 @@
-"""Forecasts a load over a horizon, with prediction intervals and the peak to provision for. The seed is an argument.
+"""Forecasts a measured load by simulating many possible futures, and derives prediction intervals and the peak to provision for.
 
-The backtest chooses the model. If that model's paths are implausible, the next best model is used and a finding reports it.
-Growth that the history cannot show, such as a launch or a new customer, is added as explicit events. A horizon of more than twice
-the history is rejected unless forced. Capacity that is ordered today arrives after the lead time, so the peak before the lead
-time and the peak after it are reported separately.
+A backtest chooses the model. If that model's simulations do not resemble the history, the next best model is used, with a
+warning. Growth that the history cannot show, such as a launch or a new customer, is added as explicit events. Forecasting further
+than twice the length of the history is rejected unless forced. Hardware that is ordered today arrives after a lead time, so the
+peaks before and after its arrival are reported separately. The random seed is an argument.
 
 Sources: Site Reliability Engineering, ch. 18 (organic and inorganic demand, lead time); Hyndman and Athanasopoulos, Forecasting:
 Principles and Practice, 3rd ed., §5.5 (intervals from simulated paths).
@@ -39,9 +39,9 @@ _HORIZON_FACTOR_MAX = 2.0  # the longest horizon, as a multiple of the history
 
 @dataclass(frozen=True, slots=True)
 class GrowthEvent:
-    """Planned growth: from `at_s` until `until_s`, the load is multiplied by `factor`.
+    """A planned change of load, such as a launch: from the time `at_s` until `until_s`, the forecast is multiplied by `factor`.
 
-    If `factor` is an Estimate, each path draws its own value. The factor is phased in over `ramp_s` seconds.
+    If `factor` has an interval, each simulation draws its own value. The factor is phased in over `ramp_s` seconds.
     """
 
     name: str
@@ -53,10 +53,10 @@ class GrowthEvent:
 
 @dataclass(frozen=True, slots=True)
 class PeakForecast:
-    """The forecast of the highest value in a period.
+    """The forecast of the highest load in a period, derived from many simulated futures.
 
-    `hold` is the capacity that suffices in the fraction `percentile` of the simulated paths; its interval reflects the number of
-    paths. `range` is the median peak with its prediction interval, and `at_s` is the most likely time of the peak.
+    `hold` is the capacity to provision: the `percentile` quantile of the simulated peaks, with an interval for its sampling
+    error. `range` is the median peak with its prediction interval, and `at_s` is the most likely time of the peak.
     """
 
     percentile: float
@@ -67,10 +67,11 @@ class PeakForecast:
 
 @dataclass(frozen=True, slots=True)
 class Forecast:
-    """A forecast: the median, a lower and an upper series per interval level, and the simulated `paths` (paths × steps).
+    """A load forecast: the median over time, a lower and an upper series per confidence level, and the simulations behind them.
 
-    `scores` holds the backtest results for a window of `tested_s` seconds, and `beats_naive` refers to the chosen `model`. `peak`
-    covers the horizon after the lead time. `peak_until_arrival` covers the lead time, and is None without one.
+    `paths` has a row per simulated future and a column per time step. `model` names the chosen model, and `scores` holds each
+    model's backtest result for forecasts of `tested_s` seconds. `peak` is the highest load after the lead time (the delay until
+    ordered hardware arrives). `peak_until_arrival` is the highest load during the lead time, or None without one.
     """
 
     median: Series
@@ -97,33 +98,36 @@ class Forecast:
         return _derived_series(self.median, f"exceeds {capacity:g}", (so_far > capacity).mean(axis=0), "1")
 
     def exhaustion_time_s(self, capacity: float, risk: float = 0.05) -> float | None:
-        """Return when the probability of having exceeded `capacity` first passes `risk`, or None if it never does."""
+        """Return the first time by which the load has exceeded `capacity` with a probability above `risk`.
+
+        The time is in seconds since the epoch. It is None if that does not happen within the forecast.
+        """
         over = np.flatnonzero(self.exceedance_probability(capacity).values > risk)
         return float(self.median.times_s[int(over[0])]) if len(over) else None
 
     @property
     def measured(self) -> MeasuredCoverage | None:
-        """How often a capacity like `peak.hold` sufficed on real series.
+        """How often the capacity that such a forecast recommends was enough, in a benchmark on real time series.
 
-        It is None for kinds of forecast that were not measured: another percentile, a forced horizon, or a history too short to
-        backtest.
+        It is None if that benchmark does not apply: for a percentile other than the 95th, a forecast beyond twice the length of
+        the history, or a history too short to backtest.
         """
         kinds = {finding.kind for finding in self.findings if finding.severity is Severity.SERIOUS}
         is_untested = bool(kinds & {FindingKind.HORIZON, FindingKind.MODEL})
         return MEASURED_COVERAGE if self.peak.percentile == MEASURED_COVERAGE.percentile and not is_untested else None
 
     def summary(self) -> str:
-        """Return one line with the model, its backtest score and the peak."""
+        """Return one line for the user with the chosen model's name, its backtest error, and the forecast peak load."""
         score = next((score for score in self.scores if score.model == self.model), None)
         tested = f"MASE {score.mase:.2f} over {score.origins} origins" if score else "not tested"
         naive = next((score for score in self.scores if score.model == NAIVE), None)
-        bar = f", seasonal naive {naive.mase:.2f}" if naive and self.model != NAIVE else ""
+        baseline = f", seasonal naive {naive.mase:.2f}" if naive and self.model != NAIVE else ""
         if measured := self.measured:
             confidence = f"such a capacity was enough in {measured.held:.0%} of {measured.cuts} test forecasts of real series"
         else:
             confidence = f"quantile {self.peak.percentile:g} of the simulated peaks; how often it is enough was not measured"
         return (
-            f"{self.median.name}: {self.model} ({tested}{bar}); peak {self.peak.range} {self.median.unit}, "
+            f"{self.median.name}: {self.model} ({tested}{baseline}); peak {self.peak.range} {self.median.unit}, "
             f"hold {self.peak.hold} ({confidence})"
         )
 
@@ -143,11 +147,12 @@ def forecast(
     force: bool = False,
     maximum: float | None = None,
 ) -> Forecast:
-    """Forecast a series over a lead time and the horizon after it. Raises InputError for an unusable history or argument.
+    """Forecast a time series for `lead_s` seconds (until ordered hardware arrives) and `horizon_s` seconds after that.
 
-    `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. `percentile` selects `hold` among the
-    simulated peaks. Fewer than `paths` paths are simulated if they would not fit in memory. `force` allows a horizon beyond twice
-    the history. `maximum` bounds the series; it defaults to 100 for a percentage and 1 for a ratio.
+    `seasons` lists "hour", "day", "week", "year" or periods in seconds; None detects them. Up to `paths` futures are simulated,
+    and the capacity to provision is the `percentile` quantile of their peaks. `levels` are the confidence levels of the
+    intervals. `force` allows forecasting beyond twice the length of the history. `maximum` caps the forecast; it defaults to 100
+    for a percentage and 1 for a ratio. Raises InputError if the series or an argument is unusable.
     """
     _check_arguments(horizon_s, lead_s, levels, percentile, paths)
     finding_log = FindingLog()
@@ -192,13 +197,20 @@ def forecast(
 
 
 def _raise_record_peaks(futures: Floats, lead: int, history: History, yearly: Floats) -> None:
-    """Calibrate the peak of the lead time and the peak of the horizon separately, because each is reported."""
-    for span in (slice(0, lead), slice(lead, None)) if lead else (slice(None),):
+    """Raise the highest peaks of the simulated future loads in place, so that they break past records as often as real loads do.
+
+    The first `lead` time steps (until ordered hardware arrives) and the rest are treated separately, because the peak of each is
+    reported.
+    """
+    spans = [slice(0, lead), slice(lead, None)] if lead else [slice(None)]
+    for span in spans:
         raise_record_peaks(futures[:, span], history.values, history.day, float(yearly[span].max()))
 
 
 def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], percentile: float, paths: int) -> None:
-    if not (math.isfinite(horizon_s) and horizon_s > 0 and math.isfinite(lead_s) and lead_s >= 0):
+    is_horizon_valid = math.isfinite(horizon_s) and horizon_s > 0
+    is_lead_valid = math.isfinite(lead_s) and lead_s >= 0
+    if not (is_horizon_valid and is_lead_valid):
         raise InputError(
             f"a horizon of {horizon_s} s after a lead time of {lead_s} s; the horizon must be above 0,"
             " and the lead time at least 0"
@@ -211,32 +223,37 @@ def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], p
 
 
 def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log: FindingLog, force: bool) -> tuple[int, int]:
-    """Return the number of steps to forecast, and how many of them belong to the lead time."""
+    """Return the number of time steps to forecast, and how many of them cover `lead_s`, the delay until ordered hardware arrives.
+
+    Raises InputError if they are too many, or if they exceed twice the history and `force` is false.
+    """
     lead = math.ceil(lead_s / history.step_s - 1e-9)
-    wanted = lead_s + horizon_s
+    total_s = lead_s + horizon_s
     size = len(history.values)
-    if wanted / history.step_s > FORECAST_SIMULATED_MAX / _PATHS_MIN:
-        coarser = next((wide for wide in COARSER_S if wanted / wide <= FORECAST_SIMULATED_MAX / _PATHS_MIN), None)
+    if total_s / history.step_s > FORECAST_SIMULATED_MAX / _PATHS_MIN:
+        coarser = next((wide for wide in COARSER_S if total_s / wide <= FORECAST_SIMULATED_MAX / _PATHS_MIN), None)
         advice = "shorten the horizon" if coarser is None else f"use a coarser step: {every_option(coarser, 'max')}"
-        raise InputError(f"{format_duration(wanted)} are too many steps of {format_duration(history.step_s)}; {advice}")
+        raise InputError(f"{format_duration(total_s)} are too many steps of {format_duration(history.step_s)}; {advice}")
     steps = lead + max(1, math.ceil(horizon_s / history.step_s - 1e-9))
-    have = format_duration(size * history.step_s)
+    history_length = format_duration(size * history.step_s)
     if steps > _HORIZON_FACTOR_MAX * size:
         if not force:
             raise InputError(
-                f"{format_duration(wanted)} ahead of {have} of history: a horizon beyond twice the history cannot be tested; "
-                "measure longer, shorten the horizon, or force it"
+                f"{format_duration(total_s)} ahead of {history_length} of history: "
+                "a horizon beyond twice the history cannot be tested; measure longer, shorten the horizon, or force it"
             )
-        what = f"{format_duration(wanted)} ahead of {have} of history was forced: the intervals are untested"
+        what = f"{format_duration(total_s)} ahead of {history_length} of history was forced: the intervals are untested"
         finding_log.add(FindingKind.HORIZON, Severity.SERIOUS, what)
     return steps, lead
 
 
 def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, finding_log: FindingLog) -> None:
-    end_s, last_s = history.time_s(len(history.values) - 1), history.time_s(len(history.values) + steps)
+    end_s = history.time_s(len(history.values) - 1)
+    last_s = history.time_s(len(history.values) + steps)
     for event in events:
         factors = event.factor if isinstance(event.factor, Estimate) else (event.factor,)
-        if not all(math.isfinite(factor) and factor > 0 for factor in factors[:3]) or not 0 <= event.ramp_s < math.inf:
+        are_factors_valid = all(math.isfinite(factor) and factor > 0 for factor in factors[:3])  # value, low and high
+        if not are_factors_valid or not 0 <= event.ramp_s < math.inf:
             raise InputError(f"event {event.name}: a factor of {event.factor}; it must be more than 0: 1.2 means 20 % more")
         if isinstance(event.factor, Estimate) and not event.factor.low <= event.factor.value <= event.factor.high:
             raise InputError(f"event {event.name}: its factor {event.factor} is outside its own interval")
@@ -256,24 +273,29 @@ def _check_events(events: Sequence[GrowthEvent], history: History, steps: int, f
 
 
 def _event_multipliers(event: GrowthEvent, times: Floats, count: int, rng: Generator) -> Floats:
-    """Return an event's load multipliers: paths × steps, or 1 × steps if its factor has no interval."""
+    """Return the factors by which a planned growth event multiplies the load at each of `times`.
+
+    The array has a row for each of `count` simulations, or a single row if the event's factor is exact.
+    """
     if isinstance(event.factor, Estimate):
-        reach = NormalDist().inv_cdf((1 + min(event.factor.level, 0.999)) / 2)
-        spread = (math.log(event.factor.high) - math.log(event.factor.low)) / (2 * reach)
-        factor = event.factor.value * np.exp(spread * rng.standard_normal((count, 1)))
+        z_score = NormalDist().inv_cdf((1 + min(event.factor.level, 0.999)) / 2)
+        log_std = (math.log(event.factor.high) - math.log(event.factor.low)) / (2 * z_score)
+        factor = event.factor.value * np.exp(log_std * rng.standard_normal((count, 1)))
     else:
         factor = np.full((1, 1), float(event.factor))
-    share = (
-        np.clip((times - event.at_s) / event.ramp_s, 0.0, 1.0) if event.ramp_s > 0 else (times >= event.at_s).astype(np.float64)
-    )
-    growth: Floats = 1.0 + (factor - 1.0) * (share * (times < event.until_s))[None, :]
+    if event.ramp_s > 0:
+        progress = np.clip((times - event.at_s) / event.ramp_s, 0.0, 1.0)
+    else:
+        progress = (times >= event.at_s).astype(np.float64)
+    progress[times >= event.until_s] = 0.0
+    growth: Floats = 1.0 + (factor - 1.0) * progress[None, :]
     return growth
 
 
 def _detect_seasons_and_shifts(
     history: History, wanted: Sequence[str | float] | None, finding_log: FindingLog
 ) -> tuple[tuple[int, ...], History]:
-    """Return the seasonal periods, and the history adjusted to its latest level.
+    """Return the load's seasonal periods in time steps, and its history with abrupt, lasting changes of level removed.
 
     No model can predict a level shift, so shifts are removed before the backtest. A shift can hide a season, so the seasons are
     detected again afterwards.
@@ -299,18 +321,25 @@ def _simulate_best_model(
     allow_negative: bool,
     finding_log: FindingLog,
 ) -> tuple[str, Floats, Floats]:
-    """Return the name, median and paths of the best model whose paths are plausible. The block bootstrap is the fallback."""
+    """Simulate `count` future loads with the best backtested model whose simulations resemble the history.
+
+    Returns the model's name, its median forecast and the simulations. If no model qualifies, whole days of the history are
+    resampled.
+    """
     rejected: dict[str, str] = {}
-    best = [score.model for score in sorted(tested.scores, key=lambda score: score.mase)]
-    spreads = [(name, spread) for name in dict.fromkeys((tested.chosen, *best)) for spread in _spread_factors(tested.score(name))]
-    for name, spread in [*spreads, (WHOLE_DAYS, 1.0)]:
+    by_error = [score.model for score in sorted(tested.scores, key=lambda score: score.mase)]
+    names = dict.fromkeys((tested.chosen, *by_error))
+    attempts = [(name, spread) for name in names for spread in _spread_factors(tested.score(name))]
+    for name, spread in [*attempts, (WHOLE_DAYS, 1.0)]:
         fitted = fit_whole_days(training) if name == WHOLE_DAYS else tested.fits[name](training)
         if fitted is None:
             continue
-        median, futures = fitted.median(steps), fitted.paths(steps, count, rng, spread)
+        median = fitted.median(steps)
+        futures = fitted.paths(steps, count, rng, spread)
         if allow_negative:
             break
-        median, futures = np.maximum(median, 0.0), np.maximum(futures, 0.0)
+        median = np.maximum(median, 0.0)
+        futures = np.maximum(futures, 0.0)
         reason = find_implausibility(futures, training.raw)
         if reason is None or name == WHOLE_DAYS:
             break
@@ -325,8 +354,10 @@ def _simulate_best_model(
 
 
 def _spread_factors(score: Score | None) -> tuple[float, ...]:
-    """Return the interval scale factors to try: the one from the backtest, and then 1 if that is narrower."""
-    return (1.0,) if score is None else (score.spread, 1.0) if score.spread > 1 else (score.spread,)
+    """Return the factors to try for scaling a model's prediction intervals: its backtest's factor, then 1 if 1 is smaller."""
+    if score is None:
+        return (1.0,)
+    return (score.spread, 1.0) if score.spread > 1 else (score.spread,)
 
 
 def _note_backtest(tested: Backtest, model: str, history: History, steps: int, finding_log: FindingLog) -> None:
@@ -337,7 +368,8 @@ def _note_backtest(tested: Backtest, model: str, history: History, steps: int, f
         what = "no model beats the seasonal naive forecast significantly in the backtest: the last season is repeated"
         finding_log.add(FindingKind.MODEL, Severity.NOTE, what, advice="add planned growth as events")
     if 0 < tested.test_steps < steps:
-        span, ahead = format_duration(tested.test_steps * history.step_s), format_duration(steps * history.step_s)
+        span = format_duration(tested.test_steps * history.step_s)
+        ahead = format_duration(steps * history.step_s)
         what = f"models were tested {span} ahead, the forecast goes {ahead} ahead: its later intervals are untested"
         finding_log.add(FindingKind.HORIZON, Severity.WARNING, what, advice="shorten the horizon, or measure longer")
 
@@ -349,24 +381,27 @@ def _note_training(training: TrainingData, history: History, finding_log: Findin
         what = f"{len(spikes):,} of {len(training.raw):,} values are outliers, the largest {training.raw[worst]:,.4g}"
         advice = "they do not move the trend, but may recur in the peak; remove them if they were measurement errors"
         finding_log.add(FindingKind.OUTLIER, Severity.NOTE, what, format_time(history.time_s(worst)), advice)
-    if history.step_s >= 300 and not history.highest:
+    if history.step_s >= 300 and not history.holds_maxima:
         what = f"each value covers {format_duration(history.step_s)}: unless it is the maximum, shorter peaks are invisible"
         advice = f"export finer steps and use {every_option(history.step_s, 'max')}, or leave headroom for bursts"
         finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)
 
 
 def estimate_peak(paths: Floats, times: Floats, percentile: float, level: float = 0.95) -> PeakForecast:
-    """Estimate the peak of simulated paths. The interval of `hold` is that of an order statistic, at confidence `level`."""
+    """Return the distribution of the peak load over simulated futures (the rows of `paths`, with a column for each of `times`).
+
+    The result holds the median peak and the `percentile` quantile of the peaks, each with an interval at the confidence `level`.
+    """
     peaks = np.sort(paths.max(axis=1))
     count = len(peaks)
-    reach = NormalDist().inv_cdf((1 + level) / 2) * math.sqrt(count * percentile * (1 - percentile))
-    low, high = max(0, math.floor(count * percentile - reach)), min(count - 1, math.ceil(count * percentile + reach))
-    hold = Estimate(float(np.quantile(peaks, percentile)), float(peaks[low]), float(peaks[high]), level)
-    outer = np.quantile(peaks, [0.5, (1 - level) / 2, (1 + level) / 2])
-    when = np.bincount(paths.argmax(axis=1), minlength=len(times))
-    return PeakForecast(
-        percentile, hold, Estimate(float(outer[0]), float(outer[1]), float(outer[2]), level), float(times[int(when.argmax())])
-    )
+    rank_margin = NormalDist().inv_cdf((1 + level) / 2) * math.sqrt(count * percentile * (1 - percentile))
+    low_rank = max(0, math.floor(count * percentile - rank_margin))
+    high_rank = min(count - 1, math.ceil(count * percentile + rank_margin))
+    capacity = Estimate(float(np.quantile(peaks, percentile)), float(peaks[low_rank]), float(peaks[high_rank]), level)
+    median, lower, upper = np.quantile(peaks, [0.5, (1 - level) / 2, (1 + level) / 2]).tolist()
+    peaks_per_step = np.bincount(paths.argmax(axis=1), minlength=len(times))
+    likeliest_s = float(times[int(peaks_per_step.argmax())])
+    return PeakForecast(percentile, capacity, Estimate(median, lower, upper, level), likeliest_s)
 
 
 def _derived_series(like: Series, what: str, values: Floats, unit: str | None = None) -> Series:

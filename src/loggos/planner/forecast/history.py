@@ -1,9 +1,9 @@
-"""Prepares a series for forecasting: it must be regular, complete, long enough and not negative.
+"""Prepares a measured time series for forecasting: it must be evenly spaced, complete, long enough and not negative.
 
-Timestamps may jitter by a quarter of a step. A more irregular series is resampled to its typical step, and a series with too many
-points is resampled to a coarser step. Both keep the maximum of each step, because capacity must cover peaks, and both add a
-finding. Up to a fifth of the steps may be missing; they are filled from the same time of neighbouring days or weeks, and the
-backtest ignores them. A constant series is rejected, because it shows nothing about future variation.
+Timestamps may jitter by a quarter of the sampling interval (a step). A more irregular series is resampled to its typical step,
+and a series with too many points to a coarser step. Both keep the maximum of each step, because capacity must cover peaks, and
+both are reported to the user. Up to a fifth of the steps may be missing; they are filled from the same time of neighbouring days
+or weeks, and the backtest ignores them. A constant series is rejected, because it shows nothing about future variation.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ from loggos.planner.types import Floats, Series
 POINTS_MIN = 12
 MISSING_SHARE_MAX = 0.2
 JITTER_STEPS_MAX = 0.25
-HOUR_S, DAY_S, WEEK_S = 3_600.0, 86_400.0, 604_800.0
+HOUR_S = 3_600.0
+DAY_S = 86_400.0
+WEEK_S = 604_800.0
 COARSER_S = (60.0, 300.0, HOUR_S, DAY_S)  # steps that divide an hour or a day
 _MONTH_S_MIN = 28 * DAY_S
 _BRIDGED_STEPS = 2.5  # in an irregular series, gaps up to this many steps are interpolated
@@ -30,8 +32,10 @@ _BRIDGED_STEPS = 2.5  # in an irregular series, gaps up to this many steps are i
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """A complete, regular series. `measured` is false for filled-in values. `highest` is true if each value is its step's
-    maximum.
+    """The past load to forecast from, with one value every `step_s` seconds and no gaps.
+
+    `measured` is false for each value that only fills a gap. `holds_maxima` is true if the series was resampled by taking the
+    maximum of each time step.
     """
 
     name: str
@@ -40,27 +44,28 @@ class History:
     step_s: float
     values: Floats
     measured: NDArray[np.bool_]
-    highest: bool = False
+    holds_maxima: bool = False
 
     @property
     def day(self) -> int:
-        """The number of steps per day, or 1 if the step does not divide a day."""
+        """The number of samples per day, or 1 if a day is not a whole number of sampling intervals or has too many of them."""
         steps = DAY_S / self.step_s
         return round(steps) if 1 <= steps <= FORECAST_PERIOD_MAX and abs(steps - round(steps)) < 0.01 else 1
 
     def time_s(self, index: float) -> float:
-        """Return the time of a step, which may be in the future."""
+        """Return the time in seconds since the epoch of the sample with this index, which may be in the future."""
         return self.start_s + index * self.step_s
 
 
 def prepare_history(series: Series, finding_log: FindingLog, allow_negative: bool = False) -> History:
-    """Turn a series into a history to forecast from.
+    """Resample a measured time series to even intervals and fill its gaps, so that it can be forecast.
 
     Raises InputError if it is too short, too long, unsorted, negative or constant, or has too many gaps.
     """
     name = series_label(series.name, series.labels)
     is_finite = np.isfinite(series.values) & np.isfinite(series.times_s)
-    times, values = series.times_s[is_finite], series.values[is_finite]
+    times = series.times_s[is_finite]
+    values = series.values[is_finite]
     if len(values) < POINTS_MIN:
         raise InputError(
             f"{name} has {len(values)} point(s) with a value; a forecast needs at least {POINTS_MIN}, "
@@ -71,16 +76,18 @@ def prepare_history(series: Series, finding_log: FindingLog, allow_negative: boo
         at = format_time(float(times[int(np.argmax(steps <= 0))]))
         raise InputError(f"{name}: times do not increase after {at}; sort its rows by time first")
     _check_values(name, times, values, allow_negative)
-    start_s, step_s, grid, highest = _to_grid(name, times, values, finding_log)
-    size, measured = len(grid), np.isfinite(grid)
-    if (missing := size - int(measured.sum())) > MISSING_SHARE_MAX * size:
+    start_s, step_s, grid, holds_maxima = _to_grid(name, times, values, finding_log)
+    size = len(grid)
+    measured = np.isfinite(grid)
+    missing = size - int(measured.sum())
+    if missing > MISSING_SHARE_MAX * size:
         wider = next((every_option(wide_s, "max") for wide_s in COARSER_S if wide_s >= 2 * step_s), "a longer step")
         raise InputError(f"{name}: {missing:,} of {size:,} steps have no value; use {wider}, or the part without gaps")
     if missing:
         grid = _fill_gaps(grid, step_s)
         what = f"{name}: {missing:,} of {size:,} steps have no value: filled from nearby days, and excluded from the backtest"
         finding_log.add(FindingKind.FILLED, Severity.WARNING if missing > 0.05 * size else Severity.NOTE, what)
-    return History(series.name, series.unit, start_s, step_s, grid, measured, highest)
+    return History(series.name, series.unit, start_s, step_s, grid, measured, holds_maxima)
 
 
 def every_option(step_s: float, rule: str) -> str:
@@ -92,20 +99,21 @@ class _Grid(NamedTuple):
     start_s: float
     step_s: float
     values: Floats  # NaN for a missing value
-    highest: bool = False
+    holds_maxima: bool = False
 
 
 def _to_grid(name: str, times: Floats, values: Floats, finding_log: FindingLog) -> _Grid:
-    """Put the values on a regular grid, resampling them if they are irregular or too many."""
-    step_s, span_s = float(np.median(np.diff(times))), float(times[-1] - times[0])
+    """Return the values at evenly spaced times, with NaN for gaps. They are resampled if they are irregular or too many."""
+    step_s = float(np.median(np.diff(times)))
+    span_s = float(times[-1] - times[0])
     if step_s >= _MONTH_S_MIN:  # calendar months differ in length, so the median step does not divide the span
         step_s = span_s / float(np.maximum(np.round(np.diff(times) / step_s), 1).sum())
     step_s = span_s / round(span_s / step_s)
     if span_s / step_s >= _points_max(step_s):
         return _downsample(name, times, values, step_s, finding_log)
     positions = np.round((times - times[0]) / step_s)
-    off = np.abs((times - times[0]) / step_s - positions)
-    if off.max() > JITTER_STEPS_MAX or (np.diff(positions) == 0).any():
+    jitter = np.abs((times - times[0]) / step_s - positions)
+    if jitter.max() > JITTER_STEPS_MAX or (np.diff(positions) == 0).any():
         return _regularise(name, times, values, step_s, finding_log)
     grid = np.full(int(positions[-1]) + 1, np.nan)
     grid[positions.astype(np.int64)] = values
@@ -117,7 +125,7 @@ def _points_max(step_s: float) -> int:
 
 
 def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding_log: FindingLog) -> _Grid:
-    """Keep the maximum per minute, 5 minutes, hour or day, using the finest step that fits the limit on points."""
+    """Shrink a series with too many points to its maximum per minute, 5 minutes, hour or day, using the finest that fits."""
     span_s = float(times[-1] - times[0])
     wide_s = next((wide_s for wide_s in COARSER_S if wide_s > step_s and span_s / wide_s < _points_max(wide_s) - 1), None)
     if wide_s is None:
@@ -126,25 +134,29 @@ def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding
             f"more than {FORECAST_POINTS_MAX:,} days; is a time wrong?"
         )
     grid = _max_per_step(times, values, wide_s)
-    more = float(np.nanmean(grid.values)) / max(float(values.mean()), 1e-300) - 1
+    mean_increase = float(np.nanmean(grid.values)) / max(float(values.mean()), 1e-300) - 1
     what = (
         f"{name}: {len(values):,} values, {format_duration(step_s)} apart, are too many to forecast: "
         f"the maximum of each {format_duration(wide_s)} is used"
     )
-    advice = f"peaks are kept, and the mean is {more:.0%} higher: for means use {every_option(wide_s, 'mean')}"
+    advice = f"peaks are kept, and the mean is {mean_increase:.0%} higher: for means use {every_option(wide_s, 'mean')}"
     finding_log.add(FindingKind.RESAMPLED, Severity.NOTE, what, advice=advice)
     return grid
 
 
 def _regularise(name: str, times: Floats, values: Floats, usual_s: float, finding_log: FindingLog) -> _Grid:
-    """Resample an irregular series to its typical step, or to a similar one that divides a day. Short gaps are interpolated."""
-    in_day = round(DAY_S / usual_s)
-    step_s = DAY_S / in_day if in_day and abs(DAY_S / in_day - usual_s) <= 0.1 * usual_s else usual_s
+    """Resample an unevenly spaced series to its typical interval `usual_s`, or to a similar one that divides a day.
+
+    Each interval keeps its highest value, and short gaps are interpolated.
+    """
+    steps_per_day = round(DAY_S / usual_s)
+    nearly_divides_day = steps_per_day and abs(DAY_S / steps_per_day - usual_s) <= 0.1 * usual_s
+    step_s = DAY_S / steps_per_day if nearly_divides_day else usual_s
     grid = _max_per_step(times, values, step_s)
     middles = grid.start_s + step_s * (np.arange(len(grid.values)) + 0.5)
     after = np.clip(np.searchsorted(times, middles), 1, len(times) - 1)
-    near = times[after] - times[after - 1] <= _BRIDGED_STEPS * step_s
-    empty = np.isnan(grid.values) & near
+    is_short_gap = times[after] - times[after - 1] <= _BRIDGED_STEPS * step_s
+    empty = np.isnan(grid.values) & is_short_gap
     grid.values[empty] = np.interp(middles[empty], times, values)
     what = f"{name} is unevenly sampled: it is resampled to steps of {format_duration(step_s)}, the highest value of each"
     advice = f"{int(empty.sum()):,} of {len(empty):,} steps had no value, and were interpolated"
@@ -153,13 +165,17 @@ def _regularise(name: str, times: Floats, values: Floats, usual_s: float, findin
 
 
 def _max_per_step(times: Floats, values: Floats, step_s: float) -> _Grid:
-    """Return the maximum of each step, or NaN for an empty step. Steps start at multiples of their length."""
+    """Return the maximum value in each interval of `step_s` seconds, or NaN for an empty one.
+
+    Intervals are aligned to the epoch.
+    """
     positions = np.floor(times / step_s).astype(np.int64)
-    positions -= (first := int(positions[0]))
+    first = int(positions[0])
+    positions -= first
     starts = np.flatnonzero(np.concatenate(([True], np.diff(positions) > 0)))
     grid = np.full(int(positions[-1]) + 1, np.nan)
     grid[positions[starts]] = np.maximum.reduceat(values, starts)
-    return _Grid(first * step_s, step_s, grid, highest=True)
+    return _Grid(first * step_s, step_s, grid, holds_maxima=True)
 
 
 def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool) -> None:
@@ -177,18 +193,21 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
 
 
 def _fill_gaps(grid: Floats, step_s: float) -> Floats:
-    """Fill missing steps from the same time one week or one day before and after, or else by linear interpolation."""
-    done = grid.copy()
+    """Replace each NaN in an evenly spaced series by the values one week or one day before and after, or else interpolate it."""
+    filled = grid.copy()
     for span_s in (WEEK_S, DAY_S):
         period = round(span_s / step_s)
-        if period < 2 or abs(period * step_s - span_s) > 1e-6 * span_s or len(grid) < 2 * period:
+        is_whole_period = period >= 2 and abs(period * step_s - span_s) <= 1e-6 * span_s
+        if not is_whole_period or len(grid) < 2 * period:
             continue
-        before, after = np.full(len(grid), np.nan), np.full(len(grid), np.nan)
-        before[period:], after[:-period] = grid[:-period], grid[period:]
-        both = np.where(np.isnan(before), after, np.where(np.isnan(after), before, (before + after) / 2))
-        done = np.where(np.isnan(done), both, done)
-    left = np.isnan(done)
-    if left.any():
-        positions = np.arange(len(done), dtype=np.float64)
-        done[left] = np.interp(positions[left], positions[~left], done[~left])
-    return done
+        before = np.full(len(grid), np.nan)
+        after = np.full(len(grid), np.nan)
+        before[period:] = grid[:-period]
+        after[:-period] = grid[period:]
+        neighbours = np.where(np.isnan(before), after, np.where(np.isnan(after), before, (before + after) / 2))
+        filled = np.where(np.isnan(filled), neighbours, filled)
+    still_missing = np.isnan(filled)
+    if still_missing.any():
+        positions = np.arange(len(filled), dtype=np.float64)
+        filled[still_missing] = np.interp(positions[still_missing], positions[~still_missing], filled[~still_missing])
+    return filled

@@ -37,16 +37,17 @@ _PEAK_WINDOW_S = 4 * WEEK_S  # the highest value of each such window is repeated
 
 
 class YearlyFactors(NamedTuple):
-    """The yearly seasonal factor at each step of the history and of the forecast."""
+    """The ratio of the load to its trend that is due to the time of year, at each past and each forecast time step."""
 
     past: Floats
     future: Floats
 
 
 def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_required: bool = False) -> YearlyFactors | None:
-    """Return the yearly factors, or None if the history shows no yearly season. A finding reports the result.
+    """Estimate the factor by which the time of year scales the load, for its history and for `steps` future time steps.
 
-    Raises InputError if `is_required` is set and the season cannot be estimated.
+    Returns None if the history shows no yearly cycle, and explains the outcome in `finding_log`. Raises InputError if
+    `is_required` is set and the cycle cannot be estimated.
     """
     span_s = len(history.values) * history.step_s
     if span_s < _YEARS_MIN * YEAR_S:
@@ -68,7 +69,8 @@ def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_req
             raise InputError(f"{what}; leave the season out")
         finding_log.add(FindingKind.SEASON, Severity.WARNING, what, advice="add capacity for the yearly peaks that you know of")
         return None
-    low, high = float(factors.past.min()), float(factors.past.max())
+    low = float(factors.past.min())
+    high = float(factors.past.max())
     if not is_required and (explained < _EXPLAINED_MIN or high - low < _SWING_MIN):
         what = "the years have no common shape: only their peaks on the same dates are included in the forecast"
         finding_log.add(FindingKind.SEASON, Severity.NOTE, what)
@@ -79,7 +81,10 @@ def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_req
 
 
 def _decompose(history: History, steps: int) -> tuple[YearlyFactors | None, float]:
-    """Return the factors, and the share of each year's variance around the trend that the other years predict."""
+    """Return the load's yearly seasonal factors, and the share of each year's detrended variance that the other years predict.
+
+    The factors are None if the load is negative, or 0 for a whole year.
+    """
     size = len(history.values)
     period = YEAR_S / history.step_s
     trend = _trend(history.values, round(period))
@@ -97,7 +102,10 @@ def _decompose(history: History, steps: int) -> tuple[YearlyFactors | None, floa
 
 
 def _trend(values: Floats, period: int) -> Floats | None:
-    """Return the centred one-year mean. In the first and last half year it continues the growth of the half year next to it."""
+    """Return the centred moving average over one year (`period` values), or None if the load is negative or 0 for a whole year.
+
+    In the first and the last half year, where the window is incomplete, the growth of the adjacent half year is extrapolated.
+    """
     means = moving_average(values, period)
     if values.min() < 0 or means.min() <= 0:
         return None
@@ -111,47 +119,55 @@ def _trend(values: Floats, period: int) -> Floats | None:
 
 
 def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float) -> Floats:
-    """Return for each place the median of `ratios` on the same date in the nearest other years."""
-    reach = math.ceil((int(positions[-1]) + 1) / period)
-    offsets = sorted((years for years in range(-reach, reach + 1) if years), key=abs)
+    """Return, for each index in `positions`, the median of `ratios` on the same date in up to five other years.
+
+    `period` is the number of values per year.
+    """
+    years_spanned = math.ceil((int(positions[-1]) + 1) / period)
+    offsets = sorted((years for years in range(-years_spanned, years_spanned + 1) if years), key=abs)
     found = np.full((_YEARS_MAX, len(positions)), np.nan)
     counts = np.zeros(len(positions), dtype=np.int64)
     for years in offsets:
-        there = positions + round(years * period)
-        wanted = np.flatnonzero((there >= 0) & (there < len(ratios)) & (counts < _YEARS_MAX))
-        found[counts[wanted], wanted] = ratios[there[wanted]]
+        same_date = positions + round(years * period)
+        wanted = np.flatnonzero((same_date >= 0) & (same_date < len(ratios)) & (counts < _YEARS_MAX))
+        found[counts[wanted], wanted] = ratios[same_date[wanted]]
         counts[wanted] += 1
     found[0, counts == 0] = 1.0  # a day or two in a history just short of two years
     return np.asarray(np.nanmedian(found, axis=0))
 
 
-def repeat_yearly_peaks(futures: Floats, median: Floats, history: History, rng: np.random.Generator) -> None:
-    """Raise paths (paths × steps, changed in place) to the peaks of the same dates in an earlier year, scaled to the forecast
-    level. Each path draws one of those years, or none."""
-    size, steps = len(history.values), len(median)
+def repeat_yearly_peaks(paths: Floats, median: Floats, history: History, rng: np.random.Generator) -> None:
+    """Copy the peaks from the same dates of an earlier year into the simulated future loads (rows of `paths`), in place.
+
+    Each simulation draws one earlier year, or none. The peaks are scaled by the growth from that year to the `median` forecast.
+    """
+    size = len(history.values)
+    steps = len(median)
     period = YEAR_S / history.step_s
     years = range(1, min(_YEARS_MAX, int((size + steps - 1) / period)) + 1)
     if not years or period < 3:
         return
     level = _half_year_level(np.concatenate((history.values, median)), history.step_s)
-    drawn = rng.integers(0, len(years) + 1, size=len(futures))
+    drawn = rng.integers(0, len(years) + 1, size=len(paths))
     window = max(1, round(_PEAK_WINDOW_S / history.step_s))
     for year in years:
-        then = size + np.arange(steps) - round(year * period)
-        known = np.flatnonzero((then >= 0) & (then < size))
-        known = known[level[then[known]] > _FACTOR_MIN * level[size + known]]
-        repeated = history.values[then[known]] * level[size + known] / level[then[known]]
-        paths = np.flatnonzero(drawn == year)
+        same_date = size + np.arange(steps) - round(year * period)
+        known = np.flatnonzero((same_date >= 0) & (same_date < size))
+        known = known[level[same_date[known]] > _FACTOR_MIN * level[size + known]]
+        repeated = history.values[same_date[known]] * level[size + known] / level[same_date[known]]
+        rows = np.flatnonzero(drawn == year)
         for start in range(0, len(known), window):
             highest = start + int(repeated[start : start + window].argmax())
             step = known[highest]
-            futures[paths, step] = np.maximum(futures[paths, step], repeated[highest])
+            paths[rows, step] = np.maximum(paths[rows, step], repeated[highest])
 
 
 def _half_year_level(values: Floats, step_s: float) -> Floats:
-    """Return the running median of weekly means over half a year, which a peak of some weeks does not move."""
+    """Return the load's typical level at each time: a running half-year median of weekly means, which ignores shorter peaks."""
     week = max(1, round(WEEK_S / step_s))
     weekly = values[: len(values) // week * week].reshape(-1, week).mean(axis=1)
     width = round(YEAR_S / 2 / (week * step_s)) | 1
     level = median_filter(weekly, width, mode="reflect")
-    return np.asarray(np.maximum(np.interp(np.arange(len(values)), week * (np.arange(len(weekly)) + 0.5) - 0.5, level), 0.0))
+    week_centres = week * (np.arange(len(weekly)) + 0.5) - 0.5
+    per_step = np.interp(np.arange(len(values)), week_centres, level)
+    return np.asarray(np.maximum(per_step, 0.0))

@@ -39,14 +39,20 @@ def is_access_log(first_lines: list[str]) -> bool:
 
 
 def read_access_log(path: Path) -> Observation:
-    """Read an access log into series with one point per minute. Raises InputError if most lines are not log entries."""
-    finding_log, source = FindingLog(), str(path)
+    """Read an HTTP access log into time series of request rate, failures and latency, with one point per minute.
+
+    Raises InputError if most lines are not log entries.
+    """
+    finding_log = FindingLog()
+    source = str(path)
     lines = TextLines(path, OBSERVE_LINE_BYTES_MAX)
     requests = RequestAggregator(source, STEP_S)
     memo: dict[str, tuple[float, bool]] = {}
     number = bad = naive = 0
     while block := list(islice(lines, _BLOCK)):
-        times, failed, durations_s = [], [], []
+        times = []
+        failed = []
+        durations_s = []
         for line in block:
             number += 1
             found = _parse_line(line)
@@ -78,7 +84,7 @@ def read_access_log(path: Path) -> Observation:
 
 
 def _parse_line(line: str) -> tuple[str, int, float] | None:
-    """Return a line's timestamp text, status and duration in seconds (NaN if absent), or None if it is not a log entry."""
+    """Return an access log line's timestamp text, HTTP status and duration in seconds (NaN if absent), or None if invalid."""
     when = _TIME.search(line)
     if when is None:
         return None

@@ -1,4 +1,4 @@
-"""Cleans series: converts counters to rates, resamples to a regular grid and fills gaps. Every repair adds a finding.
+"""Cleans time series: converts counters to rates, resamples and fills gaps. Every repair is reported to the user as a `Finding`.
 
 A counter that decreases is assumed to have restarted at 0, so its increase is the new value. What it counted between the last
 sample and the reset is lost. A rate is dated at the end of its interval. By default there is no rate across a gap, because the
@@ -41,7 +41,7 @@ _RULES = ("mean", "max", "min", "sum", "last", "first", "count")
 
 
 class Cleaned(NamedTuple):
-    """A cleaned series, with the findings from cleaning it."""
+    """A time series after a conversion or repair, with the data quality notes and warnings (`findings`) that this produced."""
 
     series: Series
     findings: tuple[Finding, ...]
@@ -54,7 +54,8 @@ def series_from_points(
     if len(times_s) != len(values):
         raise InputError(f"{name}: {len(times_s):,} times and {len(values):,} values; every value needs its time")
     finding_log = FindingLog()
-    times, raw = np.asarray(times_s, dtype=np.float64), np.asarray(values, dtype=np.float64)
+    times = np.asarray(times_s, dtype=np.float64)
+    raw = np.asarray(values, dtype=np.float64)
     finite = np.isfinite(times) & np.isfinite(raw)
     if not finite.all():
         what = f"{name}: {int((~finite).sum()):,} of {len(raw):,} points are not finite: skipped"
@@ -66,7 +67,7 @@ def series_from_points(
 
 
 def increases(series: Series) -> Cleaned:
-    """Return a counter's increase over each step, dated at the step's end. Resets are handled as in Prometheus.
+    """Return a counter's increase between consecutive samples, dated at the later one. A decrease counts as a restart from 0.
 
     Raises InputError if there are fewer than two points, or a value is negative.
     """
@@ -100,9 +101,9 @@ def increases(series: Series) -> Cleaned:
 
 
 def counter_resets(found: Observation) -> tuple[Finding, ...]:
-    """Return findings for the resets of all counters in an observation.
+    """Return a data quality note for each time that a counter among the series in `found` restarted from 0.
 
-    A negative value is a finding too, instead of an error.
+    A counter with a negative value gives a warning instead of raising an error.
     """
     finding_log = FindingLog()
     for series in found.series:
@@ -115,9 +116,10 @@ def counter_resets(found: Observation) -> tuple[Finding, ...]:
 
 
 def counter_rate(series: Series, *, across_gaps: bool = False) -> Cleaned:
-    """Return a counter's rate per second over each step, without extrapolation. Raises InputError like `increases`.
+    """Return a counter's increase per second between consecutive samples. Unlike PromQL's rate(), it does not extrapolate.
 
-    Steps longer than 1.5 times the median step are reported, and dropped unless `across_gaps` is set.
+    Intervals longer than 1.5 times the median one are reported as gaps, and dropped unless `across_gaps` is set. Raises
+    InputError if there are fewer than two samples, or one is negative.
     """
     grown, findings = increases(series)
     finding_log = FindingLog()
@@ -152,14 +154,16 @@ def prometheus_increase(series: Series, window_s: float, at_s: float) -> float |
         raise InputError(f"a window of {window_s} s; it must be more than 0")
     start_s = at_s - window_s
     inside = (series.times_s > start_s) & (series.times_s <= at_s)
-    times, values = series.times_s[inside], series.values[inside]
+    times = series.times_s[inside]
+    values = series.values[inside]
     if len(times) < 2:
         return None
     steps = np.diff(values)
     grown = float(np.where(steps < 0, values[1:], steps).sum())
     sampled_s = float(times[-1] - times[0])
     mean_step_s = sampled_s / (len(times) - 1)
-    before_s, after_s = float(times[0]) - start_s, at_s - float(times[-1])
+    before_s = float(times[0]) - start_s
+    after_s = at_s - float(times[-1])
     if before_s >= _EXTRAPOLATION_STEPS * mean_step_s:
         before_s = mean_step_s / 2
     if after_s >= _EXTRAPOLATION_STEPS * mean_step_s:
@@ -170,10 +174,10 @@ def prometheus_increase(series: Series, window_s: float, at_s: float) -> float |
 
 
 def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Cleaned:
-    """Resample a series to multiples of `step_s`, aggregating the points of the step that starts at each.
+    """Resample a time series to one value per `step_s` seconds, combining the points of each interval by `rule`, such as "max".
 
-    Empty steps become NaN and are counted in a finding; `fill_gaps` can fill them. Raises InputError for an invalid step or rule,
-    an empty series, or a grid above the size limit.
+    Each value is dated at the start of its interval. Empty intervals become NaN, with a warning; `fill_gaps` can fill them.
+    Raises InputError for an invalid step or rule, an empty series, or too many intervals.
     """
     name = series_label(series.name, series.labels)
     if not (math.isfinite(step_s) and step_s > 0):
@@ -182,7 +186,8 @@ def resample(series: Series, step_s: float, rule: Aggregation = "mean") -> Clean
         raise InputError(f"unknown aggregation {rule!r}: use one of {', '.join(_RULES)}")
     if not len(series.values):
         raise InputError(f"{name} has no points; check the query or the column")
-    low, high = math.floor(series.times_s[0] / step_s), math.floor(series.times_s[-1] / step_s)
+    low = math.floor(series.times_s[0] / step_s)
+    high = math.floor(series.times_s[-1] / step_s)
     size = high - low + 1
     if size > OBSERVE_GRID_POINTS_MAX:
         span = format_duration(float(series.times_s[-1] - series.times_s[0]))
@@ -245,8 +250,9 @@ def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
     count = 0
     for first, end in zip(np.flatnonzero(edges == 1), np.flatnonzero(edges == -1), strict=True):
         length_s = float(end - first) * step_s
-        inside = first > 0 and (end < len(values) or how != "linear")
-        if length_s > longest_s or (how != "zero" and not inside):
+        has_neighbours = first > 0 and (end < len(values) or how != "linear")
+        can_fill = how == "zero" or has_neighbours
+        if length_s > longest_s or not can_fill:
             reason = f"longer than {format_duration(longest_s)}" if length_s > longest_s else "it has no value before or after it"
             what = f"a gap of {format_duration(length_s)} is not filled: {reason}"
             finding_log.add(FindingKind.GAP, Severity.WARNING, what, format_time(float(series.times_s[first])))
@@ -265,5 +271,5 @@ def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
 
 def drop_missing(series: Series) -> Series:
     """Return the series without its missing values."""
-    there = np.isfinite(series.values)
-    return Series(series.name, series.unit, series.times_s[there], series.values[there], series.labels, series.source)
+    is_present = np.isfinite(series.values)
+    return Series(series.name, series.unit, series.times_s[is_present], series.values[is_present], series.labels, series.source)

@@ -25,7 +25,10 @@ _Z = 1.959964  # the standard normal quantile for a 95 % interval
 
 
 class Quantiles(NamedTuple):
-    """A quantile over time: the interpolated `value`, and its bucket's edges. `high` is infinite above the last bound."""
+    """A histogram's quantile as time series: the interpolated `value`, and the edges `low` and `high` of its bucket.
+
+    `high` is infinite where the quantile is in the +Inf bucket.
+    """
 
     value: Series
     low: Series
@@ -34,15 +37,15 @@ class Quantiles(NamedTuple):
 
 
 def arrival_rate(requests: Series) -> Cleaned:
-    """Return the requests per second over each step, from a request counter."""
+    """Return the requests per second between consecutive samples of a request counter."""
     rate, findings = counter_rate(requests)
     return Cleaned(Series("arrival rate", "1/s", rate.times_s, rate.values, rate.labels, rate.source), findings)
 
 
 def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
-    """Return the utilisation U = B / T per server (core or worker), from a counter of busy seconds.
+    """Return the fraction of time that each of `servers` cores or workers was busy, from a counter of their total busy seconds.
 
-    A utilisation above 1 adds a finding. Raises InputError if `servers` is not positive.
+    A utilisation above 1 is reported as a data quality problem. Raises InputError if `servers` is not positive.
     """
     if not (math.isfinite(servers) and servers > 0):
         raise InputError(f"{servers} servers; utilisation needs more than 0: count cores or workers")
@@ -60,25 +63,26 @@ def utilisation(busy_seconds: Series, servers: float = 1.0) -> Cleaned:
 
 
 def in_flight(latency_sum: Series) -> Cleaned:
-    """Return the mean number of requests in the system by Little's law, from a counter of total latency in seconds.
+    """Return the mean number of concurrent requests over time, by Little's law, from a counter of total latency in seconds.
 
-    Requests are counted when they end, so the steps should be much longer than the latency.
+    Requests are counted when they end, so the scrape interval should be much longer than the latency.
     """
     rate, findings = counter_rate(latency_sum)
     return Cleaned(Series("in flight", "1", rate.times_s, rate.values, rate.labels, rate.source), findings)
 
 
 def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
-    """Return the mean latency over each step, from a histogram's _sum and _count counters.
+    """Return the mean latency in each scrape interval, from a Prometheus histogram's _sum and _count counters.
 
-    Steps without requests are dropped. Raises InputError if the counters have no step in common.
+    Intervals without requests are dropped. Raises InputError if the counters have no interval in common.
     """
     total, found_total = increases(latency_sum)
     count, found_count = increases(requests)
     times, at_total, at_count = np.intersect1d(total.times_s, count.times_s, return_indices=True)
     if not len(times):
         raise InputError(f"{latency_sum.name} and {requests.name} share no two scrapes; take both from the same scrapes")
-    counts, totals = count.values[at_count], total.values[at_total]
+    counts = count.values[at_count]
+    totals = total.values[at_total]
     served = counts > 0
     finding_log = FindingLog()
     finding_log.extend((*found_total, *found_count))
@@ -91,7 +95,7 @@ def mean_latency(latency_sum: Series, requests: Series) -> Cleaned:
 
 
 def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[float]) -> Estimate | None:
-    """Interpolate a quantile from cumulative histogram buckets. The interval is the enclosing bucket, with level 1.
+    """Interpolate the quantile `q` from cumulative histogram buckets. The result's `low` and `high` are the edges of its bucket.
 
     Above the last finite bound, the value is that bound and `high` is infinite. Returns None if there are no observations or only
     the +Inf bucket. Raises InputError if `q` is outside 0 to 1, the +Inf bucket is missing, or the bounds or counts are out of
@@ -99,30 +103,33 @@ def bucket_quantile(q: float, bounds: Sequence[float], cumulative: Sequence[floa
     """
     if not 0 <= q <= 1:
         raise InputError(f"invalid quantile {q}: it must be between 0 and 1")
-    edges, counts = np.asarray(bounds, dtype=np.float64), np.asarray(cumulative, dtype=np.float64)
+    edges = np.asarray(bounds, dtype=np.float64)
+    counts = np.asarray(cumulative, dtype=np.float64)
     if len(edges) != len(counts) or not len(edges) or edges[-1] != math.inf:
         raise InputError('the last bucket must be le="+Inf", with a count for each bound; select all buckets of the histogram')
-    if np.isnan(edges).any() or (np.diff(edges) <= 0).any() or (np.diff(counts) < 0).any() or not (counts >= 0).all():
+    are_bounds_invalid = np.isnan(edges).any() or (np.diff(edges) <= 0).any()
+    are_counts_invalid = (np.diff(counts) < 0).any() or not (counts >= 0).all()
+    if are_bounds_invalid or are_counts_invalid:
         raise InputError("bucket bounds must grow, and cumulative counts must not fall; are two histograms mixed up?")
     total = float(counts[-1])
     if total == 0 or len(edges) < 2:
         return None
     rank = q * total
-    b = int(np.searchsorted(counts[:-1], rank, side="left"))
-    if b == len(edges) - 1:
+    bucket = int(np.searchsorted(counts[:-1], rank, side="left"))
+    if bucket == len(edges) - 1:
         last = float(edges[-2])
         return Estimate(last, last, math.inf, 1.0)
-    high = float(edges[b])
-    if b == 0 and high <= 0:
+    high = float(edges[bucket])
+    if bucket == 0 and high <= 0:
         return Estimate(high, -math.inf, high, 1.0)
-    low, below = (0.0, 0.0) if b == 0 else (float(edges[b - 1]), float(counts[b - 1]))
-    inside = float(counts[b]) - below
+    low, below = (0.0, 0.0) if bucket == 0 else (float(edges[bucket - 1]), float(counts[bucket - 1]))
+    inside = float(counts[bucket]) - below
     value = low + (high - low) * ((rank - below) / inside) if inside > 0 else low
     return Estimate(value, low, high, 1.0)
 
 
 def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
-    """Return a quantile for each scrape interval, from a histogram's bucket counters (the series with the label `le`).
+    """Return the quantile `q` for each scrape interval, from a Prometheus histogram's bucket counters (labelled `le`).
 
     Series with the same bound, such as those of several instances, are summed. Only times that all buckets share are used. Raises
     InputError if a series has no `le`, the buckets share no times, or the +Inf bucket is missing.
@@ -153,7 +160,8 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
             FindingKind.BUCKETS, Severity.SERIOUS, what, advice="it is at least that; add larger buckets to the histogram"
         )
     at = np.array([time_s for time_s, _ in found])
-    unit, labels = buckets[0].unit, {key: value for key, value in buckets[0].labels.items() if key != "le"}
+    unit = buckets[0].unit
+    labels = {key: value for key, value in buckets[0].labels.items() if key != "le"}
     name = f"{buckets[0].name.removesuffix('_bucket')} quantile {q:g}"
     value, low, high = (
         Series(name, unit, at, np.array([float(estimate[i]) for _, estimate in found]), labels, buckets[0].source)
@@ -163,7 +171,10 @@ def histogram_quantile(q: float, buckets: Sequence[Series]) -> Quantiles:
 
 
 def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tuple[list[float], Floats, Floats]:
-    """Return the sorted bounds, the shared times, and each bucket's increase at each time (bounds × times)."""
+    """Return a histogram's sorted bucket bounds, the scrape times that all buckets share, and the counters' increases.
+
+    The increases have a row per bound and a column per time.
+    """
     if not buckets:
         raise InputError("no buckets; select the series of a histogram that end in _bucket")
     grown: dict[float, list[Series]] = {}
@@ -183,12 +194,15 @@ def _bucket_increases(buckets: Sequence[Series], finding_log: FindingLog) -> tup
             times = np.intersect1d(times, series.times_s, assume_unique=True)
     if not len(times):
         raise InputError(f"the buckets of {buckets[0].name} share no two scrapes; take all from the same scrapes")
-    rows = [sum((s.values[np.searchsorted(s.times_s, times)] for s in grown[b]), np.zeros(len(times))) for b in bounds]
-    return bounds, times, np.array(rows)
+    totals = np.zeros((len(bounds), len(times)))
+    for row, bound in enumerate(bounds):
+        for series in grown[bound]:
+            totals[row] += series.values[np.searchsorted(series.times_s, times)]
+    return bounds, times, totals
 
 
 def squared_variation(count: float, total: float, total_of_squares: float) -> float:
-    """Return the squared coefficient of variation, variance / mean², from a count and two sums.
+    """Return the squared coefficient of variation (variance / mean²) from the count, sum and sum of squares of some values.
 
     Raises InputError for fewer than two values, a mean that is not positive, or inconsistent sums.
     """
@@ -226,11 +240,11 @@ def sample_squared_variation(samples: Floats) -> Estimate:
 
 
 def bucket_squared_variation(bounds: Sequence[float], cumulative: Sequence[float], total: float) -> Estimate:
-    """Estimate the squared coefficient of variation from a histogram and its sum.
+    """Estimate the squared coefficient of variation (variance / mean²) from cumulative histogram buckets and the sum `total`.
 
-    The value assumes a uniform distribution within each bucket. The interval (level 1) puts all values at their lower or at their
-    upper bounds, so `high` is infinite if any are above the last bound. Raises InputError like `bucket_quantile`, and also for
-    fewer than two observations or values that are not positive.
+    The estimate assumes a uniform distribution within each bucket. Its `low` and `high` put all values at the lower or the upper
+    edge of their bucket, so `high` is infinite if any are in the +Inf bucket. Raises InputError for invalid buckets, fewer than
+    two observations, or values that are not positive.
     """
     bucket_quantile(0.5, bounds, cumulative)
     counts = np.diff(np.concatenate(([0.0], np.asarray(cumulative, dtype=np.float64))))
@@ -239,11 +253,14 @@ def bucket_squared_variation(bounds: Sequence[float], cumulative: Sequence[float
     if observed < 2 or total <= 0 or (edges[0] <= 0 and counts[0] > 0):
         raise InputError(f"{observed:g} values that sum to {total:g}; variation needs two values at least, all above 0")
     lower = np.concatenate(([0.0], np.maximum(edges[:-1], 0.0)))
-    held = counts > 0
-    a, b, share = lower[held], edges[held], counts[held] / observed
+    is_used = counts > 0
+    starts = lower[is_used]
+    ends = edges[is_used]
+    share = counts[is_used] / observed
     mean = total / observed
-    tops = np.where(np.isinf(b), a, b)
-    least, middle = float((share * a * a).sum()), float((share * (a * a + a * tops + tops * tops) / 3).sum())
-    most = math.inf if np.isinf(b).any() else float((share * b * b).sum())
-    low, value, high = (max(0.0, square / mean**2 - 1.0) for square in (least, middle, most))
+    finite_ends = np.where(np.isinf(ends), starts, ends)
+    mean_square_low = float((share * starts * starts).sum())
+    mean_square = float((share * (starts * starts + starts * finite_ends + finite_ends * finite_ends) / 3).sum())
+    mean_square_high = math.inf if np.isinf(ends).any() else float((share * ends * ends).sum())
+    low, value, high = (max(0.0, square / mean**2 - 1.0) for square in (mean_square_low, mean_square, mean_square_high))
     return Estimate(value, low, high, 1.0)

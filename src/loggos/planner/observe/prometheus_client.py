@@ -52,7 +52,7 @@ _ADVICE = {
 
 @dataclass(frozen=True, slots=True)
 class PrometheusClient:
-    """A client for the server at `address`, which has the form http(s)://host[:port][/prefix].
+    """A client for the Prometheus server at `address`, which has the form http(s)://host[:port][/prefix].
 
     `token`, or `user` and `password`, are sent with every query. `timeout_s` limits each read, and also the whole response if
     `clock` (monotonic, in seconds) is given. `tls` defaults to the system's certificate checks. Raises ConfigError for invalid
@@ -86,10 +86,10 @@ class PrometheusClient:
             raise ConfigError(f"one query takes 2 to {PROMETHEUS_POINTS_MAX:,} steps, not {self.points_max}")
 
     def query_range(self, expression: str, start_s: float, end_s: float, step_s: float) -> Observation:
-        """Evaluate an expression every `step_s` from `start_s` to `end_s` (seconds since the epoch).
+        """Evaluate a PromQL expression every `step_s` seconds from `start_s` to `end_s` (seconds since the epoch).
 
-        Series without a metric name are named after the expression, and missing steps add a finding. Raises InputError if the
-        range is invalid, or the server is unreachable, rejects the query or has no data.
+        Series without a metric name are named after the expression, and missing points give a warning in the result. Raises
+        InputError if the range is invalid, or the server is unreachable, rejects the query or has no data.
         """
         finding_log = self._new_finding_log()
         builder = SeriesBuilder(self.address, finding_log)
@@ -136,12 +136,12 @@ class PrometheusClient:
             )
         return finding_log
 
-    def _request(self, what: str, query: dict[str, str]) -> bytes:
+    def _request(self, endpoint: str, query: dict[str, str]) -> bytes:
         """Send a query by POST, falling back to GET, and return the response body."""
         form = urlencode(query | {"timeout": f"{self.timeout_s:g}s"})
-        status, reason, body = self._exchange("POST", what, form)
+        status, reason, body = self._exchange("POST", endpoint, form)
         if status == 405:
-            status, reason, body = self._exchange("GET", what, form)
+            status, reason, body = self._exchange("GET", endpoint, form)
         if status == 200 or body.lstrip().startswith(b'{"status":"error"'):
             return body
         if 300 <= status < 400:
@@ -153,24 +153,27 @@ class PrometheusClient:
             f"{self.address} answers {status} {reason}: {excerpt or 'empty body'}; {_ADVICE.get(status, 'see its log')}"
         )
 
-    def _exchange(self, method: str, what: str, form: str) -> tuple[int, str, bytes]:
-        """Return the status, the reason (or the redirect target) and the body. Requests are few, so each opens its own
-        connection.
+    def _exchange(self, method: str, endpoint: str, form: str) -> tuple[int, str, bytes]:
+        """Send one HTTP request to Prometheus, and return the status, the reason phrase (or the redirect target) and the body.
+
+        Requests are few, so each opens its own connection.
         """
         parts = _split(self.address)
-        path = f"{parts.path.rstrip('/')}/api/v1/{what}"
+        path = f"{parts.path.rstrip('/')}/api/v1/{endpoint}"
         headers = {"Accept": "application/json", "Accept-Encoding": "identity", "Connection": "close"} | self._credentials()
+        body = None
         if method == "POST":
             headers["Content-Type"] = "application/x-www-form-urlencoded"
+            body = form
+        else:
+            path += f"?{form}"
         connection = self._connection(parts.scheme, parts.hostname or "", parts.port)
         started = self.clock() if self.clock else 0.0
         try:
-            connection.request(
-                method, path if method == "POST" else f"{path}?{form}", form if method == "POST" else None, headers
-            )
-            answer = connection.getresponse()
-            target = answer.getheader("Location") if 300 <= answer.status < 400 else None
-            return answer.status, _redact(target or answer.reason), self._read_body(answer, started)
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            target = response.getheader("Location") if 300 <= response.status < 400 else None
+            return response.status, _redact(target or response.reason), self._read_body(response, started)
         except TimeoutError as error:
             raise InputError(
                 f"{self.address} did not answer within {self.timeout_s:g} s; use a coarser step or a shorter range, or more time"
@@ -194,10 +197,11 @@ class PrometheusClient:
             return {"Authorization": f"Basic {pair}"}
         return {}
 
-    def _read_body(self, answer: http.client.HTTPResponse, started_s: float) -> bytes:
-        """Read the whole body, enforcing the limits on size and time."""
-        chunks, size = [], 0
-        while chunk := answer.read1(_READ_BYTES):
+    def _read_body(self, response: http.client.HTTPResponse, started_s: float) -> bytes:
+        """Read an HTTP response's whole body. Raises InputError if it is too large, and TimeoutError if it takes too long."""
+        chunks = []
+        size = 0
+        while chunk := response.read1(_READ_BYTES):
             chunks.append(chunk)
             size += len(chunk)
             if size > OBSERVE_DOCUMENT_BYTES_MAX:
@@ -206,15 +210,15 @@ class PrometheusClient:
                 )
             if self.clock is not None and self.clock() - started_s > self.timeout_s:
                 raise TimeoutError
-        if answer.length:
-            raise http.client.IncompleteRead(b"", answer.length)
+        if response.length:
+            raise http.client.IncompleteRead(b"", response.length)
         return b"".join(chunks)
 
 
 def split_range(
     start_s: float, end_s: float, step_s: float, points_max: int = PROMETHEUS_POINTS_MAX
 ) -> Iterator[tuple[float, float]]:
-    """Yield the first and last time of consecutive queries that cover every step exactly once, to the millisecond.
+    """Split a Prometheus range query into consecutive ones of at most `points_max` points, and yield the start and end of each.
 
     Raises InputError if the range is invalid or needs more than 1,000 queries.
     """
@@ -224,14 +228,18 @@ def split_range(
             f"{format_duration(end_s - start_s)} in steps of {format_duration(step_s)} is {steps:,} points; "
             f"use a step of {format_duration((end_s - start_s) / (points_max * 10))} or more"
         )
-    start_ms, step_ms = round(start_s * 1_000), round(step_s * 1_000)
+    start_ms = round(start_s * 1_000)
+    step_ms = round(step_s * 1_000)
     for first in range(0, steps, points_max):
         last = min(first + points_max, steps) - 1
         yield (start_ms + first * step_ms) / 1_000, (start_ms + last * step_ms) / 1_000
 
 
 def _count_steps(start_s: float, end_s: float, step_s: float) -> int:
-    """Return the number of steps in a range, including both ends. It counts in milliseconds, as the server does."""
+    """Return how many points a Prometheus range query yields, including both ends.
+
+    Like the server, this rounds to milliseconds.
+    """
     if not all(math.isfinite(value) for value in (start_s, end_s, step_s)) or step_s < 0.001 or end_s < start_s:
         raise InputError(
             f"a range from {start_s:g} to {end_s:g} in steps of {step_s:g} s; it needs start <= end and a step above 0"
@@ -250,7 +258,7 @@ def _note_absent(name: str, labels: dict[str, str], points: int, steps: int, ste
 
 
 def _split(address: str) -> SplitResult:
-    """Split an address into its parts. Raises ConfigError if it is malformed."""
+    """Split a URL into scheme, host, port and path. Raises ConfigError if it is malformed."""
     try:
         parts = urlsplit(address)
         _ = parts.port
@@ -268,5 +276,5 @@ def _redact(address: str) -> str:
 
 
 def _format_seconds(value: float) -> str:
-    """Format seconds with the server's millisecond precision, without trailing zeros."""
+    """Format seconds for a Prometheus query, with millisecond precision and without trailing zeros."""
     return f"{value:.3f}".rstrip("0").rstrip(".")

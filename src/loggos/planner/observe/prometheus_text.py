@@ -32,7 +32,9 @@ _LABEL = re.compile(r'\s*(?:([a-zA-Z_][a-zA-Z0-9_.]*)|"((?:[^"\\]|\\.)*)")\s*(?:
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPED = {"n": "\n"}
 _TYPE = re.compile(r"#\s*TYPE\s+(\S+)\s+(\w+)\s*$", re.ASCII)
-_STAMP = re.compile(r"#+\s*(?:scraped?|time|timestamp|date|at)?[\s:=]*([0-9][0-9T:.,+\-Zz ]{7,40})\s*$", re.ASCII | re.IGNORECASE)
+_TIME_COMMENT = re.compile(
+    r"#+\s*(?:scraped?|time|timestamp|date|at)?[\s:=]*([0-9][0-9T:.,+\-Zz ]{7,40})\s*$", re.ASCII | re.IGNORECASE
+)
 _FAMILY_SUFFIXES = ("_total", "_bucket", "_count", "_sum", "_created", "_info")
 _BAD_SHARE_MAX = 0.5
 _LABELS_MAX = 64  # per sample; servers allow about 30
@@ -41,7 +43,7 @@ Sample = tuple[str, Labels, float, float | None]
 
 
 def read_exposition(path: Path | str, *, start_s: float | None = None, interval_s: float | None = None) -> Observation:
-    """Read a file of scrapes. `start_s` and `interval_s` date the scrapes if the file has no times.
+    """Read a file of one or more scrapes in the Prometheus text format. Without timestamps, `start_s` and `interval_s` date them.
 
     Raises InputError if the file is missing or unreadable, or the times cannot be determined.
     """
@@ -57,7 +59,10 @@ def parse_exposition(
     interval_s: float | None = None,
     finding_log: FindingLog | None = None,
 ) -> Observation:
-    """Parse scrapes from lines of text, like `read_exposition`."""
+    """Parse lines in the Prometheus text format into time series.
+
+    Without timestamps, `start_s` and `interval_s` date the scrapes.
+    """
     if interval_s is not None and not (math.isfinite(interval_s) and interval_s > 0):
         raise InputError(f"the interval between scrapes is {interval_s} s; it must be more than 0")
     scrapes = _ScrapeParser(source, FindingLog() if finding_log is None else finding_log, start_s, interval_s)
@@ -67,7 +72,7 @@ def parse_exposition(
 
 
 def parse_sample(text: str) -> Sample | None:
-    """Parse a line into name, labels, value and optional timestamp in seconds, ignoring exemplars.
+    """Parse one line of the Prometheus text format into name, labels, value and optional timestamp in seconds.
 
     Returns None if it is invalid.
     """
@@ -92,13 +97,14 @@ def parse_sample(text: str) -> Sample | None:
             at = pair.end() - (end == "}")
         at += 1
     fields = text[at:].split(" # ", 1)[0].split()
-    if not name or not 1 <= len(fields) <= 2 or len({key for key, _ in labels}) < len(labels):
+    has_duplicate_label = len({key for key, _ in labels}) < len(labels)
+    if not name or not 1 <= len(fields) <= 2 or has_duplicate_label:
         return None
     value_read = parse_metric_value(fields[0])
-    stamp = parse_number(fields[1]) if len(fields) == 2 else None
-    if value_read is None or (len(fields) == 2 and stamp is None):
+    timestamp = parse_number(fields[1]) if len(fields) == 2 else None
+    if value_read is None or (len(fields) == 2 and timestamp is None):
         return None
-    return name, tuple(labels), value_read, None if stamp is None else _stamp_seconds(stamp)
+    return name, tuple(labels), value_read, None if timestamp is None else _timestamp_to_seconds(timestamp)
 
 
 def parse_metric_value(text: str) -> float | None:
@@ -109,9 +115,9 @@ def parse_metric_value(text: str) -> float | None:
     return value
 
 
-def _stamp_seconds(stamp: float) -> float:
+def _timestamp_to_seconds(timestamp: float) -> float:
     """Convert a timestamp to seconds, detecting its unit by magnitude. This works for times from 1973 on."""
-    return stamp * next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(stamp) < high), 1.0)
+    return timestamp * next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(timestamp) < high), 1.0)
 
 
 def _unescape(text: str) -> str:
@@ -119,18 +125,22 @@ def _unescape(text: str) -> str:
 
 
 class _ScrapeParser:
-    """A line-by-line parser that tracks which scrape each sample belongs to."""
+    """Parses concatenated Prometheus scrapes line by line, and tracks which scrape, and so which time, each sample belongs to."""
 
     def __init__(self, source: str, finding_log: FindingLog, start_s: float | None, interval_s: float | None) -> None:
-        self.source, self.finding_log, self.start_s, self.interval_s = source, finding_log, start_s, interval_s
+        self.source = source
+        self.finding_log = finding_log
+        self.start_s = start_s
+        self.interval_s = interval_s
         self.builder = SeriesBuilder(source, finding_log)
         self.types: dict[str, str] = {}
-        self.stamp_s: float | None = None  # the current scrape's time, from its comment
+        self.scrape_time_s: float | None = None  # the current scrape's time, from its comment
         self.scrape = 0
         self.seen: dict[tuple[str, Labels], None] = {}  # the samples of the current scrape
         self.samples = self.bad = self.timeless = 0
 
     def line(self, line: int, text: str) -> None:
+        """Parse one line of the Prometheus text format. `line` is its number, for the warning if it is invalid."""
         if text.startswith("#"):
             self._comment(text)
         elif text:
@@ -153,21 +163,24 @@ class _ScrapeParser:
             self._next_scrape()
         elif found := _TYPE.match(text):
             self.types[found[1]] = "unknown" if found[2] == "untyped" else found[2].lower()
-        elif found := _STAMP.match(text):
+        elif found := _TIME_COMMENT.match(text):
             self._next_scrape()
             value = parse_number(found[1].strip())
             moment = parse_iso8601(found[1].strip())
             if value is not None:
-                self.stamp_s = _stamp_seconds(value)
+                self.scrape_time_s = _timestamp_to_seconds(value)
             elif moment is not None:
-                self.stamp_s = moment.seconds
+                self.scrape_time_s = moment.seconds
 
     def _next_scrape(self) -> None:
-        """End the current scrape. An empty scrape, such as between `# EOF` and a time comment, is not counted."""
+        """Mark the end of the current Prometheus scrape, so that later samples get the next time.
+
+        It does nothing if the scrape is empty.
+        """
         if self.seen:
             self.scrape += 1
             self.seen.clear()
-            self.stamp_s = None
+            self.scrape_time_s = None
 
     def _sample(self, line: int, sample: Sample) -> None:
         name, labels, value, own_s = sample
@@ -184,17 +197,18 @@ class _ScrapeParser:
         self.builder.add(SeriesKey(name, split_unit(name)[1], labels), time_s, value, line)
 
     def _is_creation_time(self, family: str) -> bool:
-        """Return whether `family`_created is the creation time of a metric, rather than a metric with its own type."""
+        """Return whether the sample `<family>_created` is OpenMetrics' creation time of `family`, and not a metric itself."""
         return family in self.types or f"{family}_total" in self.types or f"{family}_created" not in self.types
 
     def _scrape_time(self) -> float | None:
-        if self.stamp_s is not None:
-            return self.stamp_s
+        if self.scrape_time_s is not None:
+            return self.scrape_time_s
         if self.interval_s is not None:
             return (self.start_s or 0.0) + self.scrape * self.interval_s
         return self.start_s if self.scrape == 0 else None
 
     def observation(self) -> Observation:
+        """Return the parsed time series. Raises InputError if most lines were invalid, or if several scrapes have no times."""
         total = self.samples + self.bad
         if not self.samples or self.bad > _BAD_SHARE_MAX * total:
             first = next((str(f) for f in self.finding_log.findings() if f.kind is FindingKind.BAD_LINE), "it holds no samples")

@@ -1,7 +1,8 @@
-"""Aggregates single requests from logs and load generators into series of rate, failures, latency and concurrency.
+"""Aggregates single requests from logs and load generators into time series of rate, failures, latency and concurrency.
 
-A step without requests has a rate of 0; it is not a gap. If there are enough steps, the first and the last are dropped, because
-they are usually incomplete. Memory grows with the number of steps, not of requests. Concurrency follows from Little's law.
+Requests are counted in time buckets. A bucket without requests has a rate of 0; it is not a gap. If there are enough buckets, the
+first and the last are dropped, because they are usually incomplete. Memory grows with the number of buckets, not of requests.
+Concurrency follows from Little's law.
 """
 
 from __future__ import annotations
@@ -16,39 +17,42 @@ from loggos.base.limits import OBSERVE_GRID_POINTS_MAX
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, format_duration
 from loggos.planner.types import Floats, Series
 
-_EDGES_FROM: Final = 5  # with fewer steps than this, the first and the last are kept
+_TRIMMED_STEPS_MIN: Final = 5  # with fewer steps than this, the first and the last are kept
 REQUESTS: Final = "requests"
 
 
 class RequestAggregator:
-    """Aggregates the requests of one source in steps of `step_s` seconds."""
+    """Counts the requests of one log file, with their failures and durations, in time buckets of `step_s` seconds."""
 
     def __init__(self, source: str, step_s: float) -> None:
-        self.source, self._step_s = source, step_s
+        self.source = source
+        self._step_s = step_s
         self._steps: dict[int, list[float]] = {}  # step -> requests, failures, seconds
         self._is_timed = False
 
     def add(self, times_s: Floats, failed: NDArray[np.bool_] | None = None, durations_s: Floats | None = None) -> None:
-        """Add requests by their arrival times. Requests whose time is NaN are dropped."""
+        """Count a batch of requests, given their arrival times and optionally their failure flags and durations in seconds.
+
+        Requests whose time is NaN are dropped.
+        """
         known = np.isfinite(times_s)
         if not known.any():
             return
-        steps, which = np.unique(np.floor(times_s[known] / self._step_s).astype(np.int64), return_inverse=True)
-        counts = np.bincount(which)
-        failures = np.bincount(which, weights=failed[known]) if failed is not None else np.zeros(len(steps))
-        seconds = (
-            np.bincount(which, weights=np.nan_to_num(durations_s[known])) if durations_s is not None else np.zeros(len(steps))
-        )
+        steps, step_of_request = np.unique(np.floor(times_s[known] / self._step_s).astype(np.int64), return_inverse=True)
+        counts = np.bincount(step_of_request)
+        failures = np.bincount(step_of_request, weights=failed[known]) if failed is not None else np.zeros(len(steps))
+        known_durations_s = np.zeros(len(step_of_request)) if durations_s is None else np.nan_to_num(durations_s[known])
+        seconds = np.bincount(step_of_request, weights=known_durations_s)
         self._is_timed |= durations_s is not None
         for step, *new in zip(steps.tolist(), counts.tolist(), failures.tolist(), seconds.tolist(), strict=True):
             totals = self._steps.setdefault(step, [0, 0, 0.0])
-            for place, value in enumerate(new):
-                totals[place] += value
+            for index, value in enumerate(new):
+                totals[index] += value
         if len(self._steps) > OBSERVE_GRID_POINTS_MAX:
             raise self._too_long_error(len(self._steps))
 
     def add_failures(self, times_s: Floats) -> None:
-        """Count failures at these times, for requests that are added separately."""
+        """Count a failure at each of these times without counting a request, for logs that record the two separately."""
         for step in np.floor(times_s[np.isfinite(times_s)] / self._step_s).astype(np.int64).tolist():
             self._steps.setdefault(step, [0, 0, 0.0])[1] += 1
 
@@ -56,28 +60,34 @@ class RequestAggregator:
         return InputError(f"{self.source} spans {steps:,} steps of {format_duration(self._step_s)}: use a shorter part of it")
 
     def observation(self, finding_log: FindingLog) -> Observation:
-        """Return the aggregated series. Raises InputError if there are no requests or too many steps."""
+        """Return time series of the request rate and, if known, of failures, latency and concurrency.
+
+        Raises InputError if there are no requests, or if they span too many time buckets.
+        """
         if not self._steps:
             raise InputError(f"{self.source} holds no request with a time")
-        first, last = min(self._steps), max(self._steps)
+        first = min(self._steps)
+        last = max(self._steps)
         if last - first >= OBSERVE_GRID_POINTS_MAX:
             raise self._too_long_error(last - first + 1)
-        if last - first + 1 >= _EDGES_FROM:
-            first, last = first + 1, last - 1
+        if last - first + 1 >= _TRIMMED_STEPS_MIN:
+            first = first + 1
+            last = last - 1
             what = f"the first and the last {format_duration(self._step_s)} are skipped: they may be incomplete"
             finding_log.add(FindingKind.TRUNCATED, Severity.NOTE, what, self.source)
         nothing = [0, 0, 0.0]
         counts, failures, seconds = np.array([self._steps.get(step, nothing) for step in range(first, last + 1)]).T
         times = (np.arange(first, last + 1) + 1) * self._step_s  # a rate is dated at the end of its step
 
-        def series(name: str, unit: str, values: Any, there: Any = slice(None)) -> Series:
-            return Series(name, unit, times[there], values[there], {}, self.source)
+        def series(name: str, unit: str, values: Any, selection: Any = slice(None)) -> Series:
+            return Series(name, unit, times[selection], values[selection], {}, self.source)
 
         found = [series(REQUESTS, "1/s", counts / self._step_s)]
         if failures.any():
             found.append(series("failures", "1/s", failures / self._step_s))
         if self._is_timed:
-            some = counts > 0
-            found.append(series("latency", "s", np.divide(seconds, counts, where=some, out=np.zeros_like(seconds)), some))
+            has_requests = counts > 0
+            mean_latency_s = np.divide(seconds, counts, where=has_requests, out=np.zeros_like(seconds))
+            found.append(series("latency", "s", mean_latency_s, has_requests))
             found.append(series("in flight", "1", seconds / self._step_s))
         return Observation(tuple(found), finding_log.findings())

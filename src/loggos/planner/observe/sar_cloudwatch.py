@@ -48,20 +48,25 @@ def is_sar(first_lines: Sequence[str]) -> bool:
 
 
 def read_sar(path: Path) -> Observation:
-    """Read one series per column, labelled by processor, disk or other device.
+    """Read the output of `sar` into one time series per column, labelled by processor, disk or other device.
 
     Raises InputError if there are no rows or no date.
     """
-    finding_log, source = FindingLog(), str(path)
+    finding_log = FindingLog()
+    source = str(path)
     builder = SeriesBuilder(source, finding_log)
-    day_s, last_s, label = 0.0, -1.0, ""
+    day_s = 0.0
+    last_s = -1.0
+    label = ""
     names: list[str] = []
     for number, line in enumerate(TextLines(path, OBSERVE_LINE_BYTES_MAX), 1):
         if head := _HEAD.match(line):
             day = parse_timestamp(head[2], "month" if "/" in head[2] else detect_date_order([head[2]], source))
             if day is None:
                 raise InputError(f"{source}:{number}: {head[2]} is not a valid date")
-            day_s, last_s, names = day.seconds, -1.0, []
+            day_s = day.seconds
+            last_s = -1.0
+            names = []
             continue
         row = _ROW.match(line)
         if row is None or "RESTART" in line:
@@ -106,7 +111,7 @@ class _CloudWatchResult(msgspec.Struct):
 
 
 class _CloudWatchResponse(msgspec.Struct):
-    """A response to get-metric-data or get-metric-statistics."""
+    """The JSON response of AWS CloudWatch to get-metric-data or get-metric-statistics."""
 
     MetricDataResults: list[_CloudWatchResult] | None = None
     Label: str | None = None
@@ -120,8 +125,12 @@ def is_cloudwatch(first_lines: Sequence[str]) -> bool:
 
 
 def read_cloudwatch(path: Path) -> Observation:
-    """Read one series per metric and statistic. A Sum stays a count per period; it is not converted to a rate."""
-    finding_log, source = FindingLog(), str(path)
+    """Read a saved CloudWatch response into one time series per metric and statistic.
+
+    The statistic Sum stays a count per period; it is not converted to a rate.
+    """
+    finding_log = FindingLog()
+    source = str(path)
     builder = SeriesBuilder(source, finding_log)
     answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "CloudWatch response")
     for result in answer.MetricDataResults or ():
@@ -150,11 +159,16 @@ def _add_points(
     source: str,
     finding_log: FindingLog,
 ) -> None:
-    """Add points in time order. CloudWatch returns them newest first or unordered."""
+    """Sort CloudWatch's (timestamp, value) pairs by time, and add them to the series `key` in `builder`.
+
+    CloudWatch returns them newest first or unordered.
+    """
     found = []
     for when, value in points:
         moment = parse_timestamp(str(when), None)
-        time_s = when if isinstance(when, float) else None if moment is None else moment.seconds
+        time_s = None if moment is None else moment.seconds
+        if isinstance(when, float):
+            time_s = when
         if time_s is None:
             finding_log.add(FindingKind.BAD_TIME, Severity.SERIOUS, f"{str(when)[:40]!r} is not a valid time: skipped", source)
         else:

@@ -1,8 +1,8 @@
-"""Collects points in any order into series with strictly increasing times.
+"""Collects (time, value) points in any order into time series with strictly increasing times.
 
 Missing (NaN) and infinite values are dropped, points are sorted, and by default the last of several values at one time wins. Each
-of these repairs adds a finding with its line. The numbers of points and series are checked against their limits before anything
-is stored.
+of these repairs is reported to the user with its line number. The numbers of points and series are checked against their limits
+before anything is stored.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ TIME_MAX_S = 1e12  # 30,000 years
 
 
 class SeriesKey(NamedTuple):
-    """The identity of a series within one source."""
+    """The metric name, unit and labels that identify a time series within one file or query result."""
 
     name: str
     unit: str
@@ -44,19 +44,23 @@ class _Points(NamedTuple):
 
 
 class SeriesBuilder:
-    """Builds series from points. Raises InputError if the number of points or series exceeds its limit."""
+    """Collects single points into sorted time series. Raises InputError if there are too many points or series."""
 
     def __init__(
         self, source: str, finding_log: FindingLog, points_max: int = OBSERVE_POINTS_MAX, series_max: int = OBSERVE_SERIES_MAX
     ) -> None:
         self.source = source
-        self._ledger = finding_log
-        self._points_max, self._series_max = points_max, series_max
+        self._finding_log = finding_log
+        self._points_max = points_max
+        self._series_max = series_max
         self._series: dict[SeriesKey, _Points] = {}
         self._points = 0
 
     def add(self, key: SeriesKey, time_s: float, value: float, line: int) -> None:
-        """Add a point from this line (0 if the source has no lines). A value that is not finite is dropped and reported."""
+        """Add a point to the series `key`. A value that is not finite is dropped and reported.
+
+        `line` is the point's line number in the input file, for messages, or 0 if the input has no lines.
+        """
         points = self._series.get(key)
         if points is None:
             if len(self._series) >= self._series_max:
@@ -68,12 +72,12 @@ class SeriesBuilder:
             where = self._where(line) or format_time(time_s)
             name = series_label(key.name, dict(key.labels))
             if math.isnan(value):
-                self._ledger.add(FindingKind.MISSING, Severity.NOTE, f"{name} has no value", where)
+                self._finding_log.add(FindingKind.MISSING, Severity.NOTE, f"{name} has no value", where)
             else:
-                self._ledger.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: skipped", where)
+                self._finding_log.add(FindingKind.NOT_FINITE, Severity.WARNING, f"{name} is {value}: skipped", where)
             return
         if not abs(time_s) <= TIME_MAX_S:
-            self._ledger.add(
+            self._finding_log.add(
                 FindingKind.BAD_TIME, Severity.SERIOUS, f"{time_s:g} s is not a valid time: skipped", self._where(line)
             )
             return
@@ -91,7 +95,7 @@ class SeriesBuilder:
             times = np.frombuffer(points.times_s, dtype=np.float64) if points.times_s else np.empty(0)
             if not len(times):
                 name = series_label(key.name, dict(key.labels))
-                self._ledger.add(
+                self._finding_log.add(
                     FindingKind.TOO_FEW, Severity.SERIOUS, f"{name} has no value at all", self.source, "the series is skipped"
                 )
                 continue
@@ -99,11 +103,11 @@ class SeriesBuilder:
             line_numbers = np.frombuffer(points.line_numbers, dtype=np.int64)
             name = series_label(key.name, dict(key.labels))
             times, values = sort_and_deduplicate(
-                name, times, values, self._ledger, line_numbers=line_numbers, where=self._where, duplicates=duplicates
+                name, times, values, self._finding_log, line_numbers=line_numbers, where=self._where, duplicates=duplicates
             )
             done.append(Series(key.name, key.unit, times, values, dict(key.labels), self.source))
         for one in done:
-            note_gaps(one, self._ledger)
+            note_gaps(one, self._finding_log)
         return tuple(done)
 
     def _where(self, line: int) -> str:
@@ -120,7 +124,10 @@ def sort_and_deduplicate(
     where: Callable[[int], str] = lambda line: "",
     duplicates: Duplicates = "last",
 ) -> tuple[Floats, Floats]:
-    """Sort points by time and merge those with equal times. `where` formats an entry of `line_numbers` for findings."""
+    """Return the times and values sorted by time, with the values at equal times merged by the rule `duplicates`, such as "last".
+
+    Both repairs are reported in `finding_log`, at the position that `where` formats from an entry of `line_numbers`.
+    """
     assert len(times_s) == len(values), "as many times as values"
     line_numbers = np.arange(len(times_s)) if line_numbers is None else line_numbers
     back = np.flatnonzero(times_s < np.maximum.accumulate(times_s)) if len(times_s) else np.empty(0, dtype=np.int64)
@@ -132,7 +139,9 @@ def sort_and_deduplicate(
         advice = "if several sources were joined, give each a label; if a clock was set back, these times are unreliable"
         finding_log.add(FindingKind.OUT_OF_ORDER, Severity.WARNING, what, where(int(line_numbers[first])), advice)
         order = np.argsort(times_s, kind="stable")
-        times_s, values, line_numbers = times_s[order], values[order], line_numbers[order]
+        times_s = times_s[order]
+        values = values[order]
+        line_numbers = line_numbers[order]
     starts = np.flatnonzero(np.concatenate(([True], np.diff(times_s) > 0.0))) if len(times_s) else np.empty(0, dtype=np.int64)
     if len(starts) == len(times_s):
         return np.array(times_s), np.array(values)
@@ -166,7 +175,7 @@ def _merge(values: Floats, starts: LineNumbers, duplicates: Duplicates) -> Float
 
 
 def note_gaps(series: Series, finding_log: FindingLog) -> None:
-    """Add a finding if a series has gaps, with their number, the longest one and the missing fraction of the time span."""
+    """Log a warning if a time series has gaps, with their number, the longest one and the missing fraction of the time span."""
     if len(series.times_s) < 3:
         return
     steps = np.diff(series.times_s)

@@ -1,8 +1,8 @@
-"""Converts a table's time column to seconds since the epoch, block by block.
+"""Converts the time column of a CSV file to seconds since the epoch, one batch of rows at a time.
 
-The format is detected once, from the first cells. Times without a zone are in the configured zone, or else UTC. An ambiguous
-local hour is resolved by the order of the lines, separately for each series. An invalid cell becomes NaN and adds a finding with
-its line.
+The format is detected once, from the first cells. Times without a zone are in the configured zone, or else UTC. A local hour that
+occurs twice is resolved by the order of the lines, separately for each series. An invalid cell becomes NaN, and is reported with
+its line number.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _SAMPLE_CELLS = 1_000  # cells read to decide whether the times are numbers
 
 
 class TimeColumnParser:
-    """Parses a time column whose format is detected from `cells`.
+    """Converts the time column of a CSV file to seconds since the epoch, detecting its format from the first cells.
 
     `unit` is the unit of numeric times, if it is known. The attribute `naive` counts the times that had no zone.
     """
@@ -35,13 +35,16 @@ class TimeColumnParser:
         self, cells: Sequence[str], marks: NumberFormat, source: str, finding_log: FindingLog,
         *, unit: str | None = None, is_unit_explicit: bool = False, zone: str | None = None, order: DateOrder | None = None,
     ) -> None:  # fmt: skip
-        self._marks, self._source, self._ledger, self._zone = marks, source, finding_log, zone
+        self._number_format = marks
+        self._source = source
+        self._finding_log = finding_log
+        self._zone = zone
         self._clocks: dict[Labels, LocalClock] = {}
         self._memo: dict[str, float] = {}
         self._is_unit_explicit = is_unit_explicit
         self.naive = 0
-        few = cells[:_SAMPLE_CELLS]
-        are_numbers = sum(marks.number(cell) is not None for cell in few) * 2 >= len(few)
+        sample = cells[:_SAMPLE_CELLS]
+        are_numbers = sum(marks.number(cell) is not None for cell in sample) * 2 >= len(sample)
         numbers = [value for cell in cells if (value := marks.number(cell)) is not None] if are_numbers else []
         self._scale: tuple[float, float] | None = None  # for numeric times: seconds per unit, and the time of 0
         self._order: DateOrder | None = order
@@ -57,31 +60,41 @@ class TimeColumnParser:
             return UNIT_SECONDS[found], 0.0
         if are_serial_dates(numbers):
             what = f"times such as {numbers[0]:g} are read as spreadsheet days since 1899-12-30"
-            self._ledger.add(FindingKind.FORMAT, Severity.NOTE, what, self._source, "if they are seconds, use --csv time_unit=s")
+            self._finding_log.add(
+                FindingKind.FORMAT, Severity.NOTE, what, self._source, "if they are seconds, use --csv time_unit=s"
+            )
             return 86_400.0, SERIAL_EPOCH_S
         what = "times are too small for seconds since 1970: assuming elapsed seconds"
         advice = "seasons by hour of day or day of week cannot be known; name the unit (--csv time_unit=ms) or give full times"
-        self._ledger.add(FindingKind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
+        self._finding_log.add(FindingKind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
         return 1.0, 0.0
 
     def read(self, cells: Sequence[str], lines: Sequence[int], labels: Sequence[Labels] | None = None) -> Floats:
-        """Parse a block of cells. Invalid cells become NaN. If a zone is configured, `labels` identifies each row's series."""
+        """Convert a batch of time cells to seconds since the epoch, with NaN for an invalid one. `lines` are their line numbers.
+
+        `labels` identifies each row's series, so that a local hour that occurs twice can be resolved per series.
+        """
         if self._scale is not None:
-            scale, zero = self._scale
-            numbers = np.frombuffer(number_formats.parse_column(cells, self._marks).values)
-            times = np.round(numbers * scale + zero, 3) if zero else numbers * scale
-            if not self._has_other_units(numbers) and np.isfinite(times).all() and (np.abs(times) <= TIME_MAX_S).all():
+            scale, origin_s = self._scale
+            numbers = np.frombuffer(number_formats.parse_column(cells, self._number_format).values)
+            times = np.round(numbers * scale + origin_s, 3) if origin_s else numbers * scale
+            are_valid = np.isfinite(times).all() and (np.abs(times) <= TIME_MAX_S).all()
+            if are_valid and not self._has_other_units(numbers):
                 return times
-        if self._scale is None and self._zone is None and (known := self._parse_iso_block(cells)) is not None:
-            return known
-        memo = self._memo
-        if self._scale is None and self._zone is None and self._memoise_all(cells, memo):
-            return np.array([memo[cell] for cell in cells])
+        elif self._zone is None:
+            if (parsed := self._parse_iso_block(cells)) is not None:
+                return parsed
+            memo = self._memo
+            if self._memoise_all(cells, memo):
+                return np.array([memo[cell] for cell in cells])
         keys: Sequence[Labels] = labels or [()] * len(cells)
         return np.array([self._parse_checked(cell, line, key) for cell, line, key in zip(cells, lines, keys, strict=True)])
 
     def _parse_iso_block(self, cells: Sequence[str]) -> Floats | None:
-        """Parse all cells at once if they are ISO 8601 and either all UTC or all without a zone. Otherwise return None."""
+        """Convert a batch of ISO 8601 timestamps to epoch seconds in one numpy call, as a fast path.
+
+        Returns None unless all are valid, and either all end in "Z" or none has a time zone.
+        """
         text = "\n".join(cells)
         zoned = text.count("Z")
         if zoned not in (0, len(cells)) or text.count("-") != 2 * len(cells) or cells[0][4:5] != "-":
@@ -99,13 +112,16 @@ class TimeColumnParser:
         return found.astype(np.int64) / 1e6
 
     def _has_other_units(self, numbers: Floats) -> bool:
-        """Return whether any number is so large that it must be in a smaller unit than the others."""
+        """Return whether an epoch time is so large that it must be in a finer unit than its column, such as ms among seconds."""
         assert self._scale is not None
-        scale, zero = self._scale
-        return not zero and bool((np.abs(numbers) * scale >= 1e11).any())
+        scale, origin_s = self._scale
+        return not origin_s and bool((np.abs(numbers) * scale >= 1e11).any())
 
     def _memoise_all(self, cells: Sequence[str], memo: dict[str, float]) -> bool:
-        """Parse every cell into `memo`. Returns False if a cell is invalid."""
+        """Parse each timestamp text that is not yet in the cache `memo`, and store its epoch seconds.
+
+        Returns False if one is invalid.
+        """
         if len(memo) > _MEMO_MAX:
             memo.clear()
         for cell in cells:
@@ -125,14 +141,15 @@ class TimeColumnParser:
         return math.nan if time_s is None else time_s
 
     def _parse_cell(self, cell: str, line: int, labels: Labels) -> float | None:
-        value = self._marks.number(cell)
+        value = self._number_format.number(cell)
         if value is not None and self._scale is not None:
-            scale, zero = self._scale
+            scale, origin_s = self._scale
             unit = next((seconds for _, low, high, seconds in EPOCH_UNITS if low <= abs(value) < high), scale)
-            if not zero and unit != scale and not self._is_unit_explicit and abs(value * scale) >= 1e11:
+            is_in_other_unit = not origin_s and unit != scale and abs(value * scale) >= 1e11
+            if is_in_other_unit and not self._is_unit_explicit:
                 self._note_bad_time(f"time {cell[:40]} is not in the unit of the other times: skipped", line)
                 return None
-            return value * scale + zero
+            return value * scale + origin_s
         moment = parse_timestamp(cell, self._order)
         if moment is None:
             advice = "write times as 2024-03-01T12:00:00Z, or as epoch seconds"
@@ -146,7 +163,7 @@ class TimeColumnParser:
         return self._local_to_utc(moment.seconds, labels, line)
 
     def _note_bad_time(self, what: str, line: int, advice: str = "") -> None:
-        self._ledger.add(FindingKind.BAD_TIME, Severity.SERIOUS, what, f"{self._source}:{line}", advice)
+        self._finding_log.add(FindingKind.BAD_TIME, Severity.SERIOUS, what, f"{self._source}:{line}", advice)
 
     def _local_to_utc(self, local_s: float, labels: Labels, line: int) -> float:
         assert self._zone is not None
@@ -157,10 +174,10 @@ class TimeColumnParser:
         where = f"{self._source}:{line}"
         if anomaly == "twice":
             what = "this local time occurs twice as the clock goes back: resolved by the order of the lines"
-            self._ledger.add(FindingKind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
+            self._finding_log.add(FindingKind.DAYLIGHT_SAVING, Severity.NOTE, what, where, "export times in UTC")
         elif anomaly == "never":
             what = "this local time does not exist, the clock goes forward: read as an hour later"
-            self._ledger.add(
+            self._finding_log.add(
                 FindingKind.DAYLIGHT_SAVING, Severity.WARNING, what, where, "export times in UTC; is the zone right?"
             )
         return time_s

@@ -42,7 +42,10 @@ UNIT_SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
 
 
 class Timestamp(NamedTuple):
-    """A parsed time. If `offset_s` is None, the text had no zone and `seconds` is wall-clock time."""
+    """A parsed time: `seconds` since the epoch, and the UTC offset that the text gave.
+
+    If `offset_s` is None, the text had no time zone, and `seconds` is the local time read as if it were UTC.
+    """
 
     seconds: float
     offset_s: float | None
@@ -65,29 +68,31 @@ def parse_iso8601(text: str) -> Timestamp | None:
 
 
 def parse_time_of_day(day_s: float, text: str) -> Timestamp | None:
-    """Add a time of day in a non-ISO format to the day that starts at `day_s`.
+    """Parse a time of day such as " 3:05 PM", and return that time on the day that starts at `day_s` (seconds since the epoch).
 
-    Empty text means midnight, and None means invalid.
+    Empty text means midnight. Returns None if the text is invalid.
     """
     match = _OTHER_CLOCK.fullmatch(text)
     if match is None:
         return None
-    hour, minute, second, fraction, half, zone = match.groups()
+    hour, minute, second, fraction, am_pm, zone = match.groups()
     hours = int(hour or 0)
-    if half:
+    if am_pm:
         if not 1 <= hours <= 12:
             return None
-        hours = hours % 12 + (12 if half in "pP" else 0)
+        hours = hours % 12 + (12 if am_pm in "pP" else 0)
     return _build_timestamp(day_s, hours, minute, second, fraction, zone)
 
 
 def _build_timestamp(
     day_s: float, hour: int, minute: str | None, second: str | None, fraction: str | None, zone: str | None
 ) -> Timestamp | None:
-    clock = (hour, int(minute or 0), int(second or 0))
-    if clock[1] > 59 or clock[2] > 60 or (hour > 23 and clock != (24, 0, 0)):
+    minutes = int(minute or 0)
+    whole_seconds = int(second or 0)  # 60 is a leap second
+    is_end_of_day = hour == 24 and minutes == whole_seconds == 0
+    if minutes > 59 or whole_seconds > 60 or (hour > 23 and not is_end_of_day):
         return None
-    seconds = day_s + clock[0] * HOUR_S + clock[1] * 60.0 + clock[2] + (float(f"0.{fraction}") if fraction else 0.0)
+    seconds = day_s + hour * HOUR_S + minutes * 60.0 + whole_seconds + (float(f"0.{fraction}") if fraction else 0.0)
     if zone is None:
         return Timestamp(seconds, None)
     offset = _offset_s(zone)
@@ -114,7 +119,7 @@ def _offset_s(zone: str) -> float | None:
 
 
 def detect_epoch_unit(numbers: list[float]) -> str | None:
-    """Detect the unit of epoch times from their median. Returns None if it is outside the plausible range of every unit."""
+    """Return the unit of Unix timestamps ("s", "ms", "us" or "ns") by the magnitude of their median, or None if none fits."""
     finite = sorted(abs(value) for value in numbers if math.isfinite(value))
     middle = finite[len(finite) // 2] if finite else 0.0
     return next((unit for unit, low, high, _ in EPOCH_UNITS if low <= middle < high), None)
@@ -140,11 +145,15 @@ class LocalClock:
                 ) from error
 
     def utc(self, local_s: float) -> tuple[float, str]:
-        """Return seconds since the epoch, and "twice" for an ambiguous local time, "never" for a skipped one, or else ""."""
+        """Convert a local time to seconds since the epoch, and return them with a flag for daylight saving changes.
+
+        The flag is "twice" if the local time occurs twice, "never" if the clocks skip it, and otherwise "".
+        """
         if self._fixed_s is not None:
             return local_s - self._fixed_s, ""
         first, second = self._offsets(local_s)
-        time_s, anomaly = local_s - first, ""
+        time_s = local_s - first
+        anomaly = ""
         if first > second:  # ambiguous: use the first occurrence until the times go backwards
             anomaly = "twice"
             if time_s <= self._previous_s:
@@ -155,7 +164,10 @@ class LocalClock:
         return time_s, anomaly
 
     def _offsets(self, local_s: float) -> tuple[float, float]:
-        """Return the UTC offsets in seconds before and after a transition at this local time. They are equal if there is none."""
+        """Return the zone's UTC offsets in seconds before and after a daylight saving change that affects this local time.
+
+        They are equal if no change affects it.
+        """
         assert self._named is not None
         if not -6e10 < local_s < 2.5e11:  # outside the years 1 to 9999
             return 0.0, 0.0

@@ -1,4 +1,4 @@
-"""Capacity models: the load that nodes of one type can serve within the objective, and the latency at a given load.
+"""Models how much load nodes of one machine type can serve within a latency objective, and their latency at a given load.
 
 The model depends on what was measured:
 
@@ -27,7 +27,7 @@ from loggos.planner.maths.usl import limit, usl
 from loggos.planner.plan.intent import Demand, NodeType, Objective, Quantity, Scaling, ServiceTime, estimate
 
 CONSTANT_CV2: Final = 1e-3  # below this, service time counts as constant: the gamma density would be too narrow to compute
-NO_BETA: Final = 1e-18  # a smaller beta puts the peak beyond 10^9, which counts as no peak
+BETA_MIN: Final = 1e-18  # a smaller beta puts the peak beyond 10^9, which counts as no peak
 RANGE_FACTOR: Final = 2.0  # times the largest measured N; planner/fit uses the same limit
 TOLERANCE: Final = 1e-9  # the relative precision of the search for the maximum load
 
@@ -47,15 +47,15 @@ class UnreachableLatencyError(InputError):
 
 
 class CapacityModel(ABC):
-    """A model of nodes of one type. Loads are requests per second across all nodes, and latencies are in ms."""
+    """Predicts the capacity and latency of a cluster of identical nodes. Loads are requests per second across all nodes."""
 
     @abstractmethod
     def zero_load_ms(self) -> float:
-        """Return the latency on an idle node, as the mean or the quantile that the objective uses."""
+        """Return the latency in ms on an idle node, as the statistic (such as the mean or p99) that the objective limits."""
 
     @abstractmethod
     def max_load(self, nodes: int) -> float:
-        """Return the highest load that this many nodes can serve within the objective and the utilisation limit."""
+        """Return the most requests per second that this many nodes can serve within the latency and utilisation limits."""
 
     @abstractmethod
     def nodes_needed(self, load_per_s: float) -> int | None:
@@ -63,7 +63,10 @@ class CapacityModel(ABC):
 
     @abstractmethod
     def latency_ms(self, load_per_s: float, nodes: int) -> float:
-        """Return the objective's mean or quantile of the latency. It is infinite at saturation, and NaN if it is not modelled."""
+        """Return the latency in ms at this load, as the statistic (such as the mean or p99) that the objective limits.
+
+        It is infinite if the nodes are overloaded, and NaN if the model predicts only throughput.
+        """
 
     @abstractmethod
     def utilisation(self, load_per_s: float, nodes: int) -> float:
@@ -72,7 +75,7 @@ class CapacityModel(ABC):
 
 @dataclass(frozen=True, slots=True)
 class QueueModel(CapacityModel):
-    """Models each node as a G/G/c queue with `servers` cores and an equal share of the load."""
+    """Models each node as a queue (G/G/c) that gets an equal share of the load, and serves it with `servers` cores."""
 
     service_ms: float
     cv2: float
@@ -109,25 +112,33 @@ class QueueModel(CapacityModel):
 def build_queue_model(
     service: ServiceTime, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
 ) -> QueueModel:
-    """Build the queue model of a node type, with the service time at the end `level` of its interval.
+    """Build a queueing model of the machine type `kind` from a measured service time, including the capacity of one node.
 
-    Raises UnreachableLatencyError if even an idle node misses the objective.
+    `level` selects the "low" end, the "value" or the "high" end of the service time's interval. Raises UnreachableLatencyError if
+    even an idle node misses the latency objective.
     """
     mean = getattr(estimate(service.mean_ms), level) / kind.speed
-    bare = QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
-    if bare.zero_load_ms() >= objective.latency_ms:
-        raise UnreachableLatencyError(bare.zero_load_ms(), objective)
-    low, high = 0.0, utilisation_max * kind.cores / mean * 1000
-    if bare.latency_ms(high, 1) > objective.latency_ms:
+    queue = QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max)
+    if queue.zero_load_ms() >= objective.latency_ms:
+        raise UnreachableLatencyError(queue.zero_load_ms(), objective)
+    low = 0.0
+    high = utilisation_max * kind.cores / mean * 1000
+    if queue.latency_ms(high, 1) > objective.latency_ms:
         while high - low > TOLERANCE * high:
             middle = (low + high) / 2
-            low, high = (low, middle) if bare.latency_ms(middle, 1) > objective.latency_ms else (middle, high)
+            if queue.latency_ms(middle, 1) > objective.latency_ms:
+                high = middle
+            else:
+                low = middle
         high = low
     return QueueModel(mean, service.cv2, service.arrival_cv2, kind.cores, demand.floor_ms, objective, utilisation_max, high)
 
 
 def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
-    """Return a quantile of the gamma distribution with this mean and cv2, or the mean if `quantile` is None."""
+    """Return a quantile of a gamma-distributed service time with this mean and squared coefficient of variation `cv2`.
+
+    If `quantile` is None, the result is the mean.
+    """
     if quantile is None or cv2 < CONSTANT_CV2:
         return mean
     from scipy.special import gammaincinv
@@ -136,9 +147,10 @@ def service_quantile(mean: float, cv2: float, quantile: float | None) -> float:
 
 
 def response_quantile(mean: float, cv2: float, waits: float, wait: float, quantile: float) -> float:
-    """Return a response time quantile, by bisection.
+    """Return a quantile of the response time, which is a gamma-distributed service time plus any time in the queue.
 
-    The fraction `waits` of requests has an exponential wait with mean `wait`.
+    The service time has this `mean` and the squared coefficient of variation `cv2`. The fraction `waits` of requests also waits
+    for an exponential time with the mean `wait`. All times are in the same unit.
     """
     low = service_quantile(mean, cv2, quantile)
     if waits <= 0 or wait <= 0:
@@ -149,21 +161,26 @@ def response_quantile(mean: float, cv2: float, waits: float, wait: float, quanti
         middle = (low + high) / 2
         if middle in (low, high):
             break
-        low, high = (middle, high) if response_tail(mean, cv2, waits, wait, middle) > beyond else (low, middle)
+        if response_tail(mean, cv2, waits, wait, middle) > beyond:
+            low = middle
+        else:
+            high = middle
     return high
 
 
 def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float) -> float:
-    """Return P(response > at) = (1 - C) P(S > t) + C P(S + W > t), for a gamma S and an exponential W with mean `wait`.
+    """Return the probability that a response, which is a gamma-distributed service time plus any wait, takes longer than `at`.
 
-    P(S + W > t) is P(S > t) plus the integral of f_S(s) exp(-(t - s) / w) over s < t. The integral is an incomplete gamma
-    function if the wait has the longer tail, and Kummer's function otherwise.
+    The service time has this `mean` and the squared coefficient of variation `cv2`. The fraction `waits` of requests also waits
+    for an exponential time with the mean `wait`. The convolution of the two is an incomplete gamma function if the wait has the
+    longer tail, and Kummer's function otherwise.
     """
     if cv2 < CONSTANT_CV2:
         return 1.0 if at < mean else waits * exp(-(at - mean) / wait)
     from scipy.special import gammainc, gammaincc, gammaln, hyp1f1
 
-    shape, scale = 1 / cv2, mean * cv2
+    shape = 1 / cv2
+    scale = mean * cv2
     served = float(gammaincc(shape, at / scale))
     gap = 1 / scale - 1 / wait
     if gap * at > 1:
@@ -175,13 +192,13 @@ def response_tail(mean: float, cv2: float, waits: float, wait: float, at: float)
 
 
 def peak_load(alpha: float, beta: float) -> float:
-    """Return the N at which the scalability law peaks, sqrt((1 - alpha) / beta), or infinity if beta is negligible."""
-    return inf if beta < NO_BETA else sqrt(max(0.0, 1 - alpha) / beta)
+    """Return the concurrency or node count at which the universal scalability law peaks, or infinity if beta is negligible."""
+    return inf if beta < BETA_MIN else sqrt(max(0.0, 1 - alpha) / beta)
 
 
 @dataclass(frozen=True, slots=True)
 class ConcurrencyUslModel(CapacityModel):
-    """Models each node by the universal scalability law over its concurrent requests."""
+    """Models each node's throughput and latency by the universal scalability law, as a function of its concurrent requests."""
 
     alpha: float
     beta: float
@@ -193,21 +210,21 @@ class ConcurrencyUslModel(CapacityModel):
 
     @property
     def peak_concurrency(self) -> float:
-        """The concurrency with the highest throughput, within the range that the measurements support."""
+        """The number of concurrent requests at which a node's throughput peaks, at most twice the largest measured number."""
         return min(self.valid_up_to, peak_load(self.alpha, self.beta))
 
     @property
     def quantile_factor(self) -> float:
-        """The ratio of the objective's quantile to the mean, assuming exponential response times.
+        """The ratio of the latency quantile in the objective (such as p99) to the mean, assuming exponential response times.
 
-        It is 1 for a mean objective.
+        It is 1 if the objective limits the mean.
         """
         quantile = self.objective.quantile
         return 1.0 if quantile is None else -log(1 - quantile)
 
     @property
     def peak_throughput(self) -> float:
-        """The highest throughput of one node."""
+        """The most requests per second that one node can serve, whatever the latency."""
         if self.peak_concurrency == inf:
             return limit(self.alpha, self.gamma)
         return usl(self.peak_concurrency, self.alpha, self.beta, self.gamma)
@@ -216,28 +233,33 @@ class ConcurrencyUslModel(CapacityModel):
         return self.floor_ms + self.quantile_factor * 1000 / self.gamma
 
     def concurrency(self, load_per_s: float) -> float:
-        """Return the concurrency N below the peak at which one node serves the load X, or infinity if there is none.
+        """Return how many requests are in progress on a node that serves `load_per_s`, or infinity if it cannot serve that many.
 
-        It is the smaller root of beta X N^2 + (alpha X - beta X - gamma) N + (1 - alpha) X = 0.
+        This inverts the universal scalability law, which gives a quadratic equation. The smaller root is the one before the peak.
         """
-        square, linear = self.beta * load_per_s, (self.alpha - self.beta) * load_per_s - self.gamma
+        square = self.beta * load_per_s
+        linear = (self.alpha - self.beta) * load_per_s - self.gamma
         constant = (1 - self.alpha) * load_per_s
-        inside = linear * linear - 4 * square * constant
-        if linear >= 0 or inside < 0:
+        discriminant = linear * linear - 4 * square * constant
+        if linear >= 0 or discriminant < 0:
             return inf
-        return 2 * constant / (-linear + sqrt(inside))
+        return 2 * constant / (-linear + sqrt(discriminant))
 
     def per_node(self) -> float:
-        """Return the highest load on one node that meets both the latency objective and the utilisation limit."""
+        """Return the most requests per second that one node can serve within the latency and utilisation limits."""
         # The objective bounds the slowdown R(N) gamma = 1 + alpha (N - 1) + beta N (N - 1).
         slowdown_max = (self.objective.latency_ms - self.floor_ms) / 1000 / self.quantile_factor * self.gamma
-        square, linear, constant = self.beta, self.alpha - self.beta, 1 - self.alpha - slowdown_max
+        square = self.beta
+        linear = self.alpha - self.beta
+        constant = 1 - self.alpha - slowdown_max
         if square > 0:
-            inside = (-linear + sqrt(linear * linear - 4 * square * constant)) / (2 * square)
+            concurrency = (-linear + sqrt(linear * linear - 4 * square * constant)) / (2 * square)
         else:
-            inside = -constant / linear if linear > 0 else inf
-        within = self.peak_throughput if inside >= self.peak_concurrency else usl(inside, self.alpha, self.beta, self.gamma)
-        return min(within, self.utilisation_max * self.peak_throughput)
+            concurrency = -constant / linear if linear > 0 else inf
+        load_max = (
+            self.peak_throughput if concurrency >= self.peak_concurrency else usl(concurrency, self.alpha, self.beta, self.gamma)
+        )
+        return min(load_max, self.utilisation_max * self.peak_throughput)
 
     def max_load(self, nodes: int) -> float:
         return nodes * self.per_node()
@@ -250,14 +272,14 @@ class ConcurrencyUslModel(CapacityModel):
 
     def latency_ms(self, load_per_s: float, nodes: int) -> float:
         load = load_per_s / nodes
-        inside = max(1.0, self.concurrency(load))
-        response_ms = 1000 * inside / usl(inside, self.alpha, self.beta, self.gamma) if inside < inf else inf
+        concurrency = max(1.0, self.concurrency(load))
+        response_ms = 1000 * concurrency / usl(concurrency, self.alpha, self.beta, self.gamma) if concurrency < inf else inf
         return self.floor_ms + self.quantile_factor * response_ms
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterUslModel(CapacityModel):
-    """Models the cluster by the universal scalability law over its node count. Beyond the peak, more nodes serve less."""
+    """Models a cluster's throughput by the universal scalability law, as a function of its node count. It predicts no latency."""
 
     alpha: float
     beta: float
@@ -273,20 +295,29 @@ class ClusterUslModel(CapacityModel):
 
     def nodes_needed(self, load_per_s: float) -> int | None:
         top = self.best_node_count()
-        low, high = 0, 1
+        low = 0
+        high = 1
         while self.max_load(high) < load_per_s * (1 - TOLERANCE):
             if high >= top:
                 return None
-            low, high = high, min(top, high * 2)
+            low = high
+            high = min(top, high * 2)
         while high - low > 1:
             middle = (low + high) // 2
-            low, high = (middle, high) if self.max_load(middle) < load_per_s * (1 - TOLERANCE) else (low, middle)
+            if self.max_load(middle) < load_per_s * (1 - TOLERANCE):
+                low = middle
+            else:
+                high = middle
         return high
 
     def best_node_count(self) -> int:
-        """Return the node count with the highest throughput, within the range that the measurements support."""
+        """Return the node count at which the cluster's throughput peaks, at most twice the largest count that was measured."""
         top = min(self.valid_up_to, peak_load(self.alpha, self.beta), PLANNER_MEMBERS_MAX)
-        return max(int(top), int(min(top + 1, self.valid_up_to)), 1, key=self.max_load) if top >= 1 else 1
+        if top < 1:
+            return 1
+        below_peak = int(top)
+        above_peak = int(min(top + 1, self.valid_up_to))
+        return max(below_peak, above_peak, 1, key=self.max_load)
 
     def utilisation(self, load_per_s: float, nodes: int) -> float:
         return load_per_s / usl(nodes, self.alpha, self.beta, self.gamma)
@@ -296,9 +327,10 @@ class ClusterUslModel(CapacityModel):
 
 
 def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max: float, level: IntervalEnd) -> CapacityModel:
-    """Build the capacity model of a node type. The `level` "high" selects the pessimistic end of the demand's interval.
+    """Build the capacity and latency model of the machine type `kind` from the measured cost of a request (`demand`).
 
-    Raises UnreachableLatencyError if even an idle node misses the objective.
+    `level` selects the optimistic end ("low"), the point estimate ("value") or the pessimistic end ("high") of that measurement.
+    Raises UnreachableLatencyError if even an idle node misses the latency objective.
     """
     if demand.service is not None:
         return build_queue_model(demand.service, kind, demand, objective, utilisation_max, level)
@@ -310,12 +342,17 @@ def model(demand: Demand, kind: NodeType, objective: Objective, utilisation_max:
 def build_usl_model(
     scaling: Scaling, kind: NodeType, demand: Demand, objective: Objective, utilisation_max: float, level: IntervalEnd
 ) -> CapacityModel:
-    """Build a capacity model from a scalability law. Raises UnreachableLatencyError if even an idle node misses the objective."""
+    """Build a capacity model for the machine type `kind` from the parameters of the universal scalability law in `scaling`.
+
+    `level` selects their optimistic ends ("low"), point estimates ("value") or pessimistic ends ("high"). Raises
+    UnreachableLatencyError if even an idle node misses the latency objective.
+    """
 
     def at(quantity: Quantity, end: IntervalEnd) -> float:
         return float(getattr(estimate(quantity), end))
 
-    alpha, beta = at(scaling.alpha, level), at(scaling.beta, level)
+    alpha = at(scaling.alpha, level)
+    beta = at(scaling.beta, level)
     gamma = at(scaling.gamma, OPPOSITE[level]) * kind.speed
     valid_up_to = inf if scaling.measured_to is None else RANGE_FACTOR * scaling.measured_to
     if scaling.over == "nodes":

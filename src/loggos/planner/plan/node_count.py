@@ -18,12 +18,12 @@ from loggos.planner.plan.intent import Intent, NodeType
 from loggos.planner.plan.quorum import QuorumGroup
 from loggos.planner.plan.scenarios import LoadScenario
 
-GB: Final = 1024.0  # MB of memory in one GB
-ROUND: Final = 1e-9  # the relative floating-point error to ignore when rounding up
+MB_PER_GB: Final = 1024.0  # of memory
+ROUNDING_TOLERANCE: Final = 1e-9  # the relative floating-point error to ignore when rounding up
 
 
 class Requirement(NamedTuple):
-    """A constraint `what` that needs `alive` nodes, for the reason `why`."""
+    """One constraint on a cluster's size: `what` (such as "memory") needs `alive` nodes, and `why` explains the calculation."""
 
     what: str
     alive: int
@@ -31,10 +31,10 @@ class Requirement(NamedTuple):
 
 
 class NodeCount(NamedTuple):
-    """The number of nodes of one type that a scenario needs.
+    """The number of `nodes` of one machine type that a load scenario ("low", "middle" or "high") needs, including spares.
 
     `alive` of them must be working, and `availability` is the fraction of time during which they are and all quorums are up.
-    `steps` explains each increase from `alive` to `nodes`.
+    `requirements` gives the nodes that each resource needs, and `steps` explains each addition of spares.
     """
 
     kind: NodeType
@@ -47,12 +47,15 @@ class NodeCount(NamedTuple):
 
     @property
     def binding(self) -> Requirement:
-        """The resource requirement that needs the most nodes."""
+        """The bottleneck: the requirement (load, memory, disk or network) that needs the most nodes."""
         return max(self.requirements, key=lambda requirement: requirement.alive)
 
 
 class InfeasibleType(NamedTuple):
-    """The reason why a node type cannot serve a scenario. `zero_load_ms` is set if even an idle node misses the objective."""
+    """The reason why no number of nodes of one machine type can serve a load scenario.
+
+    If even an idle node misses the latency objective, `zero_load_ms` is that node's latency.
+    """
 
     kind: NodeType
     scenario: str
@@ -62,13 +65,16 @@ class InfeasibleType(NamedTuple):
 
 def round_up(amount: float) -> int:
     """Round up to a whole number of at least 1, ignoring floating-point error."""
-    return max(1, ceil(amount * (1 - ROUND)))
+    return max(1, ceil(amount * (1 - ROUNDING_TOLERANCE)))
 
 
 def resource_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement] | InfeasibleType:
-    """Return the number of working nodes that each resource needs, or the reason why no number is enough."""
+    """Return how many working nodes of the type `kind` are needed for request load, memory, disk and network, one entry each.
+
+    If no number of nodes can serve the load, the result is the reason instead.
+    """
     try:
         model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
     except capacity.UnreachableLatencyError as error:
@@ -76,11 +82,11 @@ def resource_requirements(
     alive = model.nodes_needed(scenario.per_s)
     if alive is None:
         return InfeasibleType(kind, scenario.name, describe_overload(model, scenario))
-    carried = model.max_load(alive) / alive
+    load_per_node = model.max_load(alive) / alive
     objective = f"{intent.objective.words} within {intent.objective.latency_ms:g} ms and {100 * intent.utilisation_max:g} % busy"
     if isnan(model.latency_ms(scenario.per_s, alive)):
         objective = f"{100 * intent.utilisation_max:g} % busy at most; a scalability law over nodes does not model latency"
-    why = f"{format_number(scenario.per_s)} requests/s at {format_number(carried)} per node ({objective})"
+    why = f"{format_number(scenario.per_s)} requests/s at {format_number(load_per_node)} per node ({objective})"
     found = [Requirement("load", alive, why)]
     found += memory_requirements(intent, kind, scenario, groups)
     found += disk_requirements(intent, kind, scenario, groups)
@@ -88,16 +94,14 @@ def resource_requirements(
 
 
 def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> str:
-    """Explain that a scenario's load exceeds the peak of the cluster's scalability law."""
+    """Return a message that a load exceeds the cluster's peak throughput, which adding nodes cannot raise."""
     assert isinstance(model, capacity.ClusterUslModel), "other models carry twice as much with twice the nodes"
     best = model.best_node_count()
-    far = (
-        f", within its valid range (up to {model.valid_up_to:g} nodes, twice what was measured)"
-        if model.valid_up_to < inf
-        else ""
-    )
+    valid_range = ""
+    if model.valid_up_to < inf:
+        valid_range = f", within its valid range (up to {model.valid_up_to:g} nodes, twice what was measured)"
     return (
-        f"{format_number(scenario.per_s)} requests/s exceed the peak of the scalability law{far}:"
+        f"{format_number(scenario.per_s)} requests/s exceed the peak of the scalability law{valid_range}:"
         f" {format_number(model.max_load(best))} on {best} nodes; split the load over independent"
         " clusters, lower alpha and beta, or measure with more nodes"
     )
@@ -106,8 +110,11 @@ def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> 
 def memory_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Return the nodes needed for in-memory data and for requests in flight (by Little's law, at the objective's latency)."""
-    in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / GB
+    """Return how many nodes are needed for the memory of cached data and of requests in progress, as a list of at most one entry.
+
+    The requests in progress follow from Little's law, assuming that each takes as long as the latency objective allows.
+    """
+    in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / MB_PER_GB
     held_gb = 0.0
     if intent.data is not None:
         held_gb = scenario.data_gb * groups["data"].total * intent.data.memory_share
@@ -125,42 +132,48 @@ def memory_requirements(
 def disk_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Return the nodes needed for the disk space and the write throughput of all replicas."""
-    kept_gb, written, fill = 0.0, 0.0, 0.75
+    """Return how many nodes are needed for the disk space of all replicas, and how many for their write throughput."""
+    stored_gb = 0.0
+    written_mb_per_s = 0.0
+    fill = 0.75
     if intent.data is not None:
-        kept_gb += scenario.data_gb * groups["data"].total
-        written += scenario.per_s * intent.load.write_share * intent.load.request_kb / 1000 * groups["data"].total
+        stored_gb += scenario.data_gb * groups["data"].total
+        written_mb_per_s += scenario.per_s * intent.load.write_share * intent.load.request_kb / 1000 * groups["data"].total
         fill = intent.data.fill_max
     if intent.streams is not None:
-        flow = scenario.produce_mb_per_s * groups["streams"].total
-        kept_gb += flow * intent.streams.retention_hours * 3.6
-        written += flow
+        stream_mb_per_s = scenario.produce_mb_per_s * groups["streams"].total
+        stored_gb += stream_mb_per_s * intent.streams.retention_hours * 3.6  # 1 MB/s is 3.6 GB per hour
+        written_mb_per_s += stream_mb_per_s
     found = []
-    if kept_gb and kind.disk_gb:
+    if stored_gb and kind.disk_gb:
         why = (
-            f"{format_number(kept_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB,"
+            f"{format_number(stored_gb)} GB with all replicas on disks of {format_number(kind.disk_gb)} GB,"
             f" filled to {100 * fill:g} %"
         )
-        found.append(Requirement("disk", round_up(kept_gb / (kind.disk_gb * fill)), why))
-    if written and kind.disk_mb_per_s:
-        why = f"{format_number(written)} MB/s written by all replicas on disks of {format_number(kind.disk_mb_per_s)} MB/s"
-        found.append(Requirement("disk writes", round_up(written / (kind.disk_mb_per_s * intent.utilisation_max)), why))
+        found.append(Requirement("disk", round_up(stored_gb / (kind.disk_gb * fill)), why))
+    if written_mb_per_s and kind.disk_mb_per_s:
+        why = (
+            f"{format_number(written_mb_per_s)} MB/s written by all replicas on disks of {format_number(kind.disk_mb_per_s)} MB/s"
+        )
+        found.append(Requirement("disk writes", round_up(written_mb_per_s / (kind.disk_mb_per_s * intent.utilisation_max)), why))
     return found
 
 
 def network_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Return the nodes needed for requests, responses and replication traffic in the busier direction."""
+    """Return how many nodes are needed for client and replication traffic, in whichever direction (in or out) has more of it."""
     if not kind.network_mb_per_s:
         return []
-    inward, outward = scenario.per_s * intent.load.request_kb / 1000, scenario.per_s * intent.load.response_kb / 1000
+    inward = scenario.per_s * intent.load.request_kb / 1000
+    outward = scenario.per_s * intent.load.response_kb / 1000
     replication_mb_per_s = 0.0
     if intent.data is not None:
         replication_mb_per_s += inward * intent.load.write_share * (groups["data"].total - 1)
     if intent.streams is not None:
         replication_mb_per_s += scenario.produce_mb_per_s * (groups["streams"].total - 1)
-        inward, outward = inward + scenario.produce_mb_per_s, outward + scenario.consume_mb_per_s
+        inward = inward + scenario.produce_mb_per_s
+        outward = outward + scenario.consume_mb_per_s
     busier = max(inward, outward) + replication_mb_per_s
     why = f"{format_number(busier)} MB/s one way, {format_number(replication_mb_per_s)} of it for replication, over"
     why += f" {format_number(kind.network_mb_per_s)} MB/s per node"
@@ -170,11 +183,14 @@ def network_requirements(
 def count_nodes(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> NodeCount | InfeasibleType:
-    """Return the fewest nodes of this type that satisfy the intent in this scenario, or the reason why no number does."""
-    found = resource_requirements(intent, kind, scenario, groups)
-    if isinstance(found, InfeasibleType):
-        return found
-    alive = max(requirement.alive for requirement in found)
+    """Return the fewest nodes of the type `kind`, including spares, that meet all objectives under one load scenario.
+
+    If no number does, the result is the reason instead.
+    """
+    requirements = resource_requirements(intent, kind, scenario, groups)
+    if isinstance(requirements, InfeasibleType):
+        return requirements
+    alive = max(requirement.alive for requirement in requirements)
     total = min_total(alive, intent.site, intent.survive)
     if total is None:
         return InfeasibleType(kind, scenario.name, "no node would remain after the tolerated failures")
@@ -183,45 +199,55 @@ def count_nodes(
         if group.total > total:
             total = group.total
             steps.append(Requirement(key, total, f"each of {group.total} {member_noun(key)} needs its own node"))
-    reached = nodes_for_availability(intent, total, alive, groups)
-    if reached is None:
+    nodes = nodes_for_availability(intent, total, alive, groups)
+    if nodes is None:
         ceiling = availability(intent, PLANNER_MEMBERS_MAX, alive, groups)
         why = f"enough nodes are up for {ceiling:.7g} of the time at most, but the objective is {intent.objective.availability:g}"
         return InfeasibleType(kind, scenario.name, f"{why}: add zones or more reliable ones, or relax the availability")
-    if reached > total:
+    if nodes > total:
         text = f"so that {alive} of them are up for {intent.objective.availability:g} of the time"
-        steps.append(Requirement("availability", reached, text))
+        steps.append(Requirement("availability", nodes, text))
     model = capacity.model(intent.demand, kind, intent.objective, intent.utilisation_max, scenario.level)
-    if isinstance(model, capacity.ClusterUslModel) and reached > model.best_node_count():
-        text = f"{reached} nodes would be needed including spares, but more than {model.best_node_count()} serve less"
+    if isinstance(model, capacity.ClusterUslModel) and nodes > model.best_node_count():
+        text = f"{nodes} nodes would be needed including spares, but more than {model.best_node_count()} serve less"
         return InfeasibleType(kind, scenario.name, f"{text}, or were not measured: split the load over independent clusters")
-    if kind.most is not None and reached > kind.most:
-        return InfeasibleType(kind, scenario.name, f"{reached} nodes are needed, but only {kind.most} are available")
-    up_share = availability(intent, reached, alive, groups)
-    return NodeCount(kind, scenario.name, reached, alive, up_share, tuple(found), tuple(steps))
+    if kind.most is not None and nodes > kind.most:
+        return InfeasibleType(kind, scenario.name, f"{nodes} nodes are needed, but only {kind.most} are available")
+    up_share = availability(intent, nodes, alive, groups)
+    return NodeCount(kind, scenario.name, nodes, alive, up_share, tuple(requirements), tuple(steps))
 
 
 def member_noun(key: str) -> str:
-    """Return the word for the members of a group: "voters" or "replicas"."""
+    """Return what messages call the members of the quorum named `key`: "voters" for the consensus group, or else "replicas"."""
     return "voters" if key == "voters" else "replicas"
 
 
 def availability(intent: Intent, nodes: int, alive: int, groups: dict[str, QuorumGroup]) -> float:
-    """Return the fraction of time during which `alive` nodes, the voter quorum and the replica quorums are all up."""
-    return joint_availability([KOfN(alive, nodes), *(group.part for group in groups.values())], intent.site)
+    """Return the fraction of time during which at least `alive` of `nodes` nodes are up, and so is every quorum in `groups`."""
+    return joint_availability([KOfN(alive, nodes), *(group.k_of_n for group in groups.values())], intent.site)
 
 
 def nodes_for_availability(intent: Intent, least: int, alive: int, groups: dict[str, QuorumGroup]) -> int | None:
-    """Return the fewest nodes, at least `least`, that meet the availability objective, or None if no number does."""
+    """Return the fewest nodes, at least `least`, of which `alive` are up often enough to meet the availability objective.
+
+    Returns None if no number is enough.
+    """
     asked = intent.objective.availability
     if availability(intent, least, alive, groups) >= asked:
         return least
-    low, high = least, least + 1
+    nodes_max = max(PLANNER_MEMBERS_MAX, 2 * least)
+    low = least
+    high = least + 1
     while availability(intent, high, alive, groups) < asked:
-        if high >= max(PLANNER_MEMBERS_MAX, 2 * least):
+        if high >= nodes_max:
             return None
-        low, high = high, min(max(PLANNER_MEMBERS_MAX, 2 * least), high + 2 * (high - low))
+        step = 2 * (high - low)
+        low = high
+        high = min(nodes_max, high + step)
     while high - low > 1:
         middle = (low + high) // 2
-        low, high = (low, middle) if availability(intent, middle, alive, groups) >= asked else (middle, high)
+        if availability(intent, middle, alive, groups) >= asked:
+            high = middle
+        else:
+            low = middle
     return high

@@ -1,4 +1,4 @@
-"""The elements of a report, which html.py and markdown.py render.
+"""The elements of a planner report (paragraphs, lists, tables and charts), which html.py and markdown.py render.
 
 All text is plain text, which the renderer escapes. A plot carries its SVG and a caption, which replaces it in Markdown.
 """
@@ -15,10 +15,10 @@ from loggos.planner.types import Estimate
 
 @dataclass(frozen=True, slots=True)
 class Paragraph:
-    """A paragraph. `soft` shows it as secondary text."""
+    """A paragraph of a report. If `is_secondary` is set, HTML shows it in grey."""
 
     text: str
-    soft: bool = False
+    is_secondary: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,23 +30,23 @@ class BulletList:
 
 @dataclass(frozen=True, slots=True)
 class Tiles:
-    """The headline numbers, as (value, label) pairs."""
+    """The key numbers at the top of a report, as (value, label) pairs. HTML shows each in a box of its own."""
 
     shown: Sequence[tuple[str, str]]
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A table. The first column and those whose indices are in `words` hold text, and the others hold numbers."""
+    """A table. The first column and those whose indices are in `text_columns` hold text, and the others hold numbers."""
 
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
-    words: Sequence[int] = ()
+    text_columns: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Checklist:
-    """A list of (claim, evidence, result).
+    """A report's list of checks, each as (claim, evidence, result).
 
     The result is True if the claim holds, False if not, and None if it is informational.
     """
@@ -63,10 +63,10 @@ class DefinitionList:
 
 @dataclass(frozen=True, slots=True)
 class Plot:
-    """An inline SVG chart, and a caption that states its message."""
+    """A chart in a report: inline SVG, and a caption that states its main point."""
 
     svg: str
-    words: str
+    caption: str
 
 
 Block = Paragraph | BulletList | DefinitionList | Tiles | Table | Checklist | Plot
@@ -74,7 +74,7 @@ Block = Paragraph | BulletList | DefinitionList | Tiles | Table | Checklist | Pl
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A heading, an optional introductory note, and the blocks below them."""
+    """A section of a report: a heading, an optional introductory note, and its paragraphs, tables and charts."""
 
     title: str
     note: str

@@ -1,4 +1,4 @@
-"""Builds the report of an advice: the services to use, their configuration and trade-offs, and the voter placement."""
+"""Builds the report of `loggos plan advise`: the services to use, their configuration and trade-offs, and node placement."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from loggos.planner.report.blocks import Block, DefinitionList, Paragraph, Plot,
 
 
 def report(advice: Advice) -> Report:
-    """Return the report of an advice."""
+    """Return the report of `loggos plan advise`, ready to be rendered as HTML or Markdown."""
     needs = advice.needs
     where = f"in {len(needs.regions)} regions" if len(needs.regions) > 1 else "in one region"
+    loss = "nothing" if needs.survive == "nothing" else f"a {needs.survive}"
     question = (
         f"{needs.name} shares {', '.join(needs.uses)}: {format_number(needs.writes_per_s)} writes/s,"
         f" {format_number(needs.reads_per_s)} reads/s, {format_number(needs.data_gb, 'GB')}, {needs.consistency},"
         f" within {needs.latency_ms:g} ms, {where}, up for {needs.availability:g} of the time; it must survive the loss of"
-        f" {needs.survive if needs.survive == 'nothing' else 'a ' + needs.survive}."
+        f" {loss}."
     )
     sections = [Section("Voter placement", voters_note(advice), layout_blocks(advice))] if advice.layouts else []
     sections += [Section(heading(verdict), verdict.service.what, verdict_blocks(verdict)) for verdict in advice.verdicts]
@@ -30,13 +31,13 @@ def report(advice: Advice) -> Report:
 
 
 def heading(verdict: ServiceVerdict) -> str:
-    """Return the heading of a service's section."""
+    """Return the heading of the report section on one Loggos service, such as "Streams: use it"."""
     instead = f" ({verdict.instead} today)" if verdict.instead else ""
     return f"{verdict.service.name.capitalize()}: {verdict.answer}{instead}"
 
 
 def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
-    """Return a service's reasons, configuration, trade-offs, limits and suggested measurements."""
+    """Return the report's lists on one Loggos service: reasons, configuration, trade-offs, limits and what to measure."""
     named = (
         ("Why", verdict.why),
         ("Configure", verdict.configure),
@@ -48,7 +49,7 @@ def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
 
 
 def tiles(advice: Advice) -> Tiles:
-    """Return the headline numbers."""
+    """Return the key numbers at the top of the advice report, such as the number of voting members and the write latency."""
     shown = [(str(sum(v.answer == "use it" for v in advice.verdicts)), "services from Loggos today")]
     if advice.layouts:
         best = advice.layouts[0]
@@ -62,19 +63,19 @@ def tiles(advice: Advice) -> Tiles:
 
 
 def voters_note(advice: Advice) -> str:
-    """Return the introduction of the section on voter placement."""
+    """Return the sentence that introduces the report's table of ways to place the cluster's voting members across regions."""
     if advice.meets:
         return "The first one is recommended: it meets the requirements, and has the fastest writes from the home region."
     return "No layout has the requested fault tolerance and availability. The first one comes closest."
 
 
 def layout_blocks(advice: Advice) -> list[Block]:
-    """Return the table of voter layouts, with a plot if there are several regions."""
+    """Return the report's table of ways to place the cluster's voting members, with a latency chart for several regions."""
     needs = advice.needs
     columns = ("layout", "write, home", "write, worst region", "survives", "available", "downtime, min/year")
     rows = []
     for layout in advice.layouts:
-        down = downtime_s_per_year(min(1.0, layout.availability)) / 60
+        downtime_minutes = downtime_s_per_year(min(1.0, layout.availability)) / 60
         rows.append(
             (
                 layout.describe(needs.regions),
@@ -82,22 +83,24 @@ def layout_blocks(advice: Advice) -> list[Block]:
                 format_number(layout.write_far_ms, "ms"),
                 layout.survives,
                 f"{layout.availability:.7g}",
-                format_number(down),
+                format_number(downtime_minutes),
             )
         )
-    found: list[Block] = [Table(columns, rows, words=(0, 3))]
+    blocks: list[Block] = [Table(columns, rows, text_columns=(0, 3))]
     if len(needs.regions) > 1:
-        found.insert(0, latency_plot(needs, advice.layouts))
+        blocks.insert(0, latency_plot(needs, advice.layouts))
     assumed = "; ".join(f"{one}–{other} {needs.rtt(one, other):g} ms" for one, other in needs.assumed_rtt_pairs())
     if assumed:
-        found.append(Paragraph(f"Round trips that were not given and are assumed: {assumed}; 40 to 120 ms are usual.", soft=True))
-    return found
+        blocks.append(
+            Paragraph(f"Round trips that were not given and are assumed: {assumed}; 40 to 120 ms are usual.", is_secondary=True)
+        )
+    return blocks
 
 
-def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
-    """Plot the network time of a write for each layout."""
+def latency_plot(needs: Needs, layouts: tuple[VoterLayout, ...]) -> Plot:
+    """Plot the network time of a write for each placement of the cluster's voting members in `layouts`."""
     rows = []
-    for layout in shown:
+    for layout in layouts:
         where = "+".join(str(count) for count in layout.voters)
         far = max(0.0, layout.write_far_ms - layout.write_home_ms)
         rows.append(
@@ -109,6 +112,6 @@ def latency_plot(needs: Needs, shown: tuple[VoterLayout, ...]) -> Plot:
 
 
 def state_table() -> Table:
-    """Return the table of all services and their status."""
+    """Return a table of all Loggos services: what each does, whether it is built yet, and its established alternative."""
     rows = [(service.name, service.what, service.state, service.instead) for service in SERVICES]
-    return Table(("service", "what it does", "state", "established alternative"), rows, words=(1, 2, 3))
+    return Table(("service", "what it does", "state", "established alternative"), rows, text_columns=(1, 2, 3))

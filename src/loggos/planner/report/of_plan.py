@@ -1,7 +1,7 @@
-"""Builds the report of a plan or a refusal.
+"""Builds the report of `loggos plan make`: the capacity plan, or the reasons why no cluster meets the objectives.
 
-A plan's report gives the answer first, followed by the growth schedule, alternatives, sensitivity analysis, reasons,
-cross-checks, assumptions and suggested measurements.
+A plan's report gives the recommended cluster first, followed by when it must grow, alternatives, a sensitivity analysis, reasons,
+comparisons with published sizing rules, assumptions and suggested measurements.
 """
 
 from __future__ import annotations
@@ -37,16 +37,19 @@ from loggos.planner.report.figures import Outlook
 from loggos.planner.types import Estimate
 
 NOTHING_FAILS: Final = "none"
-TITLE: Final = "Load and capacity"
+GROWTH_TITLE: Final = "Load and capacity"
 
 
 def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Report:
-    """Return the report of a plan or a refusal. `outlook` adds the measured load and its forecast."""
+    """Return the report of a capacity plan, or of a `Refusal` (no cluster meets the objectives), ready to be rendered.
+
+    `outlook` adds a chart of the measured load and its forecast.
+    """
     return refusal_report(answer) if isinstance(answer, Refusal) else plan_report(answer, outlook)
 
 
 def question(intent: Intent) -> str:
-    """State the intent as the question that the report answers."""
+    """Phrase the user's objectives as the question that opens the report, which asks how many machines meet them."""
     objective = intent.objective
     lost = " or ".join(str(case) for case in loss_cases(intent.survive))
     return (
@@ -56,8 +59,9 @@ def question(intent: Intent) -> str:
 
 
 def answer_text(plan: Plan) -> str:
-    """State the chosen option and its cost."""
-    best, currency = plan.chosen, plan.intent.currency
+    """Return the sentence that states the recommended cluster: the number and type of machines, and their monthly cost."""
+    best = plan.chosen
+    currency = plan.intent.currency
     zones = [size for region in plan.per_zone for size in region]
     where = f" over {len(zones)} zones ({' + '.join(str(size) for size in zones)})" if 1 < len(zones) <= 12 else ""
     fails = "".join(f" It cannot serve the {name} scenario: {reason}." for name, reason in plan.unreached.items())
@@ -65,9 +69,9 @@ def answer_text(plan: Plan) -> str:
 
 
 def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
-    """Return the report of a plan."""
+    """Return the report of a feasible capacity plan. `outlook` adds a chart of the measured load and its forecast."""
     best = plan.chosen
-    down = downtime_s_per_year(min(1.0, best.availability)) / 60
+    downtime_minutes = downtime_s_per_year(min(1.0, best.availability)) / 60
     tiles = [
         (f"{best.nodes} × {best.kind.name}", f"also after losing {' or '.join(map(str, loss_cases(plan.intent.survive)))}"),
         (format_number(best.cost, plan.intent.currency), f"a month, {format_number(best.kind.price_per_month)} each"),
@@ -79,7 +83,7 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
             format_percent(best.utilisation.value),
             f"peak utilisation [{format_percent(best.utilisation.low)}, {format_percent(best.utilisation.high)}]",
         ),
-        (f"{best.availability:.6g}", f"availability, or {format_number(down)} minutes of downtime a year"),
+        (f"{best.availability:.6g}", f"availability, or {format_number(downtime_minutes)} minutes of downtime a year"),
     ]
     if "voters" in plan.groups:
         tiles.append((str(plan.groups["voters"].total), "voters"))
@@ -103,57 +107,61 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
 
 
 def interval_suffix(estimate: Estimate) -> str:
-    """Format an estimate's interval to follow a label, or return an empty string if the estimate is exact."""
+    """Return an estimate's interval as " [low, high]", to append to a label, or an empty string if the estimate is exact."""
     if estimate.low == estimate.high or isnan(estimate.value):
         return ""
     return f" [{format_number(estimate.low)}, {format_number(estimate.high)}]"
 
 
 def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
-    """Return the section on when the load outgrows the nodes, with a plot and a table."""
-    path = growth.projected_peaks(plan, outlook)
-    ahead = growth.growth_schedule(plan, outlook)
-    if ahead is None:
+    """Return the report section on when the growing load requires more nodes, with a chart and a table."""
+    peaks = growth.projected_peaks(plan, outlook)
+    schedule = growth.growth_schedule(plan, outlook)
+    if schedule is None:
         source = plan.expected.source
-        return Section(TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
-    counts = dict.fromkeys((plan.chosen.nodes, ahead.today))
-    levels = [
-        ReferenceLine(f"{nodes} × {plan.chosen.kind.name} capacity", float(f"{growth.max_load_after_losses(plan, nodes):.4g}"))
-        for nodes in counts
-    ]
-    first = next((step for step in ahead.steps if step.expected is not None), None)
-    moments = (
-        [ReferenceLine(f"{ahead.format_time(first.expected)}: {first.nodes} needed", first.expected)]
-        if first and first.expected
-        else []
-    )
-    shown = [level for level in levels if isfinite(level.value)]
-    plot = figures.load_plot(plan, outlook, path, shown, moments)
-    return Section(TITLE, growth.describe_schedule(plan, ahead), [plot, growth.schedule_table(plan, ahead)])
+        return Section(GROWTH_TITLE, source[:1].upper() + source[1:], [scenario_table(plan.expected, plan)])
+    capacities = []
+    for nodes in dict.fromkeys((plan.chosen.nodes, schedule.today)):
+        max_load = growth.max_load_after_losses(plan, nodes)
+        if isfinite(max_load):
+            capacities.append(ReferenceLine(f"{nodes} × {plan.chosen.kind.name} capacity", float(f"{max_load:.4g}")))
+    first = next((step for step in schedule.steps if step.expected is not None), None)
+    scale_up_times = []
+    if first and first.expected:
+        scale_up_times.append(ReferenceLine(f"{schedule.format_time(first.expected)}: {first.nodes} needed", first.expected))
+    plot = figures.load_plot(plan, outlook, peaks, capacities, scale_up_times)
+    return Section(GROWTH_TITLE, growth.describe_schedule(plan, schedule), [plot, growth.schedule_table(plan, schedule)])
 
 
 def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
-    """Return a table of each scenario's demand, omitting columns that do not apply."""
+    """Return a table of the low, middle and high load scenarios: request rate, data size, topic throughput and nodes needed."""
     needed = {need.scenario: str(need.nodes) for need in plan.chosen.needs}
     columns = {
-        "scenario": [one.name for one in expected_load.scenarios],
-        "requests/s": [format_number(one.per_s) for one in expected_load.scenarios],
-        "data GB": [format_number(one.data_gb) for one in expected_load.scenarios if one.data_gb],
-        "produced MB/s": [format_number(one.produce_mb_per_s) for one in expected_load.scenarios if one.produce_mb_per_s],
-        f"{plan.chosen.kind.name} nodes needed": [needed.get(one.name, "infeasible") for one in expected_load.scenarios],
+        "scenario": [scenario.name for scenario in expected_load.scenarios],
+        "requests/s": [format_number(scenario.per_s) for scenario in expected_load.scenarios],
+        "data GB": [format_number(scenario.data_gb) for scenario in expected_load.scenarios if scenario.data_gb],
+        "produced MB/s": [
+            format_number(scenario.produce_mb_per_s) for scenario in expected_load.scenarios if scenario.produce_mb_per_s
+        ],
+        f"{plan.chosen.kind.name} nodes needed": [
+            needed.get(scenario.name, "infeasible") for scenario in expected_load.scenarios
+        ],
     }
-    there = {name: cells for name, cells in columns.items() if len(cells) == len(expected_load.scenarios)}
-    return Table(list(there), list(zip(*there.values(), strict=True)))
+    complete = {name: cells for name, cells in columns.items() if len(cells) == len(expected_load.scenarios)}
+    return Table(list(complete), list(zip(*complete.values(), strict=True)))
 
 
 def reason_blocks(plan: Plan) -> Iterator[Block]:
-    """Yield the blocks that explain how the requirements lead to the node count."""
+    """Yield the report's paragraphs and tables that explain which requirements lead to the recommended node count."""
     need = plan.chosen.binding
     binding = need.binding
     yield Paragraph(f"{binding.what.capitalize()} is the binding constraint: {binding.why} need {binding.alive} working nodes.")
-    rows = [(one.what, str(one.alive), one.why) for one in sorted(need.requirements, key=lambda one: -one.alive)]
-    rows += [(one.what, str(one.alive), one.why) for one in need.steps]
-    yield Table(("requirement", "nodes", "because"), rows, words=(2,))
+    rows = [
+        (requirement.what, str(requirement.alive), requirement.why)
+        for requirement in sorted(need.requirements, key=lambda requirement: -requirement.alive)
+    ]
+    rows += [(requirement.what, str(requirement.alive), requirement.why) for requirement in need.steps]
+    yield Table(("requirement", "nodes", "because"), rows, text_columns=(2,))
     lines = describe_groups(plan.groups)
     if plan.partitions is not None:
         lines += describe_partitions(plan.partitions)
@@ -162,7 +170,7 @@ def reason_blocks(plan: Plan) -> Iterator[Block]:
 
 
 def describe_partitions(placed: PartitionPlan) -> list[str]:
-    """Describe the partition count, the balance of replicas, and the moves needed to grow."""
+    """Return sentences on the planned partition count, the replicas per node, and how many move when the cluster grows."""
     low, high = placed.per_node
     led = f"leads {placed.leaders[0]} to {placed.leaders[1]}"
     lines = [f"{placed.total:,} partitions: {placed.why}. A node holds {low} to {high} replicas and {led}."]
@@ -177,7 +185,7 @@ def describe_partitions(placed: PartitionPlan) -> list[str]:
 
 
 def describe_regret(plan: Plan) -> str:
-    """Explain how the options are ranked."""
+    """Return the report's explanation of how candidate clusters are ranked: by their worst extra cost over the load scenarios."""
     return (
         "Ranked by the largest regret over the scenarios: the cost above the best choice in hindsight, where a node that is"
         f" missing then costs {plan.intent.shortfall_factor:g} times its price."
@@ -185,9 +193,9 @@ def describe_regret(plan: Plan) -> str:
 
 
 def alternatives_table(plan: Plan) -> Table:
-    """Return a table of the best options and the infeasible node types."""
+    """Return a table of a plan's best candidate clusters, followed by the machine types that cannot meet the objectives."""
     columns = ("option", "fails in", "cost", "regret", "latency ms", "degraded ms", "utilisation", "slack", "uptime")
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for option in plan.options[: figures.OPTIONS_SHOWN_MAX]:
         rows.append(
             (
@@ -202,14 +210,15 @@ def alternatives_table(plan: Plan) -> Table:
                 f"{option.availability:.6g}",
             )
         )
-    seen = [option.kind.name for option in plan.options]
-    dropped = {one.kind.name: one for one in plan.impossible if one.kind.name not in seen}
-    rows += [(name, one.why, *"–––––––") for name, one in dropped.items()]
-    return Table(columns, rows, words=(1,))
+    feasible = {option.kind.name for option in plan.options}
+    reasons = {result.kind.name: result.why for result in plan.impossible if result.kind.name not in feasible}
+    dashes = ["–"] * (len(columns) - 2)
+    rows += [(name, why, *dashes) for name, why in reasons.items()]
+    return Table(columns, rows, text_columns=(1,))
 
 
 def sensitivity_table(plan: Plan) -> Table:
-    """Return a table of the best option for each change of one input."""
+    """Return a table of how the best cluster and its cost change when one input, such as the load, changes."""
 
     def cells(change: SensitivityResult) -> tuple[str, ...]:
         if change.nodes is None:
@@ -218,21 +227,21 @@ def sensitivity_table(plan: Plan) -> Table:
         difference = f"{100 * more:+.0f} %" if abs(more) >= 0.005 else "the same"
         return (change.what, f"{change.nodes} × {change.kind}", format_number(change.cost), difference, change.words)
 
-    return Table(
-        ("change", "best option", "cost", "cost change", "constraint"), [cells(c) for c in sensitivity(plan)], words=(4,)
-    )
+    columns = ("change", "best option", "cost", "cost change", "constraint")
+    return Table(columns, [cells(change) for change in sensitivity(plan)], text_columns=(4,))
 
 
 def crosscheck_list(plan: Plan) -> Checklist:
-    """Return the cross-checks as a checklist."""
+    """Return a checklist of whether the plan agrees with published sizing rules, such as those for Kafka and HDFS."""
     return Checklist([(check.rule, check.words, check.agrees) for check in crosschecks(plan)])
 
 
 def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
-    """Yield the measurements and assumptions that the plan depends on."""
+    """Yield a sentence for the report on each measurement and assumption that a capacity plan depends on."""
     intent = plan.intent
     yield f"Load: {plan.expected.source}: {format_interval(plan.expected.load, 'requests/s')} at the horizon."
-    yield from outlook.findings if outlook is not None else ()
+    if outlook is not None:
+        yield from outlook.findings
     if intent.demand.service is not None:
         given = intent.demand.service.mean_ms
         kind = "with its interval" if isinstance(given, Interval) else "as one number, so treated as exact"
@@ -244,7 +253,8 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
     yield from plan.notes
     if plan.points is None and intent.demand.scaling is not None:
         yield "Scalability law: its parameters were given, not fitted here."
-    if intent.objective.quantile is not None and intent.demand.scaling is not None and not isnan(plan.chosen.latency_ms.value):
+    has_usl_latency = intent.demand.scaling is not None and not isnan(plan.chosen.latency_ms.value)
+    if has_usl_latency and intent.objective.quantile is not None:
         yield "The quantile assumes exponential response times: the scalability law models only the mean."
     site = intent.site
     yield (
@@ -261,10 +271,12 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
 
 
 def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
-    """Yield the measurements that would improve the plan, the most useful first."""
-    intent, best = plan.intent, plan.chosen
-    load, service = plan.expected.load, intent.demand.service
-    has_exact_growth = plan.expected.is_grown and not isinstance(intent.load.growth_per_year, Interval)
+    """Yield suggestions for what the user should measure to make a capacity plan more reliable, the most useful first."""
+    intent = plan.intent
+    best = plan.chosen
+    load = plan.expected.load
+    service = intent.demand.service
+    has_exact_growth = plan.expected.uses_stated_growth and not isinstance(intent.load.growth_per_year, Interval)
     if outlook is not None and (load.low == load.high or has_exact_growth):
         yield "The growth: it was given as one number. Add low and high to show its uncertainty in the plan."
     elif load.low == load.high:
@@ -285,7 +297,7 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
 
 
 def refusal_report(answer: Refusal) -> Report:
-    """Return the report of a refusal."""
+    """Return the report for objectives that no cluster can meet: the reasons, and the changes that would allow a plan."""
     nearly = list(answer.nearly) or ["None of the changes that were tried allows a plan. Resolve the cause above first."]
     sections = [
         Section("Why", "", [BulletList(list(answer.why))]),
