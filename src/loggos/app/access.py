@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from loggos.base.errors import ConfigError
 from loggos.base.ids import Index
 from loggos.base.interfaces import Environment
 from loggos.host.network import HostNetwork
@@ -14,7 +13,12 @@ from loggos.node.config import NodeConfig, is_host, parse_ip
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.metric_specs import MetricSpec
 from loggos.security.access import AccessControl
-from loggos.security.state_machine import UsersStateMachine
+from loggos.security.state_machine import NODE_USER, UsersStateMachine
+
+if TYPE_CHECKING:
+    from loggos.host.secure_network import SecureNetwork
+    from loggos.security.secrets_directory import SecretsDirectory
+    from loggos.security.tls_contexts import NodeContexts
 
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
@@ -67,33 +71,55 @@ class UsersListener(BaseLogListener):
         self._access.users_changed()
 
 
+class NodeTls(NamedTuple):
+    """The TLS of one process of a node."""
+
+    secrets: SecretsDirectory
+    contexts: NodeContexts
+    network: SecureNetwork
+
+
+class ProcessSecurity(NamedTuple):
+    """The access control of a process, and its TLS unless the node is unsecured or simulated."""
+
+    access: AccessControl
+    tls: NodeTls | None = None
+
+
 def secure_process(
     config: NodeConfig, env: Environment, users: UsersStateMachine, read_barrier: Callable[[Callable[[object], None]], None]
-) -> AccessControl:
-    """Return the access control for a process. If the node has a [security] section, also put TLS on `env.network`.
+) -> ProcessSecurity:
+    """Set up a process as the node's [security] section says. On a real host, that replaces `env.network` by one with TLS.
 
-    Raises ConfigError if the secrets directory is not usable.
+    Raises ConfigError if the secrets directory or the operator's certificate is not usable.
     """
     security = config.security
     if not security.is_enabled:
-        return AccessControl(users)
+        return ProcessSecurity(AccessControl(users))
     is_enforced = security.mode == "enforced"
-    if not isinstance(env.network, HostNetwork):
-        if security.secrets:
-            raise ConfigError("a secrets directory needs a real network, on which TLS can run")
-        return AccessControl(users, SimulatedSecrets(), is_enforced=is_enforced, read_barrier=read_barrier)
+    if not isinstance(env.network, HostNetwork) and not security.secrets:
+        return ProcessSecurity(AccessControl(users, SimulatedSecrets(), is_enforced=is_enforced, read_barrier=read_barrier))
     # Imported late, so that a node without TLS starts faster.
-    from loggos.host.secure_network import HandshakeQueue, SecureNetwork
+    from loggos.host.secure_network import SecureNetwork
     from loggos.security.secrets_directory import SecretsDirectory
-    from loggos.security.tls_contexts import NodeContexts
+    from loggos.security.tls_contexts import NodeContexts, OperatorCertificate
+
+    def wall_s() -> float:
+        return env.clock.wall_ms() / 1000
 
     secrets = SecretsDirectory(security.secrets)
-    contexts = NodeContexts(secrets, config.id, certificate_hosts(config), lambda: env.clock.wall_ms() / 1000)
+    operator = OperatorCertificate(security.certificate, security.key, security.ca, wall_s) if security.certificate else None
+    contexts = NodeContexts(secrets, config.id, certificate_hosts(config), wall_s, operator)
     access = AccessControl(users, secrets, is_enforced=is_enforced, read_barrier=read_barrier)
-    handshakes = HandshakeQueue(env.loop, env.clock.monotonic)
-    network = env.network = SecureNetwork(env.network, contexts.current, lambda: access.is_enforced, handshakes)
+    network = env.network = SecureNetwork(env.network, contexts.current, lambda: access.is_enforced, env.clock.monotonic)
     access.on_enforced.append(network.close_plain_connections)
-    return access
+
+    def distrust() -> None:
+        network.close_node_connections_soon()
+        access.close_connections_of(NODE_USER)
+
+    contexts.on_distrust = distrust
+    return ProcessSecurity(access, NodeTls(secrets, contexts, network))
 
 
 def certificate_hosts(config: NodeConfig) -> list[str]:

@@ -63,8 +63,9 @@ class Node:
         self.config = config
         self.env = env
         self.log = log
-        self.access = secure_process(config, env, UsersStateMachine(), self._read_barrier)
         self._measuring: asyncio.Task[None] | None = None
+        security = secure_process(config, env, UsersStateMachine(), self._read_barrier)
+        self.access = security.access
         machines = lambda: [service.machine for service in self.services if service.machine is not None]
         self.member = components.member_type(config, env, machines, log, fatal, components.member, limits.peer_handshakes)
         self.members = MembersStateMachine()
@@ -83,7 +84,7 @@ class Node:
         self.coordination = CoordinationNodeService(context, components.machine(), components.service, components.listener)
         data_services = [kind(context) for kind in components.services]
         members = MembersNodeService(context)
-        self.security = SecurityNodeService(context)
+        self.security = SecurityNodeService(context, security)
         self.services: list[NodeService] = [self.coordination, members, *data_services, self.security]
         served = [service for service in data_services if service.NAME in config.services]
         if served:

@@ -19,6 +19,7 @@ import msgspec
 from loggos.app.access import DATA_ACCESS_METRICS, UsersListener, secure_process
 from loggos.app.connection_limits import data_process_limits
 from loggos.app.lock_binding import COORDINATION, FOLLOWED, LockBinder
+from loggos.app.security_reports import SecurityReports
 from loggos.app.services.base import DataService, DataServiceContext
 from loggos.base.interfaces import Environment, Log
 from loggos.base.limits import METRICS_REPORT_MS
@@ -124,8 +125,10 @@ class DataProcess:
 
     def _secure(self, log: RemoteLog, users: UsersStateMachine, metrics: dict[str, MetricSet]) -> AccessControl:
         """Return the process's access control, and add its metrics if the node is secured."""
-        access = secure_process(self._arguments.config, self._env, users, log.read_barrier)
+        security = secure_process(self._arguments.config, self._env, users, log.read_barrier)
+        access = security.access
         if access.is_enabled:
+            SecurityReports(log, KIND, security, lambda: self._env.entropy.below(1 << 62))
             log.subscribe(USERS, UsersListener(access))
             access.users_changed()
             metrics["security"] = MetricSet()

@@ -106,7 +106,10 @@ class _Connection(asyncio.Protocol):
 
     def _answer(self, received: h11.Request) -> None:
         assert self._transport is not None
-        header = lambda wanted: b",".join([value for name, value in received.headers if name == wanted]).decode("latin-1")
+
+        def header(wanted: bytes) -> str:
+            return b",".join([value for name, value in received.headers if name == wanted]).decode("latin-1")
+
         request = ConsoleRequest(
             path=received.target.decode("latin-1").partition("?")[0],
             accept=header(b"accept"),

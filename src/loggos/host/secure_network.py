@@ -20,6 +20,9 @@ from loggos.security.tls_contexts import ContextSet
 
 logger = logging.getLogger(__name__)
 
+NODE_HANDSHAKE_DEADLINE_S: Final = 10.0  # on a port for nodes, from connecting until the other side has shown its certificate
+NODE_HANDSHAKES_MAX: Final = 64  # on those ports; beyond it the oldest is closed, since a real node is quick
+DISTRUST_DELAY_S: Final = 2.0  # lets the last messages of a CA rotation arrive before the connections between nodes are closed
 _HANDSHAKE_RECORD: Final = 0x16
 _HTTP_METHODS: Final = (b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE", b"OPTI")
 _USE_HTTPS: Final = (
@@ -73,10 +76,24 @@ class _Accepted(TlsConnection):
         self._network = network
         self._is_node = is_node
         self._has_input = self._is_queued = False
+        self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        if self._is_node:
+            self._deadline = asyncio.get_running_loop().call_later(NODE_HANDSHAKE_DEADLINE_S, self.abort)
+            self._network.add_unidentified(self)
         self.attach()
+
+    def _end_wait(self) -> None:
+        self._network.unidentified.pop(self, None)
+        if self._deadline is not None:
+            self._deadline.cancel()
+
+    def handshake_done(self) -> None:
+        self._end_wait()
+        if self._is_node:
+            self._network.between_nodes[self] = None
 
     def data_received(self, data: bytes) -> None:
         if not self._has_input:
@@ -90,6 +107,7 @@ class _Accepted(TlsConnection):
                 self.socket.close()
                 return
             else:
+                self._end_wait()
                 self._network.plain[self] = None
         super().data_received(data)
 
@@ -106,13 +124,16 @@ class _Accepted(TlsConnection):
         self._log_refusal(describe_tls_error(error))
 
     def _log_refusal(self, reason: str) -> None:
-        self._network.refusals += 1
-        client = (self.get_extra_info("peername") or ("",))[0]
-        port = (self.get_extra_info("sockname") or ("", 0))[1]
+        client, port = self.endpoints()
         logger.warning("connection refused", {"client": client, "port": port, "why": reason})
 
+    def endpoints(self) -> tuple[str, int]:
+        """Return the remote host and the local port."""
+        return (self.get_extra_info("peername") or ("",))[0], (self.get_extra_info("sockname") or ("", 0))[1]
+
     def connection_lost(self, error: Exception | None) -> None:
-        self._network.plain.pop(self, None)
+        self._end_wait()
+        self._network.forget(self)
         super().connection_lost(error)
 
 
@@ -143,6 +164,7 @@ class _Dialled(TlsConnection):
             self.abort()
         else:
             self.established.set_result(True)
+            self._network.between_nodes[self] = None
             self.attach()
 
     def tls_failed(self, error: ssl.SSLError) -> None:
@@ -151,29 +173,56 @@ class _Dialled(TlsConnection):
         logger.warning("cannot connect to a node", {"host": address[0], "port": address[1], "why": describe_tls_error(error)})
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._network.plain.pop(self, None)
+        self._network.forget(self)
         if not self.established.done():
             self.established.set_result(False)
         super().connection_lost(error)
 
 
 class SecureNetwork:
-    """Implements `Network`. `plain` holds the open connections without TLS, and `refusals` counts the rejected ones."""
+    """Implements `Network`. `contexts` returns the TLS contexts for a connection that is being opened."""
 
     def __init__(
-        self, network: Network, contexts: Callable[[], ContextSet], is_enforced: Callable[[], bool], handshakes: HandshakeQueue
+        self,
+        network: Network,
+        contexts: Callable[[], ContextSet],
+        is_enforced: Callable[[], bool],
+        monotonic: Callable[[], float],
     ) -> None:
         self._network = network
         self.contexts = contexts
         self.is_enforced = is_enforced
-        self.handshakes = handshakes
-        self.plain: dict[TlsConnection, None] = {}
-        self.refusals = 0
+        self.handshakes = HandshakeQueue(asyncio.get_running_loop(), monotonic)
+        self.plain: dict[TlsConnection, None] = {}  # the open connections without TLS
+        self.between_nodes: dict[TlsConnection, None] = {}
+        self.unidentified: dict[TlsConnection, None] = {}  # accepted on a port for nodes and not yet verified, the oldest first
+
+    def add_unidentified(self, connection: TlsConnection) -> None:
+        """Count a connection to a port for nodes against the limit of unfinished handshakes."""
+        self.unidentified[connection] = None
+        if len(self.unidentified) > NODE_HANDSHAKES_MAX:
+            oldest = next(iter(self.unidentified))
+            del self.unidentified[oldest]
+            oldest.abort()
+
+    def forget(self, connection: TlsConnection) -> None:
+        """Forget a connection that has closed."""
+        self.plain.pop(connection, None)
+        self.between_nodes.pop(connection, None)
+
+    def plain_clients(self) -> list[tuple[str, int]]:
+        """Return the remote host and the local port of every accepted connection without TLS."""
+        return [connection.endpoints() for connection in self.plain if isinstance(connection, _Accepted)]
 
     def close_plain_connections(self) -> None:
         """Close every connection that does not use TLS."""
         for connection in list(self.plain):
             connection.abort()
+
+    def close_node_connections_soon(self) -> None:
+        """Close the present connections between nodes, so that both sides must show their certificates again."""
+        for connection in (*self.between_nodes, *self.unidentified):
+            asyncio.get_running_loop().call_later(DISTRUST_DELAY_S, connection.abort)
 
     async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> Server:
         accept = lambda: _Accepted(self, factory(), nodes_only)

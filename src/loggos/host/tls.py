@@ -165,7 +165,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         is_closed = False
         while filled < len(buffer) and not is_closed and (incoming.pending or self._feed() or tls.pending()):
             try:
-                count = cast(int, tls.read(len(buffer) - filled, buffer[filled:]))  # type: ignore[arg-type]
+                count = cast(int, tls.read(len(buffer) - filled, buffer[filled:]))
             except ssl.SSLWantReadError:  # the rest of the record has not been fed yet
                 continue
             filled += count

@@ -81,6 +81,12 @@ class SecurityConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The directory with the cluster's CA. Keep it outside the data directory."""
     names: tuple[str, ...] = ()
     """Further host names and addresses for the node's certificate, such as that of a load balancer."""
+    certificate: str = ""
+    """A PEM file with your own certificate and its chain, for the client ports. It is read again when it changes."""
+    key: str = ""
+    """A PEM file with the unencrypted private key of `certificate`, unless that file includes it."""
+    ca: str = ""
+    """A PEM file with the CA that issued `certificate`. Profiles get it from the node."""
     anonymous_admin: bool = False
     """While the mode is "off", let everyone who can reach the console use the admin API, for example to make backups."""
 
@@ -317,6 +323,10 @@ def _check_security(config: NodeConfig, where: str) -> None:
         raise ConfigError(f"{where}: security.secrets is missing: name the directory that `loggos secure init` has created")
     if security.secrets and not security.is_enabled:
         raise ConfigError(f'{where}: security.secrets is set, but the mode is "off": set security.mode to "enforced" or "mixed"')
+    if (security.key or security.ca) and not security.certificate:
+        raise ConfigError(f"{where}: security.key and security.ca belong to security.certificate, which is missing")
+    if security.certificate and not security.is_enabled:
+        raise ConfigError(f'{where}: security.certificate is set, but the mode is "off": set security.mode and security.secrets')
     for name in security.names:
         if not is_host(name):
             raise ConfigError(f"{where}: security.names has {name!r}: write a host name or an address, without a port")

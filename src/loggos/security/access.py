@@ -198,6 +198,12 @@ class AccessControl:
         if connection is not None:
             self.connections.pop(connection, None)
 
+    def close_connections_of(self, user: str) -> None:
+        """Close every connection on which this user has signed in."""
+        for connection in [each for each in self.connections if each.principal.name == user]:
+            self.untrack(connection)
+            connection.close()
+
     def users_changed(self) -> None:
         """Close the connections whose rights are outdated. Call it after the users state machine has changed or was restored."""
         if self.secrets is not None and self.users.is_enforced and not self.is_enforced:

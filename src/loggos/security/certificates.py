@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from loggos.security.secrets_directory import Authority
+from loggos.security.authority import Authority
 
 AUTHORITY_VALID_DAYS: Final = 20 * 365
 CERTIFICATE_VALID_DAYS: Final = 90
@@ -60,6 +60,11 @@ def issue_certificate(authority: Authority, node: int, hosts: Iterable[str], now
         .sign(issuer_key, hashes.SHA256())
     )
     return _key_pem(key) + certificate.public_bytes(serialization.Encoding.PEM).decode()
+
+
+def expiry_s(pem: bytes) -> float:
+    """Return when the first certificate in a PEM file expires, in seconds since 1970. Raises ValueError if there is none."""
+    return x509.load_pem_x509_certificates(pem)[0].not_valid_after_utc.timestamp()
 
 
 def _builder(

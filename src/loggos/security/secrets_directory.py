@@ -10,9 +10,7 @@ and notice when `authorities.json` is replaced.
 
 from __future__ import annotations
 
-import hashlib
 import hmac
-import ssl
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -20,32 +18,13 @@ from typing import Final
 import msgspec
 
 from loggos.base.errors import ConfigError
+from loggos.security.authority import Authority
 from loggos.security.private_files import write_private
 
 AUTHORITIES: Final = "authorities.json"
 CA_BUNDLE: Final = "ca.pem"
 ENFORCED: Final = "enforced"
 _HINT: Final = "copy the secrets directory from another node of the cluster"
-
-
-class Authority(msgspec.Struct, frozen=True):
-    """A certificate authority (CA): its certificate and its private key, as PEM."""
-
-    certificate: str
-    key: str
-
-    def __repr__(self) -> str:
-        return f"Authority({self.fingerprint})"
-
-    @property
-    def fingerprint(self) -> str:
-        """The SHA-256 of the certificate, in hexadecimal."""
-        return fingerprint(self.certificate)
-
-
-def fingerprint(certificate: str) -> str:
-    """Return the SHA-256 of a PEM certificate in hexadecimal, as OpenSSL computes it. Raises ValueError if it is not PEM."""
-    return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate)).hexdigest()
 
 
 class SecretsDirectory:

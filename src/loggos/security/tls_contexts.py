@@ -6,19 +6,27 @@ certificates renew without a timer or a restart, and also after the machine was 
 
 from __future__ import annotations
 
+import logging
+import os
+import re
 import ssl
 import tempfile
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from loggos.base.errors import ConfigError
-from loggos.security.secrets_directory import Authority, SecretsDirectory
+from loggos.security.authority import Authority
+from loggos.security.secrets_directory import SecretsDirectory
+
+logger = logging.getLogger(__name__)
 
 # Every node's certificate has this name, so that our own clients can verify a node at whatever address they reach it.
 CLUSTER_SERVER_NAME: Final = "node.loggos.internal"
 RENEW_AFTER_S: Final = 30 * 86_400  # a third of a certificate's lifetime
 _CLOCK_STEP_S: Final = 3_600  # if the clock is set back by more, the certificate is issued again
 _NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which `ssl` does not name
+_PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
 class ContextSet(NamedTuple):
@@ -29,37 +37,119 @@ class ContextSet(NamedTuple):
     to_nodes: ssl.SSLContext
 
 
+class OperatorCertificate:
+    """An operator's own certificate for the client ports, from PEM files. `key` and `ca` may be "".
+
+    Raises ConfigError if the files are not usable at first. Later, the last usable ones stay in service.
+    """
+
+    def __init__(self, certificate: str, key: str, ca: str, wall_s: Callable[[], float]) -> None:
+        self._certificate = certificate
+        self._key = key or certificate
+        self._ca = ca
+        self._wall_s = wall_s
+        self._versions = self._file_versions()
+        self._load()
+
+    def refresh(self) -> bool:
+        """Read the files again if they have changed, and return whether `context` was replaced."""
+        versions = self._file_versions()
+        if versions == self._versions:
+            return False
+        self._versions = versions
+        try:
+            self._load()
+        except ConfigError as error:  # for example, the certificate was replaced a moment before its key
+            logger.warning("the previous certificate stays in use", {"why": str(error)})
+            return False
+        return True
+
+    def _file_versions(self) -> list[tuple[int, int]]:
+        try:
+            found = [os.stat(path) for path in (self._certificate, self._key, self._ca) if path]
+        except OSError:
+            return []
+        return [(status.st_ino, status.st_mtime_ns) for status in found]
+
+    def _load(self) -> None:
+        from loggos.security.certificates import expiry_s
+
+        context = _context(is_server=True)
+        what = f"cannot use the certificate {self._certificate} with the key {self._key}"
+        try:
+            expires_s = expiry_s(Path(self._certificate).read_bytes())
+            context.load_cert_chain(self._certificate, self._key, password=b"")  # without a password, OpenSSL would prompt
+            ca = Path(self._ca).read_text("ascii", "ignore") if self._ca else ""
+        except (ssl.SSLError, ValueError):
+            raise ConfigError(f"{what}: they must be PEM, belong together, and have no passphrase") from None
+        except OSError as error:
+            raise ConfigError(f"{what}: {error.filename or self._key}: {error.strerror}") from None
+        if expires_s < self._wall_s():
+            logger.warning("the certificate has expired", {"file": self._certificate, "why": "clients reject it: replace it"})
+        self.context = context
+        self.ca = "".join(f"{pem}\n" for pem in _PEM_CERTIFICATE.findall(ca))  # never a key that is in the same file
+
+
 class NodeContexts:
     """Keeps a node's TLS contexts current.
 
-    `hosts` are the names and addresses for its certificate. `wall_s` returns the time in seconds since 1970. Raises ConfigError
-    if the secrets are not usable.
+    `hosts` are the names and addresses for its certificate. `wall_s` returns the time in seconds since 1970. `on_distrust` is
+    called when a CA has stopped being trusted. Raises ConfigError if the secrets are not usable at first.
     """
 
-    def __init__(self, secrets: SecretsDirectory, node: int, hosts: Sequence[str], wall_s: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        secrets: SecretsDirectory,
+        node: int,
+        hosts: Sequence[str],
+        wall_s: Callable[[], float],
+        operator: OperatorCertificate | None = None,
+    ) -> None:
         self._secrets = secrets
         self._node = node
         self._hosts = (*hosts, CLUSTER_SERVER_NAME)
         self._wall_s = wall_s
+        self._operator = operator
+        self.on_distrust: Callable[[], None] = lambda: None
         self._authorities: tuple[Authority, ...] = ()
-        self._issued_s = 0.0
-        self._contexts = self._build()
+        self._issue(secrets.authorities())
 
     def current(self) -> ContextSet:
         """Return the contexts for a connection that is opened at this moment."""
-        age_s = self._wall_s() - self._issued_s
-        if not -_CLOCK_STEP_S < age_s < RENEW_AFTER_S or self._secrets.authorities() != self._authorities:
-            self._contexts = self._build()
-        return self._contexts
+        authorities = self._secrets.authorities()
+        is_fresh = -_CLOCK_STEP_S < self._wall_s() - self._issued_s < RENEW_AFTER_S
+        if not is_fresh or authorities != self._authorities:
+            try:
+                self._issue(authorities)
+            except ConfigError as error:  # for example, a full disk; the next connection tries again
+                logger.warning("the previous certificate stays in use", {"why": str(error)})
+        if self._operator is None:
+            return self._contexts
+        self._operator.refresh()
+        self._operator.context.sni_callback = self._choose_by_name
+        return self._contexts._replace(for_clients=self._operator.context)
 
-    def _build(self) -> ContextSet:
+    def trusted(self) -> tuple[Authority, ...]:
+        """Return the CAs that connections use at this moment, the signing one first."""
+        self.current()
+        return self._authorities
+
+    def client_bundle(self) -> str:
+        """Return the certificates that a client must trust as PEM: the cluster's CAs, and that of the operator's certificate."""
+        return "".join(authority.certificate for authority in self.trusted()) + (self._operator.ca if self._operator else "")
+
+    def _choose_by_name(self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
+        """Show the cluster's certificate to our own clients and to joining nodes, and the operator's to all others."""
+        if name == CLUSTER_SERVER_NAME:
+            connection.context = self._contexts.for_clients
+
+    def _issue(self, authorities: tuple[Authority, ...]) -> None:
         from loggos.security.certificates import issue_certificate
 
-        self._authorities = self._secrets.authorities()
-        self._issued_s = self._wall_s()
+        now_s = self._wall_s()
         contexts = ContextSet(_context(is_server=True), _context(is_server=True), _context(is_server=False))
         try:
-            pem = issue_certificate(self._authorities[0], self._node, self._hosts, self._issued_s)
+            pem = issue_certificate(authorities[0], self._node, self._hosts, now_s)
             with tempfile.NamedTemporaryFile("w", dir=self._secrets.path) as file:  # `ssl` loads keys only from files
                 file.write(pem)
                 file.flush()
@@ -71,8 +161,13 @@ class NodeContexts:
             context.check_hostname = False  # all nodes are trusted alike, and may change their addresses
             context.verify_mode = ssl.CERT_REQUIRED
             context.verify_flags |= _NO_CHECK_TIME  # a wrong clock must not split the cluster (safety rule 35)
-            context.load_verify_locations(cadata="".join(authority.certificate for authority in self._authorities))
-        return contexts
+            context.load_verify_locations(cadata="".join(authority.certificate for authority in authorities))
+        has_distrusted = any(authority not in authorities for authority in self._authorities)
+        self._contexts = contexts
+        self._authorities = authorities
+        self._issued_s = now_s
+        if has_distrusted:
+            self.on_distrust()
 
 
 def _context(*, is_server: bool) -> ssl.SSLContext:

@@ -2,68 +2,34 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
 from typing import Any, Final
 
-from loggos.app.access import ACCESS_METRICS, UsersListener
+from loggos.app.access import ACCESS_METRICS, ProcessSecurity, UsersListener
 from loggos.app.proposals import Proposer
+from loggos.app.security_reports import CONTROL, DATA, ProcessId, SecurityReports
 from loggos.app.services.base import NodeService, ServiceContext
-from loggos.base.ids import NodeId
 from loggos.base.state_machine import Command
-from loggos.node.log_listeners import BaseLogListener
+from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
 from loggos.security.state_machine import USERS
 
-PROPAGATION_TIMEOUT_S: Final = 1.0  # a node that is slower applies the change when it catches up
-_CATCH_UP: Final = b"c"
-_CAUGHT_UP: Final = b"d"
-
-
-class _Propagation(BaseLogListener):
-    """Asks the connected nodes to apply what this node has applied, so that a grant works everywhere when its command returns.
-
-    A message is one of two letters followed by the log index in question.
-    """
-
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self._confirmed: dict[NodeId, int] = {}
-        self._changed = asyncio.Event()
-        replica.subscribe(USERS, self)
-
-    async def wait(self) -> None:
-        """Return when all connected nodes have confirmed, or after PROPAGATION_TIMEOUT_S."""
-        index = self._replica.index
-        mesh = self._replica.mesh
-        nodes = [node for node in mesh.links if mesh.is_up(node)]
-        for node in nodes:
-            self._replica.send_to_peer(node, USERS, _CATCH_UP + index.to_bytes(8, "big"))
-        with suppress(TimeoutError):
-            async with asyncio.timeout(PROPAGATION_TIMEOUT_S):
-                while any(self._confirmed.get(node, 0) < index for node in nodes):
-                    self._changed.clear()
-                    await self._changed.wait()
-
-    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        if message[:1] == _CATCH_UP:
-            self._replica.read_barrier(lambda _: self._replica.send_to_peer(sender, USERS, _CAUGHT_UP + message[1:]))
-        else:
-            self._confirmed[sender] = max(self._confirmed.get(sender, 0), int.from_bytes(message[1:], "big"))
-            self._changed.set()
+PROPAGATION_TIMEOUT_S: Final = 2.0  # a process that is slower applies the change when it catches up
 
 
 class SecurityNodeService(NodeService):
-    """The users and grants of a node."""
+    """The users and grants of a node. `tls` is its TLS, or None."""
 
-    def __init__(self, context: ServiceContext) -> None:
+    def __init__(self, context: ServiceContext, security: ProcessSecurity) -> None:
         self._context = context
-        self.access = context.access
-        self.machine = context.access.users
+        self._security = security
+        self.access = security.access
+        self.tls = security.tls
+        self.machine = security.access.users
 
     def attach(self, replica: Replica) -> None:
+        self._replica = replica
         self._proposer = Proposer(replica, USERS)
-        self._propagation = _Propagation(replica)
+        self.reports = SecurityReports(replica, CONTROL, self._security, lambda: self._context.env.entropy.below(1 << 62))
         replica.subscribe(USERS, UsersListener(self.access))
         self.access.users_changed()
         if self.access.is_enabled:
@@ -72,8 +38,15 @@ class SecurityNodeService(NodeService):
     async def change(self, command: Command) -> int:
         """Apply a command of the users state machine on all connected nodes. Returns and raises like `Proposer.propose`."""
         result = await self._proposer.propose(command)
-        await self._propagation.wait()
+        is_connected = lambda node: node == self._replica.node or self._replica.mesh.is_up(node)
+        await self.reports.ask([each for each in self.processes() if is_connected(each[0])], PROPAGATION_TIMEOUT_S)
         return result
+
+    def processes(self) -> list[ProcessId]:
+        """Return the control process of every node, whether it is up or not, and every data process that serves."""
+        nodes = sorted(int(node) for node in (self._replica.node, *self._replica.mesh.links))
+        live = {each.node for each in self._context.members.registrations if each.state is RegistrationState.LIVE}
+        return [*((node, CONTROL) for node in nodes), *((node, DATA) for node in nodes if node in live)]
 
     def status(self) -> dict[str, Any]:
         if not self.access.is_enabled:

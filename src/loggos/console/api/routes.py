@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.console.api import users
+from loggos.console.api import security, users
 from loggos.console.api.calls import Route
 
 ROUTES: Final[dict[str, Route]] = {
+    **security.ROUTES,
     **users.ROUTES,
 }

@@ -1,0 +1,138 @@
+"""Lets one node ask every process of the cluster to catch up with the log, and to report the state of its security.
+
+The messages travel beside the log, on the connections between nodes, and reach both processes of a node. They serve three
+purposes: a changed grant works everywhere when its command returns, `loggos secure status` sees all clients, and a CA's key
+reaches the other nodes without being written to the log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from loggos.app.access import ProcessSecurity
+from loggos.base.errors import ConfigError
+from loggos.base.ids import NodeId
+from loggos.base.interfaces import Log
+from loggos.node.log_listeners import BaseLogListener
+from loggos.security.authority import Authority
+from loggos.security.state_machine import USERS
+
+logger = logging.getLogger(__name__)
+
+CONTROL: Final = "control"
+DATA: Final = "data"
+CLIENTS_REPORTED_MAX: Final = 100  # per process, those with the most connections
+ProcessId = tuple[int, str]  # a node, and CONTROL or DATA
+
+
+class Inquiry(msgspec.Struct, frozen=True, tag="inquiry"):
+    """Asks for a `ProcessReport`. If `authorities` is not empty, the node's control process first makes them its trusted CAs."""
+
+    id: int
+    wants_clients: bool = False
+    authorities: tuple[Authority, ...] = ()
+
+
+class UnsecuredClient(msgspec.Struct, frozen=True):
+    """The open connections from one host to one port that are plain, or to one protocol that are anonymous."""
+
+    host: str
+    target: str
+    problem: str
+    connections: int
+
+
+class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
+    """The security of one process. `mode` is "off", "mixed" or "enforced". `authorities` are fingerprints, the signer's first."""
+
+    id: int
+    process: str
+    mode: str
+    authorities: tuple[str, ...] = ()
+    clients: tuple[UnsecuredClient, ...] = ()
+
+
+_DECODER: Final = msgspec.msgpack.Decoder(Inquiry | ProcessReport)
+
+
+class SecurityReports(BaseLogListener):
+    """Answers inquiries for one process, and sends its own. `process` is CONTROL or DATA. `next_id` returns a random number."""
+
+    def __init__(self, log: Log, process: str, security: ProcessSecurity, next_id: Callable[[], int]) -> None:
+        self._log = log
+        self._process = process
+        self._security = security
+        self._next_id = next_id
+        self._collecting: dict[int, Callable[[ProcessId, ProcessReport], None]] = {}
+        log.subscribe(USERS, self)
+
+    async def ask(
+        self,
+        processes: Collection[ProcessId],
+        timeout_s: float,
+        *,
+        wants_clients: bool = False,
+        authorities: tuple[Authority, ...] = (),
+    ) -> dict[ProcessId, ProcessReport]:
+        """Return the reports that have arrived once all these processes have answered, or after `timeout_s`."""
+        inquiry = Inquiry(self._next_id(), wants_clients, authorities)
+        reports: dict[ProcessId, ProcessReport] = {}
+        is_complete = asyncio.Event()
+
+        def collect(process: ProcessId, report: ProcessReport) -> None:
+            reports[process] = report
+            if reports.keys() >= set(processes):
+                is_complete.set()
+
+        self._collecting[inquiry.id] = collect
+        try:
+            for node in sorted({node for node, _ in processes}):
+                self._log.send_to_peer(NodeId(node), USERS, msgspec.msgpack.encode(inquiry))
+            with suppress(TimeoutError):
+                await asyncio.wait_for(is_complete.wait(), timeout_s)
+        finally:
+            del self._collecting[inquiry.id]
+        return reports
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        try:
+            decoded = _DECODER.decode(message)
+        except msgspec.MsgspecError:
+            return  # a later release may have further messages
+        if isinstance(decoded, Inquiry):
+            self._store(decoded.authorities)
+            self._log.read_barrier(lambda _: self._log.send_to_peer(sender, USERS, msgspec.msgpack.encode(self._report(decoded))))
+        elif collect := self._collecting.get(decoded.id):
+            collect((int(sender), decoded.process), decoded)
+
+    def _store(self, authorities: tuple[Authority, ...]) -> None:
+        tls = self._security.tls
+        if authorities and tls is not None and self._process == CONTROL and self._security.access.is_enforced:
+            try:
+                tls.secrets.write_authorities(authorities)
+            except ConfigError as error:  # the report then shows the old CAs, which fails the rotation
+                logger.error("cannot store the CAs", {"why": str(error)})
+
+    def _report(self, inquiry: Inquiry) -> ProcessReport:
+        access = self._security.access
+        tls = self._security.tls
+        mode = "enforced" if access.is_enforced else "mixed" if access.is_enabled else "off"
+        fingerprints = tuple(authority.fingerprint for authority in tls.contexts.trusted()) if tls is not None else ()
+        return ProcessReport(inquiry.id, self._process, mode, fingerprints, self._clients() if inquiry.wants_clients else ())
+
+    def _clients(self) -> tuple[UnsecuredClient, ...]:
+        counts = Counter[tuple[str, str, str]]()
+        for tracked in self._security.access.connections:
+            if tracked.principal.is_anonymous:
+                counts[tracked.client.host, tracked.client.protocol, "not signed in"] += 1
+        if self._security.tls is not None:
+            for host, port in self._security.tls.network.plain_clients():
+                counts[host, f"port {port}", "no TLS"] += 1
+        return tuple(UnsecuredClient(*key, count) for key, count in counts.most_common(CLIENTS_REPORTED_MAX))

@@ -1,0 +1,146 @@
+"""`loggos secure`: secure a running cluster, and rotate its certificate authority (CA)."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client
+from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.framework import DEFAULT_CLUSTER, JsonOption, YesOption, command_group
+from loggos.cli.tables import show
+
+secure_app = command_group("Secure a running cluster, and rotate its certificate authority (CA).")
+
+ROTATION_TIMEOUT_S: Final = 120.0
+_FINGERPRINT_CHARS_SHOWN: Final = 12
+
+
+@secure_app.command()
+def init(
+    directory: Annotated[Path, Argument(metavar="DIR", help="The secrets directory to create")],
+    name: Annotated[str, Option(help="Name of the cluster, for the CA's certificate")] = "loggos",
+) -> None:
+    """Create a CA for a cluster that has none.
+
+    Copy the directory to every node, and name it in the [security] section. `loggos init` makes a CA by itself.
+
+    Example: loggos secure init /etc/loggos/secrets
+    """
+    from loggos.security.secrets_directory import SecretsDirectory
+
+    SecretsDirectory(directory).create(name, time.time())
+    print(f"Created a CA in {directory}. Copy the directory to every node, add this to each configuration,")
+    print("and restart the nodes one by one:\n")
+    print(f'[security]\nmode = "mixed"\nsecrets = {json.dumps(str(directory.resolve()), ensure_ascii=False)}')
+
+
+@secure_app.command()
+def status(
+    profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None, as_json: JsonOption = False
+) -> None:
+    """Show each node's mode, and the clients without TLS or a user.
+
+    Only open connections are listed, so repeat it to catch clients that connect briefly.
+
+    Example: loggos secure status --profile admin.profile
+    """
+    nodes = admin_client(profile, console, secrets, DEFAULT_CLUSTER).call("security/status")
+    if as_json:
+        print(json.dumps({"nodes": nodes}))
+    else:
+        _show_status(nodes)
+
+
+def _show_status(nodes: list[dict[str, Any]]) -> None:
+    rows = []
+    for node in nodes:
+        authorities = " ".join(fingerprint[:_FINGERPRINT_CHARS_SHOWN] for fingerprint in node["authorities"])
+        rows.append((str(node["node"]), node["mode"], authorities))
+    show("nodes", ("node", "security", "trusted CAs"), rows)
+    clients = [
+        (str(node["node"]), client["host"], client["target"], client["problem"], str(client["connections"]))
+        for node in nodes
+        for client in node["unsecured_clients"]
+    ]
+    if clients:
+        print()
+        show("unsecured clients", ("node", "client", "to", "problem", "connections"), clients)
+
+
+@secure_app.command()
+def enforce(
+    profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None, yes: YesOption = False
+) -> None:
+    """Require TLS and a user on every connection. This cannot be undone.
+
+    Example: loggos secure enforce --profile admin.profile
+    """
+    api = admin_client(profile, console, secrets, DEFAULT_CLUSTER)
+    if not yes:
+        _show_status(api.call("security/status"))
+        _confirm("Shut out all clients without TLS or a user, permanently?")
+    api.call("security/enforce")
+    print('Security is enforced. In each configuration, set security.mode = "enforced" and remove `insecure`.')
+
+
+@secure_app.command("rotate-ca")
+def rotate_ca(
+    finish: Annotated[bool, Option("--finish", help="Switch to the next CA, and stop trusting the old one")] = False,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Replace the cluster's CA, in two steps.
+
+    The first step adds the next CA. Give it to all clients, then run the command with --finish. Both steps need all nodes to be
+    up, can be repeated, and update the profile that they use.
+
+    Example: loggos secure rotate-ca --profile admin.profile
+    """
+    api = admin_client(profile, console, secrets, DEFAULT_CLUSTER)
+    if finish and not yes:
+        _confirm("Clients that do not trust the next CA will be unable to connect. Continue?")
+    ca = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)["ca"]
+    if profile is not None and secrets is None:
+        _replace_ca(profile, ca)
+    if finish:
+        print("The cluster trusts only the next CA. Remove the old one from each client with `loggos secure update-profile`.")
+    else:
+        print("The cluster trusts two CAs. Run `loggos secure update-profile` for every profile, write the settings of other")
+        print("clients again with `loggos client-config`, and restart the clients. Then run `loggos secure rotate-ca --finish`.")
+
+
+@secure_app.command("update-profile")
+def update_profile(profile: ProfileOption = None, console: ConsoleOption = "") -> None:
+    """Write the CAs that the cluster uses into a profile.
+
+    Example: loggos secure update-profile --profile alice.profile
+    """
+    if profile is None:
+        raise ConfigError("there is no profile to update: name one with --profile or LOGGOS_PROFILE")
+    _replace_ca(profile, admin_client(profile, console).call("security/ca")["ca"])
+    print(f"Updated {profile}.")
+
+
+def _replace_ca(path: Path, ca: str) -> None:
+    from msgspec.structs import replace
+
+    from loggos.security.profile import load_profile
+
+    replace(load_profile(path), ca=ca).save(path)
+
+
+def _confirm(question: str) -> None:
+    if not sys.stdin.isatty():
+        raise ConfigError("this needs a confirmation, but the input is no terminal: add --yes")
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise CommandError(Situation.REJECTED, "nothing was changed")

@@ -1,0 +1,135 @@
+"""The routes that show and enforce the cluster's security, and rotate its CA.
+
+A rotation takes all nodes through three states, in each of which they trust the signer of the states before and after it:
+(old, new) with the old CA signing, (new, old) with the new one signing, and (new) alone. So it can be interrupted and repeated.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from loggos.app.access import NodeTls
+from loggos.app.security_reports import CONTROL, ProcessId, ProcessReport
+from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
+from loggos.node.feature_levels import level_not_active_error
+from loggos.security.authority import Authority
+from loggos.security.grants import ADMIN_ROLE
+from loggos.security.state_machine import Enforce, UsersStateMachine
+
+REPORT_TIMEOUT_S: Final = 8.0
+
+
+def _tls(call: Call) -> NodeTls:
+    tls = call.node.security.tls
+    if tls is None:
+        raise ApiError("this node is not secured: add a [security] section to its configuration", 409)
+    return tls
+
+
+async def _reports(call: Call, **inquiry: Any) -> dict[ProcessId, ProcessReport]:
+    replica = call.node.member.replica
+    assert replica is not None
+    if replica.level < UsersStateMachine.LEVEL:
+        raise level_not_active_error("security", UsersStateMachine.LEVEL, replica.level)
+    security = call.node.security
+    return await security.reports.ask(security.processes(), REPORT_TIMEOUT_S, **inquiry)
+
+
+def _require_all(call: Call, reports: dict[ProcessId, ProcessReport]) -> None:
+    missing = sorted({process[0] for process in call.node.security.processes() if process not in reports})
+    if missing:
+        raise ApiError(f"node {missing[0]} does not respond, and all nodes must take part: start it, or remove it", 409)
+
+
+async def show_status(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
+    """Return each node's mode, or "down", with the fingerprints of its CAs and its plain or anonymous clients."""
+    reports = await _reports(call, wants_clients=True)
+    nodes = []
+    for node in (node for node, process in call.node.security.processes() if process == CONTROL):
+        report = reports.get((node, CONTROL), ProcessReport(0, CONTROL, "down"))
+        clients = [client for (sender, _), each in sorted(reports.items()) if sender == node for client in each.clients]
+        nodes.append({"node": node, "mode": report.mode, "authorities": report.authorities, "unsecured_clients": clients})
+    return nodes
+
+
+async def enforce(call: Call, arguments: Arguments) -> None:
+    """Make all nodes require TLS and a user, permanently. It is refused if that would shut out a node, or all administrators."""
+    _tls(call)
+    reports = await _reports(call)
+    for (node, _), report in sorted(reports.items()):
+        if report.mode == "off":
+            raise ApiError(f'node {node} is not secured yet: restart it with security.mode = "mixed"', 409)
+    _require_all(call, reports)
+    if not any(ADMIN_ROLE in user.roles for user in call.node.access.users.users):
+        raise ApiError(f"no user has the role {ADMIN_ROLE}: run `loggos user add admin --role {ADMIN_ROLE}` first", 409)
+    await call.node.security.change(Enforce())
+    call.audit("enforce security")
+
+
+async def trusted_certificates(call: Call, arguments: Arguments) -> dict[str, str]:
+    """Return the CA certificates that a client must trust, as PEM."""
+    return {"ca": _tls(call).contexts.client_bundle()}
+
+
+async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
+    """Make all nodes trust a further CA, which does not sign yet. Return the certificates that clients must trust."""
+    from loggos.security.certificates import create_authority
+
+    authorities = await _authorities_to_rotate(call)
+    if len(authorities) == 1:
+        created = create_authority(call.node.config.cluster, call.node.env.clock.wall_ms() / 1000)
+        authorities += (replace(created, generation=authorities[0].generation + 1),)
+    elif authorities[0].generation > authorities[1].generation:
+        raise ApiError("an earlier rotation is almost complete: run `loggos secure rotate-ca --finish` first", 409)
+    await _distribute(call, authorities)
+    call.audit("start CA rotation", fingerprint=authorities[1].fingerprint)
+    return await trusted_certificates(call, arguments)
+
+
+async def finish_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
+    """Make all nodes sign with the latest CA, and then trust no other. Return the certificates that clients must trust."""
+    authorities = await _authorities_to_rotate(call)
+    latest = max(authorities, key=lambda authority: authority.generation)
+    older = tuple(authority for authority in authorities if authority != latest)
+    reports = await _reports(call)
+    if not older and all(report.authorities == (latest.fingerprint,) for report in reports.values()):
+        raise ApiError("no rotation is in progress: start one with `loggos secure rotate-ca`", 409)
+    if any(latest.fingerprint not in report.authorities for report in reports.values()):
+        raise ApiError("not all nodes trust the next CA: run `loggos secure rotate-ca` again", 409)
+    if not older and any(report.authorities[0] != latest.fingerprint for report in reports.values()):
+        raise ApiError("the nodes disagree on the signing CA: compare their secrets directories", 409)
+    await _distribute(call, (latest, *older))
+    await _distribute(call, (latest,))
+    call.audit("finish CA rotation", fingerprint=latest.fingerprint)
+    return await trusted_certificates(call, arguments)
+
+
+async def _authorities_to_rotate(call: Call) -> tuple[Authority, ...]:
+    """Return this node's CAs, once it is certain that all nodes are up, and that no key would cross a plain connection."""
+    tls = _tls(call)
+    reports = await _reports(call)
+    _require_all(call, reports)
+    if any(report.mode != "enforced" for report in reports.values()):
+        raise ApiError("the CA can be rotated only once security is enforced: run `loggos secure enforce`", 409)
+    return tls.secrets.authorities()
+
+
+async def _distribute(call: Call, authorities: tuple[Authority, ...]) -> None:
+    """Store these CAs on every node, and return once all processes use them."""
+    await _reports(call, authorities=authorities)
+    reports = await _reports(call)  # a data process may have answered before its control process had written the file
+    _require_all(call, reports)
+    for (node, _), report in sorted(reports.items()):
+        if report.authorities != tuple(authority.fingerprint for authority in authorities):
+            raise ApiError(f"node {node} has not stored the CAs: see its node.log, then repeat the command", 409)
+
+
+ROUTES: Final = {
+    "security/status": Route(Right.ADMIN, Arguments, show_status),
+    "security/enforce": Route(Right.ADMIN, Arguments, enforce),
+    "security/ca": Route(Right.USER, Arguments, trusted_certificates),
+    "security/start-rotation": Route(Right.ADMIN, Arguments, start_rotation),
+    "security/finish-rotation": Route(Right.ADMIN, Arguments, finish_rotation),
+}
