@@ -99,6 +99,7 @@ def situation_of(error: LoggosError) -> Situation:
     if isinstance(error, CommandError):
         return error.situation
     # Imported here, because only a command that fails should pay for them.
+    from loggos.client.admin_api import AdminError
     from loggos.client.errors import ConnectError, OutcomeUnknown
     from loggos.client.streams.records import TopicError
     from loggos.protocols.kafka.client import KafkaFailure
@@ -107,7 +108,7 @@ def situation_of(error: LoggosError) -> Situation:
         return Situation.NO_CLUSTER
     if isinstance(error, OutcomeUnknown):
         return Situation.OUTCOME_UNKNOWN
-    if isinstance(error, KafkaFailure | TopicError):
+    if isinstance(error, AdminError | KafkaFailure | TopicError):
         return Situation.REJECTED
     return Situation.INVALID_INPUT
 

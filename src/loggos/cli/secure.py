@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 import time
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -85,7 +84,7 @@ def enforce(
     api = admin_client(profile, console, secrets, DEFAULT_CLUSTER)
     if not yes:
         _show_status(api.call("security/status"))
-        _confirm("Shut out all clients without TLS or a user, permanently?")
+        _confirm("\nThis shuts out all clients without TLS or a user, permanently.")
     api.call("security/enforce")
     print('Security is enforced. In each configuration, set security.mode = "enforced" and remove `insecure`.')
 
@@ -107,7 +106,7 @@ def rotate_ca(
     """
     api = admin_client(profile, console, secrets, DEFAULT_CLUSTER)
     if finish and not yes:
-        _confirm("Clients that do not trust the next CA will be unable to connect. Continue?")
+        _confirm("Clients that do not trust the next CA will be unable to connect.")
     ca = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)["ca"]
     if profile is not None and secrets is None:
         _replace_ca(profile, ca)
@@ -138,9 +137,8 @@ def _replace_ca(path: Path, ca: str) -> None:
     replace(load_profile(path), ca=ca).save(path)
 
 
-def _confirm(question: str) -> None:
-    if not sys.stdin.isatty():
-        raise ConfigError("this needs a confirmation, but the input is no terminal: add --yes")
-    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+def _confirm(consequence: str) -> None:
+    from loggos.cli.recover import confirm
+
+    if not confirm(consequence, yes=False):
         raise CommandError(Situation.REJECTED, "nothing was changed")

@@ -1,0 +1,103 @@
+"""A running cluster is secured node by node, and its CA is rotated, with the commands of the manual."""
+
+import json
+import shutil
+import socket
+
+import pytest
+
+from loggos.client.admin_api import AdminClient, AdminError, node_profile
+from loggos.client.errors import ConnectError
+from loggos.node.feature_levels import NEWEST_LEVEL
+from loggos.security.profile import Profile, load_profile
+from loggos.security.secrets_directory import SecretsDirectory
+from tests.chaos.load import check, writers
+from tests.chaos.releases import levels, released, run
+from tests.chaos.services import add_data_services, consume, create_topic, file_system, produce, wait_brokers
+from tests.chaos.test_released import start_released
+from tests.cli.kit import error_line, loggos, loggos_json
+from tests.interop.cluster import HOST, Cluster, eventually
+from tests.security.secured import secured_cluster
+from tests.skip_ledger import has_released_commit
+
+pytestmark = pytest.mark.process
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not has_released_commit(), reason="the last release is not in this checkout's history")
+def test_a_cluster_of_the_last_release_is_upgraded_and_secured_while_it_serves(tmp_path):
+    cluster = Cluster(tmp_path / "cluster")
+    add_data_services(cluster)
+    first = cluster[1]
+    secrets = tmp_path / "secrets"
+    as_node = ["--secrets", str(secrets), "--console", f"{HOST}:{first.ports.console}"]
+    try:
+        start_released(cluster, released(tmp_path / "released", "c2ea9b6"), *cluster.nodes)
+        wait_brokers(first, 3)
+        create_topic(first, "events", [1, 2, 3])
+        loggos("secure", "init", str(secrets))
+        with writers(cluster.hosts) as load:
+            for number in cluster.nodes:
+                run(cluster, number, None, load)
+            eventually("the level of users is active", lambda: levels(cluster) == {NEWEST_LEVEL})
+            for number, node in cluster.nodes.items():
+                own = shutil.copytree(secrets, node.folder / "secrets")
+                node.config.write_text(f'{node.config.read_text()}[security]\nmode = "mixed"\nsecrets = {json.dumps(str(own))}\n')
+                run(cluster, number, None, load)
+                wait_brokers(first, 3)
+                produce(first, "events", b"%d" % number)
+                file_system(first).pipe_file(f"/file-{number}", b"x" * 2_000_000)
+                if number == 1:
+                    assert "node 2 is not secured yet" in error_line("secure", "enforce", "--yes", *as_node, code=1)
+            nodes = loggos_json("secure", "status", *as_node)["nodes"]
+            assert [node["mode"] for node in nodes] == ["mixed"] * 3
+            assert "no TLS" in {client["problem"] for node in nodes for client in node["unsecured_clients"]}
+        check(cluster.hosts, load)
+        assert consume(first, "events", 3) == [b"1", b"2", b"3"]
+
+        assert "no user has the role admin" in error_line("secure", "enforce", "--yes", *as_node, code=1)
+        consoles = [f"{HOST}:{first.ports.console}"]
+        api = AdminClient(consoles, node_profile(SecretsDirectory(secrets), (), consoles))
+        api.call("users/add", name="admin", roles=["admin"])
+        with socket.create_connection(cluster[2].endpoint) as plain:
+            loggos("secure", "enforce", "--yes", *as_node)
+            plain.sendall(b"ruok")
+            assert plain.recv(4) != b"imok"
+        modes = lambda: [node["mode"] for node in api.call("security/status")]
+        assert modes() == ["enforced"] * 3
+
+        cluster.kill(3)
+        shutil.rmtree(cluster[3].data)
+        cluster[3].start()
+        assert "imok" not in eventually("the wiped node listens", lambda: cluster[3].words(b"ruok"))
+        eventually("the wiped node has rejoined", lambda: modes() == ["enforced"] * 3)
+    finally:
+        for node in cluster.nodes.values():
+            node.end()
+
+
+def status_of(profile: Profile):
+    try:
+        return AdminClient(profile.consoles, profile).call("security/status")
+    except (AdminError, ConnectError) as error:
+        return str(error)
+
+
+def test_the_ca_is_rotated_on_three_nodes(tmp_path):
+    with secured_cluster(tmp_path / "data", 3) as cluster:
+        stolen = SecretsDirectory(shutil.copytree(cluster.data / "secrets" / "node3", tmp_path / "stolen"))
+        admin = ["--profile", cluster.admin_path]
+        assert "no rotation is in progress" in error_line("secure", "rotate-ca", "--finish", "--yes", *admin, code=1)
+        loggos("secure", "rotate-ca", *admin)
+        both = load_profile(cluster.admin_path)
+        assert cluster.api.call("security/start-rotation")["ca"] == both.ca, "repeating the step changes nothing"
+        assert [len(node["authorities"]) for node in status_of(cluster.admin)] == [2, 2, 2]
+        loggos("secure", "rotate-ca", "--finish", "--yes", *admin)
+
+        assert "its certificate is not accepted" in status_of(cluster.admin)
+        thief = node_profile(stolen, (), both.consoles)
+        assert "secret is wrong" in status_of(Profile((), both.consoles, thief.user, thief.secret, both.ca))
+        assert stolen.ca_bundle() not in load_profile(cluster.admin_path).ca
+        eventually("all nodes have one CA", lambda: [len(node["authorities"]) for node in status_of(both)] == [1, 1, 1])
+        files = [path for number in (1, 2, 3) for path in (cluster.data / f"node{number}").rglob("*") if path.is_file()]
+        assert not [path for path in files if b"PRIVATE KEY" in path.read_bytes()]

@@ -1,0 +1,253 @@
+"""The TLS layer and the node's certificates, on loopback sockets in this process."""
+
+import asyncio
+import random
+import ssl
+import time
+from contextlib import asynccontextmanager
+
+import pytest
+
+from loggos.base.errors import ConfigError
+from loggos.host.loop import run
+from loggos.host.network import HostNetwork
+from loggos.host.secure_network import NODE_HANDSHAKES_MAX, HandshakeQueue, SecureNetwork
+from loggos.security.certificates import create_authority, issue_certificate
+from loggos.security.secrets_directory import SecretsDirectory
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME, NodeContexts, OperatorCertificate, client_context
+
+HOST = "127.0.0.1"
+DAY_S = 86_400
+
+
+class Echo(asyncio.Protocol):
+    def connection_made(self, transport):
+        self.transport = transport
+
+    def data_received(self, data):
+        self.transport.write(data)
+
+
+class SlowReader(asyncio.BufferedProtocol):
+    """Reads into buffers of odd sizes, and pauses after each."""
+
+    def __init__(self):
+        self.received = bytearray()
+        self.sizes = random.Random(1)
+        self.is_paused = False
+        self.ended = asyncio.get_running_loop().create_future()
+
+    def connection_made(self, transport):
+        self.transport = transport
+
+    def get_buffer(self, sizehint):
+        self.buffer = bytearray(self.sizes.choice((1, 7, 5_000, 70_000)))
+        return self.buffer
+
+    def buffer_updated(self, nbytes):
+        assert not self.is_paused
+        self.received += self.buffer[:nbytes]
+        self.is_paused = True
+        self.transport.pause_reading()
+        asyncio.get_running_loop().call_soon(self.resume)
+
+    def resume(self):
+        self.is_paused = False
+        self.transport.resume_reading()
+
+    def connection_lost(self, error):
+        self.ended.set_result(bytes(self.received))
+
+
+class Site:
+    """One node's network, with a clock that the test sets."""
+
+    def __init__(self, directory, *, authorities=None, is_enforced=True, operator=None, offset_s=0):
+        self.secrets = SecretsDirectory(directory)
+        self.secrets.write_authorities(authorities or [create_authority("test", time.time() - 400 * DAY_S)])
+        self.offset_s = offset_s
+        self.is_enforced = is_enforced
+        self.contexts = NodeContexts(self.secrets, 1, [HOST], lambda: time.time() + self.offset_s, operator)
+        plain = HostNetwork(asyncio.get_running_loop())
+        self.network = SecureNetwork(plain, self.contexts.current, lambda: self.is_enforced, time.monotonic)
+
+    @asynccontextmanager
+    async def listening(self, factory=Echo, **options):
+        server = await self.network.listen(HOST, 0, factory, **options)
+        try:
+            yield server.port
+        finally:
+            server.close()
+
+
+async def echoed(port, context, **options):
+    """What comes back for a line; b"" if the connection is refused."""
+    try:
+        reader, writer = await asyncio.open_connection(HOST, port, ssl=context, **options)
+        writer.write(b"hello\n")
+        answer = await reader.readline()
+    except (ssl.SSLError, ConnectionError):
+        return b""
+    writer.transport.abort()
+    return answer
+
+
+@pytest.mark.parametrize("uses_tls", [True, False])
+def test_every_byte_reaches_a_reader_that_pauses_before_the_connection_ends(tmp_path, uses_tls):
+    generator = random.Random(2)
+    buffers = [generator.randbytes(generator.choice((0, 1, 100, 16_384, 200_000))) for _ in range(30)]
+
+    async def main():
+        site = Site(tmp_path, is_enforced=False)
+        reader = SlowReader()
+        async with site.listening(lambda: reader, nodes_only=True) as port:
+            network = site.network if uses_tls else HostNetwork(asyncio.get_running_loop())
+            transport, _ = await network.connect(HOST, port, asyncio.Protocol)
+            transport.writelines([memoryview(buffer) for buffer in buffers if buffer or uses_tls])
+            transport.close()
+            assert await reader.ended == b"".join(buffers)
+            assert (reader.transport.get_extra_info("ssl_object") is not None) == uses_tls
+
+    run(main)
+
+
+def test_a_port_for_nodes_admits_neither_a_client_nor_another_cluster(tmp_path, caplog):
+    async def main():
+        site, foreign = Site(tmp_path / "own"), Site(tmp_path / "foreign")
+        trusting = client_context(site.secrets.ca_bundle())
+        async with site.listening() as for_clients, site.listening(nodes_only=True) as for_nodes:
+            assert await echoed(for_clients, trusting) == b"hello\n"
+            assert await echoed(for_nodes, site.contexts.current().to_nodes) == b"hello\n"
+            assert await echoed(for_nodes, trusting) == b""
+            intruder = foreign.contexts.current().to_nodes
+            with pytest.raises(OSError, match="not from this cluster's CA"):
+                await foreign.network.connect(HOST, for_nodes, asyncio.Protocol)
+            intruder.verify_mode = ssl.CERT_NONE
+            assert await echoed(for_nodes, intruder) == b""
+
+    run(main)
+    assert "connection refused" in caplog.text
+
+
+def test_plain_connections_work_only_until_security_is_enforced(tmp_path):
+    class Hostile(asyncio.Protocol):  # like an unsecured node, it closes a connection that begins with a TLS handshake
+        def connection_made(self, transport):
+            self.transport = transport
+
+        def data_received(self, data):
+            self.transport.abort()
+
+    async def main():
+        site = Site(tmp_path, is_enforced=False)
+        unsecured = await HostNetwork(asyncio.get_running_loop()).listen(HOST, 0, Hostile)
+        async with site.listening() as port:
+            reader, writer = await asyncio.open_connection(HOST, port)
+            writer.write(b"hello\n")
+            assert await reader.readline() == b"hello\n"
+            assert site.network.plain_clients() == [(HOST, port)]
+            dialled, _ = await site.network.connect(HOST, unsecured.port, asyncio.Protocol)
+            assert dialled.get_extra_info("ssl_object") is None
+
+            site.is_enforced = True
+            site.network.close_plain_connections()
+            assert dialled.is_closing() and await reader.read() == b""
+            writer.close()
+            assert b"hello" not in await echoed(port, None)
+            with pytest.raises(OSError, match="during the TLS handshake"):
+                await site.network.connect(HOST, unsecured.port, asyncio.Protocol)
+        unsecured.close()
+
+    run(main)
+
+
+def test_a_certificate_is_renewed_without_a_restart_and_nodes_ignore_its_dates(tmp_path):
+    async def main():
+        site = Site(tmp_path / "late", offset_s=-200 * DAY_S)
+        peer = Site(tmp_path / "peer", authorities=site.secrets.authorities())
+        strict = client_context(site.secrets.ca_bundle())
+        strict.verify_flags |= ssl.VERIFY_X509_STRICT
+        async with site.listening() as for_clients, site.listening(nodes_only=True) as for_nodes:
+            assert await echoed(for_clients, strict) == b"", "the certificate has expired"
+            assert await echoed(for_nodes, peer.contexts.current().to_nodes) == b"hello\n"
+            site.offset_s = 0
+            assert await echoed(for_clients, strict) == b"hello\n"
+
+    run(main)
+
+
+def test_two_cas_overlap_and_the_old_one_can_be_dropped(tmp_path):
+    async def main():
+        old, new = (create_authority("test", time.time()) for _ in range(2))
+        site = Site(tmp_path / "a", authorities=[old])
+        distrusted = []
+        site.contexts.on_distrust = lambda: distrusted.append(True)
+        behind = Site(tmp_path / "b", authorities=[old, new]).contexts.current().to_nodes
+        async with site.listening(nodes_only=True) as port:
+            SecretsDirectory(tmp_path / "a").write_authorities([new, old])
+            assert await echoed(port, behind) == b"hello\n" and not distrusted
+            SecretsDirectory(tmp_path / "a").write_authorities([new])
+            assert await echoed(port, behind) == b"" and distrusted
+
+    run(main)
+
+
+def test_an_operators_certificate_serves_clients_and_is_reloaded(tmp_path):
+    first, second = (create_authority("company", time.time()) for _ in range(2))
+    pem = tmp_path / "server.pem"
+    pem.write_text(issue_certificate(first, 1, [HOST], time.time()))
+    (tmp_path / "ca.pem").write_text(first.key + first.certificate)
+
+    async def main():
+        operator = OperatorCertificate(str(pem), "", str(tmp_path / "ca.pem"), time.time)
+        site = Site(tmp_path / "secrets", operator=operator)
+        own = client_context(site.secrets.ca_bundle())
+        assert site.contexts.client_bundle() == site.secrets.ca_bundle() + first.certificate
+        async with site.listening() as port:
+            assert await echoed(port, client_context(first.certificate)) == b"hello\n"
+            assert await echoed(port, own, server_hostname=CLUSTER_SERVER_NAME) == b"hello\n"
+            for text, authority in (("half a file", first), (issue_certificate(second, 1, [HOST], time.time()), second)):
+                (tmp_path / "next.pem").write_text(text)
+                (tmp_path / "next.pem").replace(pem)
+                assert await echoed(port, client_context(authority.certificate)) == b"hello\n"
+
+    run(main)
+    (tmp_path / "other.key").write_text(first.key)
+    with pytest.raises(ConfigError, match="belong together"):
+        OperatorCertificate(str(pem), str(tmp_path / "other.key"), "", time.time)
+
+
+def test_silent_connections_to_a_port_for_nodes_make_way(tmp_path):
+    async def main():
+        site = Site(tmp_path)
+        async with site.listening(nodes_only=True) as port:
+            silent = [await asyncio.open_connection(HOST, port) for _ in range(NODE_HANDSHAKES_MAX)]
+            assert await echoed(port, site.contexts.current().to_nodes) == b"hello\n"
+            assert await silent[0][0].read() == b""
+            for _, writer in silent:
+                writer.close()
+
+    run(main)
+
+
+def test_handshakes_of_nodes_go_first_and_clients_get_half_of_the_time():
+    async def main():
+        loop = asyncio.get_running_loop()
+        queue = HandshakeQueue(loop, time.monotonic)
+        steps = []
+        done = loop.create_future()
+
+        def step(name):
+            began = time.monotonic()
+            time.sleep(0.02)
+            steps.append((name, began, time.monotonic()))
+            if len(steps) == 3:
+                done.set_result(None)
+
+        for name in ("first", "second", "node"):
+            queue.add(lambda name=name: step(name), is_node=name == "node")
+        await done
+        return steps
+
+    node, first, second = run(main)
+    assert [node[0], first[0], second[0]] == ["node", "first", "second"]
+    assert second[1] - first[2] >= 0.01  # a lower bound only: a slow machine waits longer
