@@ -48,14 +48,13 @@ def leading_with_an_open_slot() -> Paxos:
     return engine
 
 
-def test_who_is_no_member_is_not_heard_and_neither_is_a_node_by_itself() -> None:
+def test_a_node_ignores_messages_under_its_own_id() -> None:
     engine = lone()
-    for sender in (NodeId(9), NodeId(1)):
-        ballot = make_ballot(5, sender)
-        accept = Accept(ballot, (noop(1, ballot),), Slot(0))
-        for message in (PreVote(ballot, Slot(0)), Prepare(ballot, Slot(1)), accept, Heartbeat(ballot, Slot(0), 0)):
-            engine.step(sender, LIFE, message)
-        assert not drain(engine) and engine.promised == 0 and not engine.log.entries
+    ballot = make_ballot(5, NodeId(1))
+    accept = Accept(ballot, (noop(1, ballot),), Slot(0))
+    for message in (PreVote(ballot, Slot(0)), Prepare(ballot, Slot(1)), accept, Heartbeat(ballot, Slot(0), 0)):
+        engine.step(NodeId(1), LIFE, message)
+    assert not drain(engine) and engine.promised == 0 and not engine.log.entries
 
 
 def test_only_what_a_promise_waits_for_must_reach_the_disk_at_once() -> None:

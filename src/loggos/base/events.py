@@ -76,6 +76,12 @@ class RegistrationFenced(Event, frozen=True, tag="PartFenced"):
     epoch: int
 
 
+class NodeRemoved(Event, frozen=True, tag="NodeRemoved"):
+    """A node has left the cluster for good, with its replicas. A node that joins later may get the same id."""
+
+    node: int
+
+
 def signature(kind: EventType) -> str:
     """Return an event type's tag and fields as text, so that two releases can check that they define the event alike."""
     types = get_type_hints(kind)

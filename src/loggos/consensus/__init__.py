@@ -8,7 +8,7 @@ no-op that opens its term is chosen.
 
 A driver runs one engine per log through the interface below. Any other engine must pass the same test suite.
 
-    step(sender, incarnation, message)   handle a message from that incarnation of a peer
+    step(sender, incarnation, message)   handle a message from that incarnation of any node of the cluster
     tick(now_ms)                         advance the monotonic time
     peer_lost(node)                      a peer's connection broke; if it was the leader's, an election starts at once
     propose(payload, kind=DATA) -> bool  append one batch; False if not a settled leader, or too many slots are in flight
@@ -17,6 +17,12 @@ A driver runs one engine per log through the interface below. Any other engine m
     read_barrier(context)                request a linearizable read point; the answer comes in Ready.reads
     admit(node, incarnation)             a voter came back empty with another incarnation (safety rule 6); the leader proposes
                                          its Rejoin once it has caught up. Call this on every node for every peer handshake
+    can_change_members() -> bool         whether this node leads, and no membership change is under way
+    change_members(voters, learners, details, batch) -> bool
+                                         propose other members, with at most one voter more or less (reconfiguration.py)
+    next_slot() -> Slot                  the slot that this leader's next proposal takes
+    is_caught_up(node) -> bool           whether a member answers this leader and holds nearly the whole log
+    can_rely_on(voters) -> bool          whether a majority of these nodes could vote at once
     ready() -> Ready | None              return the work that the driver must do next
     has_ready() -> bool                  whether `ready` may return work
     idle_ms() -> int                     how long the engine needs no tick
@@ -46,7 +52,8 @@ The driver's duties for every Ready, in order:
    write that was not yet reported may survive a crash, with entries in their order (the journal's torn tail rule).
 3. When the write is durable, call `persisted(number)`, and only then send `messages_after`. A Ready with nothing to write is
    durable at once, but never before the Readys ahead of it.
-4. Apply `committed` in order, each entry once, then call `applied`. Applying does not wait for persistence.
+4. Apply `committed` in order, each entry once, then call `applied`. Applying does not wait for persistence. `codec.batch_of`
+   returns the commands in an entry.
 5. For each node in `send_snapshot`, stream a snapshot whose slot is at least the engine's first held slot minus 1, and report the
    result with `snapshot_sent`. Do not `compact` beyond that slot meanwhile. A snapshot must store `applied_state()`.
 6. After a received snapshot is durable and installed, call `snapshot_installed`.

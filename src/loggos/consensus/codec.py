@@ -50,7 +50,10 @@ _REJOIN: Final = struct.Struct(">BQ")
 _MEMBERSHIP: Final = struct.Struct(">BBB")
 _VOTER: Final = struct.Struct(">BQq")
 _LEARNER: Final = struct.Struct(">BQ")
-_MEMBERSHIP_VERSION: Final = 1
+_FIRST_MEMBERS: Final = 1  # the format of a membership that has never changed, which every release reads
+_CHANGED_MEMBERS: Final = 2  # the same, followed by the version and the details
+_VERSION: Final = struct.Struct(">q")
+_CHANGE: Final = struct.Struct(">BI")  # a zero where a Rejoin has its node, and the length of the membership
 
 # wire kind -> (message type, struct of its scalar fields, position of `entries` or None, whether slots are consecutive)
 _LAYOUT: Final[dict[int, tuple[Any, struct.Struct, int | None, bool]]] = {
@@ -200,11 +203,40 @@ def decode_rejoin(payload: bytes) -> Rejoin:
     return Rejoin(NodeId(node), Incarnation(incarnation))
 
 
+def is_change(payload: bytes) -> bool:
+    """Return whether the payload of a CONFIG log entry sets the cluster's members. Otherwise it readmits a voter."""
+    return payload[:1] == b"\0"
+
+
+def encode_change(membership: Membership, batch: bytes) -> bytes:
+    """Encode the payload of the log entry that sets the members. `batch` holds commands to apply in the same slot."""
+    encoded = encode_membership(membership)
+    return b"".join((_CHANGE.pack(0, len(encoded)), encoded, batch))
+
+
+def decode_change(payload: bytes) -> tuple[Membership, bytes]:
+    """Return the membership and the batch of commands in a log entry that sets the members. Raises PeerError if malformed."""
+    if len(payload) < _CHANGE.size:
+        raise PeerError("truncated membership change")
+    end = _CHANGE.size + _CHANGE.unpack_from(payload)[1]
+    return decode_membership(payload[_CHANGE.size : end]), payload[end:]
+
+
+def batch_of(entry: Entry) -> bytes:
+    """Return the batch of commands that the state machines apply for a chosen log entry, or b"" if it has none."""
+    if entry.kind is EntryKind.DATA:
+        return entry.payload
+    return decode_change(entry.payload)[1] if is_change(entry.payload) else b""
+
+
 def encode_membership(membership: Membership) -> bytes:
     """Encode the voters and learners for a snapshot. Nodes are sorted, so equal memberships have equal encodings."""
-    parts = [_MEMBERSHIP.pack(_MEMBERSHIP_VERSION, len(membership.voters), len(membership.learners))]
+    layout = _CHANGED_MEMBERS if membership.version else _FIRST_MEMBERS
+    parts = [_MEMBERSHIP.pack(layout, len(membership.voters), len(membership.learners))]
     parts += [_VOTER.pack(node, *membership.voters[node]) for node in sorted(membership.voters)]
     parts += [_LEARNER.pack(node, membership.learners[node]) for node in sorted(membership.learners)]
+    if membership.version:
+        parts += [_VERSION.pack(membership.version), membership.details]
     return b"".join(parts)
 
 
@@ -213,17 +245,20 @@ def decode_membership(buffer: bytes | bytearray | memoryview) -> Membership:
     view = memoryview(buffer)
     if len(view) < _MEMBERSHIP.size:
         raise PeerError("truncated membership")
-    version, voters_count, learners_count = _MEMBERSHIP.unpack_from(view)
+    layout, voters_count, learners_count = _MEMBERSHIP.unpack_from(view)
     size = _MEMBERSHIP.size + voters_count * _VOTER.size + learners_count * _LEARNER.size
-    if version != _MEMBERSHIP_VERSION or len(view) != size:
-        raise PeerError(f"invalid membership: version {version}, {len(view)} bytes")
+    version = 0
+    if layout == _CHANGED_MEMBERS and len(view) >= size + _VERSION.size:
+        (version,) = _VERSION.unpack_from(view, size)
+    if version <= 0 and (layout != _FIRST_MEMBERS or len(view) != size):
+        raise PeerError(f"invalid membership: version {layout}, {len(view)} bytes")
     split = _MEMBERSHIP.size + voters_count * _VOTER.size
     voters = {
         NodeId(node): Voter(Incarnation(incarnation), Slot(vouches_from))
         for node, incarnation, vouches_from in _VOTER.iter_unpack(view[_MEMBERSHIP.size : split])
     }
-    learners = {NodeId(node): Incarnation(incarnation) for node, incarnation in _LEARNER.iter_unpack(view[split:])}
+    learners = {NodeId(node): Incarnation(incarnation) for node, incarnation in _LEARNER.iter_unpack(view[split:size])}
     nodes = [*voters, *learners]
     if len(set(nodes)) != voters_count + learners_count or any(not 0 < node <= NODE_ID_MAX for node in nodes):
         raise PeerError("invalid membership: it names a node twice, or node 0")
-    return Membership(voters, learners)
+    return Membership(voters, learners, Slot(version), bytes(view[size + _VERSION.size :]))

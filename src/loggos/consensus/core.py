@@ -2,7 +2,7 @@
 
 The engine is one object, built from one class per file. Each layer calls only the layers below it, or abstract hooks:
 
-    Paxos → ReadBarriers → Leader → Follower → Election → Learner → Acceptor → Core
+    Paxos → ReadBarriers → Reconfiguration → Leader → Follower → Election → Learner → Acceptor → Core
 
 Every decision that safety depends on is a small method of its own, so that a test can override it with a bug. Time and randomness
 are passed in, and payloads are opaque.
@@ -150,14 +150,10 @@ class Core:
 
     def _index_members(self) -> None:
         voters = sorted(self.membership.voters)
-        self.voter_bit = {node: 1 << position for position, node in enumerate(voters)}
+        self.voter_bit = {node: 1 << node for node in voters}  # by id, because positions shift when the voters change
         self.quorum = self.membership.quorum
         self.other_voters = [node for node in voters if node != self.node]
         self.followers = [node for node in sorted({*voters, *self.membership.learners}) if node != self.node]
-
-    def is_member(self, node: NodeId) -> bool:
-        """Return whether `node` is a voter or a learner."""
-        return node in self.voter_bit or node in self.membership.learners
 
     def is_current_voter(self, sender: NodeId, incarnation: Incarnation) -> bool:
         """Return whether the sender's votes count: it is a voter, and `incarnation` is the one in the membership.
@@ -196,10 +192,19 @@ class Core:
         if old is None or old.incarnation == incarnation:
             return
         voters = {**self.membership.voters, node: Voter(incarnation, Slot(slot + 1))}
-        self.membership = Membership(voters, self.membership.learners)
+        self.set_membership(self.membership._replace(voters=voters))
+
+    def set_membership(self, membership: Membership) -> None:
+        """Put a membership into effect, and discard the promises and votes of every voter that it removes or replaces."""
+        before = self.membership
+        for node, voter in before.voters.items():
+            if membership.voters.get(node) != voter:
+                self.voter_changed(node)
+        self.membership = membership
         self._index_members()
-        self.voter_changed(node)
-        if node == self.node:
+        if membership.version != before.version:
+            self.members_changed()
+        if before.voters.get(self.node) != membership.voters.get(self.node):
             self.own_vote_changed()
 
     # --- effects ----------------------------------------------------------------------------------------------------------------
@@ -278,7 +283,12 @@ class Core:
 
     @abstractmethod
     def voter_changed(self, node: NodeId) -> None:
-        """Discard the promises and votes that a voter gave before it lost its data and was readmitted."""
+        """Discard the promises and votes of a voter that is being removed, or readmitted after it lost its data."""
+        raise NotImplementedError
+
+    @abstractmethod
+    def members_changed(self) -> None:
+        """Adjust what this node tracks about its peers, after nodes have joined, left, or gained or lost their vote."""
         raise NotImplementedError
 
     @abstractmethod

@@ -278,8 +278,8 @@ class Election(Learner):
     def may_void_promises(self, slot: int) -> bool:
         """Return whether a membership change below `slot`, which is not applied yet, may invalidate the promises for that slot.
 
-        The change may readmit a voter that lost its data. A promise from before the loss does not report what the voter accepted
-        after it.
+        The change may give that slot other voters (safety rule 39). Or it may readmit a voter that lost its data, and a promise
+        from before the loss does not report what the voter accepted after it.
         """
         return self.log.has_config_between(self.delivered, slot)
 
@@ -310,7 +310,7 @@ class Election(Learner):
     # --- hooks ---------------------------------------------------------------------------------------------------------------
 
     def voter_changed(self, node: NodeId) -> None:
-        """Drop from the current campaign the promise and pre-vote that a voter gave before it lost its data."""
+        """Drop from the current campaign the promise and pre-vote of a voter that is removed, or has lost its data."""
         campaign = self.campaign
         if campaign is not None:
             campaign.promises.pop(node, None)

@@ -65,9 +65,10 @@ class Paxos(ReadBarriers):
     def step(self, sender: NodeId, incarnation: Incarnation, message: Message) -> None:
         """Handle a consensus message from a peer. If this raises PeerError, close that peer's connection.
 
-        `incarnation` is the id of the peer's data directory, from the handshake of its connection.
+        `incarnation` is the id of the peer's data directory, from the handshake of its connection. The sender need not be a
+        known member: it may have joined in an entry that this node lacks, or have left without knowing it (safety rules 40, 41).
         """
-        if self.is_member(sender) and sender != self.node:
+        if sender != self.node:
             getattr(self, HANDLERS[type(message)])(sender, incarnation, message)
 
     def tick(self, now_ms: int) -> None:
@@ -93,7 +94,7 @@ class Paxos(ReadBarriers):
             if not self.has_live_leader():
                 return 0
             due_ms = self.election_due_ms if self.may_campaign() else self.now + self.bounds.heartbeat_ms
-        elif not lead.settled or lead.votes or self.admissions:
+        elif not lead.is_open or lead.votes or self.admissions:
             return 0
         else:
             due_ms = lead.heartbeat_due_ms

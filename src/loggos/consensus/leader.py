@@ -41,8 +41,8 @@ class Leadership:
     """The leader's state for one term."""
 
     __slots__ = (
-        "announced", "ballot", "campaign", "disk_lag", "heartbeat_due_ms", "highest_accepted", "next", "opening_slot", "peers",
-        "rejoining", "settled", "unsent", "voted", "votes",
+        "announced", "ballot", "campaign", "disk_lag", "heartbeat_due_ms", "highest_accepted", "is_open", "next", "opening_slot",
+        "peers", "rejoining", "settled", "unsent", "voted", "votes",
     )  # fmt: skip
 
     def __init__(
@@ -54,6 +54,7 @@ class Leadership:
         self.highest_accepted = highest_accepted  # the highest slot that any voter had accepted
         self.opening_slot = NO_SLOT  # the slot of this leader's opening no-op
         self.settled = False
+        self.is_open = False  # it is settled and no change of members is under way, so it accepts proposals and reads
         self.votes: dict[Slot, int] = {}  # bit set of voters for each slot that is proposed and not yet chosen
         self.voted = NO_SLOT  # this leader's disk has everything up to this slot
         self.disk_lag = DiskLag(now_ms)
@@ -147,7 +148,7 @@ class Leader(Follower):
     def can_propose(self) -> bool:
         """Return whether `propose` would succeed: this node leads, has finished recovery, and is below its in-flight limit."""
         lead = self.lead
-        if lead is None or not lead.settled or not self.may_store():
+        if lead is None or not lead.is_open or not self.may_store():
             return False
         return lead.next <= min(self.log.chosen + self.bounds.in_flight_slots, self.window_end())
 
@@ -158,7 +159,7 @@ class Leader(Follower):
 
     def can_propose_config(self, lead: Leadership) -> bool:
         """Return whether a membership change may be proposed. It ignores the in-flight limit, so that load cannot starve it."""
-        return lead.settled and self.may_store() and lead.next <= self.window_end()
+        return lead.is_open and self.may_store() and lead.next <= self.window_end()
 
     def propose(self, payload: bytes, kind: EntryKind = EntryKind.DATA) -> bool:
         """Propose `payload` for the next slot. Return False if this node is not a serving leader or is at its in-flight limit."""
@@ -226,8 +227,8 @@ class Leader(Follower):
         while self.is_chosen(lead, Slot(log.chosen + 1)):
             log.choose_next()
             del lead.votes[log.chosen]
-        if lead.opening_slot and not lead.settled and log.chosen >= lead.opening_slot:
-            lead.settled = True
+        if lead.opening_slot and not lead.is_open and log.chosen >= lead.opening_slot:
+            lead.settled = lead.is_open = True
         if lead.campaign is not None:
             self.close_open_slots(lead)
 
@@ -472,7 +473,7 @@ class Leader(Follower):
             self.lead.peers[node].reset_timing()  # messages in flight are lost, and the next connection may differ in speed
 
     def voter_changed(self, node: NodeId) -> None:
-        """Discard the promises and votes that a voter gave before it lost its data and was readmitted."""
+        """Discard the promises and votes of a voter that is being removed, or readmitted after it lost its data."""
         super().voter_changed(node)
         if self.lead is not None:
             bit = ~self.voter_bit.get(node, 0)

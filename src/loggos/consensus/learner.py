@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.acceptor import NO_SLOT, Acceptor
-from loggos.consensus.codec import decode_rejoin
+from loggos.consensus.codec import decode_change, decode_rejoin, is_change
 from loggos.consensus.core import AppliedState, EngineLimits, Random
 from loggos.consensus.types import Accepted, Entry, EntryKind, Fetch, Learn, Membership, RestoredState, SnapshotOffer
 
@@ -82,9 +82,22 @@ class Learner(Acceptor):
         """
         if sender != self.leader or message.ballot != self.leader_ballot or not self.is_current_voter(sender, incarnation):
             return
+        if self.predates_members(message):
+            return
         if message.first <= max(self.held_by_leader, message.chosen) + 1:
             self.held_by_leader = max(self.held_by_leader, message.last)
         self.learn_by_votes()
+
+    def predates_members(self, vote: Accepted) -> bool:
+        """Return whether a leader cast its own vote before it knew of the latest change of members (safety rule 39).
+
+        Its phase 1 then asked the former voters, so its entries prove nothing about the slots behind the change.
+        """
+        return vote.chosen < self.membership.version
+
+    def members_changed(self) -> None:
+        """Forget the leader's votes, which were cast among the former voters."""
+        self.held_by_leader = NO_SLOT
 
     def own_held_durable(self, ballot: Ballot, upto: Slot) -> None:
         """Record that this follower's disk holds the entries accepted at `ballot` up to slot `upto`."""
@@ -96,7 +109,11 @@ class Learner(Acceptor):
         """Learn the slots that both this voter and the leader hold durably, if the two form a quorum."""
         upto = min(self.held_here, self.held_by_leader)
         if upto > self.log.chosen and self.two_are_a_quorum() and self.may_vote():
-            self.learn_upto(self.leader, self.leader_ballot, upto)
+            self.learn_upto(self.leader, self.leader_ballot, self.last_countable_slot(upto))
+
+    def last_countable_slot(self, upto: Slot) -> Slot:
+        """Return the last slot up to `upto` whose voters this node knows: no unapplied membership change lies below it."""
+        return self.log.next_config(self.delivered, upto)
 
     def may_learn(self, entry: Entry, ballot: Ballot) -> bool:
         """Return whether a local entry is the one that the leader of `ballot` reports as chosen.
@@ -146,8 +163,11 @@ class Learner(Acceptor):
             self.origin_applied = NO_BALLOT
             entry = entry._replace(kind=EntryKind.NOOP, payload=b"")
         elif entry.kind is EntryKind.CONFIG:
-            rejoin = decode_rejoin(entry.payload)
-            self.change_member(rejoin.node, rejoin.incarnation, entry.slot)
+            if is_change(entry.payload):
+                self.set_membership(decode_change(entry.payload)[0])
+            else:
+                rejoin = decode_rejoin(entry.payload)
+                self.change_member(rejoin.node, rejoin.incarnation, entry.slot)
             self.config_slot = entry.slot
             self.config_delivered()
         if self.membership is not membership or self.origin_applied != origin:
@@ -327,14 +347,8 @@ class Learner(Acceptor):
             self.log.skip_to(slot)
         self.delivered = self.applied_slot = slot
         self.origin_applied = origin_applied
-        before = self.membership
-        self.membership = membership = membership.with_learners(before.learners)
-        self._index_members()
-        for node in membership.voters:
-            if before.voters.get(node) != membership.voters[node]:
-                self.voter_changed(node)
-        if before.voters.get(self.node) != membership.voters.get(self.node):
-            self.own_vote_changed()
+        membership = membership.with_learners(self.membership.learners)
+        self.set_membership(membership)
         self.applied_states.clear()
         self.last_applied_state = AppliedState(slot, membership, origin_applied)
         self.reset_fetch()

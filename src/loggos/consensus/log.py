@@ -52,6 +52,13 @@ class SlotLog:
         """Return whether a slot strictly between `after` and `before` holds a membership change."""
         return any(after < slot < before for slot in self._configs)
 
+    def next_config(self, after: Slot, upto: Slot) -> Slot:
+        """Return the first slot after `after` that holds a membership change, or `upto` if there is none before that."""
+        for slot in self._configs:
+            if after < slot < upto:
+                return slot
+        return upto
+
     def choose_next(self) -> None:
         """Extend the chosen prefix by one slot, which must hold an entry."""
         slot = Slot(self.chosen + 1)

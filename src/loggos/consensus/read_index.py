@@ -17,7 +17,8 @@ from collections import deque
 
 from loggos.base.ids import NO_NODE, Incarnation, NodeId, Slot
 from loggos.consensus.core import EngineLimits, Random
-from loggos.consensus.leader import Leader, Leadership
+from loggos.consensus.leader import Leadership
+from loggos.consensus.reconfiguration import Reconfiguration
 from loggos.consensus.types import ReadIndex, ReadIndexReply, RestoredState
 
 REFUSED = Slot(-1)
@@ -36,7 +37,7 @@ class ReadRound:
         self.started_ms = started_ms
 
 
-class ReadBarriers(Leader):
+class ReadBarriers(Reconfiguration):
     """The part of the Paxos engine that answers read barriers: requests for the slot that a linearizable read must wait for."""
 
     def __init__(
@@ -101,8 +102,8 @@ class ReadBarriers(Leader):
                 self.send(requester, ReadIndexReply(context, slot))
 
     def may_serve_reads(self, lead: Leadership) -> bool:
-        """Return whether the first entry of this leader's term is chosen. No read is served before that (safety rule 8)."""
-        return lead.settled
+        """Return whether this leader's first entry is chosen, and no change of members is under way (safety rules 8 and 39)."""
+        return lead.is_open
 
     def start_round(self, lead: Leadership) -> None:
         """Send a heartbeat at once to confirm leadership with a quorum, on behalf of all queued linearizable read requests."""

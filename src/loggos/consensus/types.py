@@ -18,7 +18,7 @@ class EntryKind(IntEnum):
 
     NOOP = 0  # fills a gap or opens a leader's term; the payload is empty
     DATA = 1  # one batch of commands, opaque
-    CONFIG = 2  # a membership change: an encoded Rejoin (codec.py)
+    CONFIG = 2  # a membership change: an encoded Rejoin, or a whole Membership (codec.py)
 
 
 class Entry(NamedTuple):
@@ -56,6 +56,8 @@ class Membership(NamedTuple):
 
     voters: dict[NodeId, Voter]
     learners: dict[NodeId, Incarnation]
+    version: Slot = Slot(0)  # the slot of the entry that last changed the members; 0 while they are those of the first start
+    details: bytes = b""  # opaque to the engine; the driver keeps the members' addresses here
 
     @property
     def quorum(self) -> int:
@@ -65,8 +67,11 @@ class Membership(NamedTuple):
     def with_learners(self, learners: dict[NodeId, Incarnation]) -> Membership:
         """Return this membership with further learners.
 
-        Learners come from each node's configuration, not from the log, so a snapshot may predate them.
+        Until the members first change, learners come from each node's configuration, so a snapshot may predate them. After that
+        only the log counts, and the membership is returned as it is.
         """
+        if self.version:
+            return self
         added = {node: learners[node] for node in sorted(learners) if node not in self.voters and node not in self.learners}
         return Membership(self.voters, {**self.learners, **added})
 

@@ -10,6 +10,9 @@
     1 = "127.0.0.1:2185"
     2 = "127.0.0.1:2195"
 
+A node that `loggos init` or `loggos join` has set up has `address = "10.0.0.2:2185"`, its own peer address, instead of [voters].
+It finds the other nodes in the log. So does every node once the cluster's members have changed.
+
 `host` may be omitted if this node's own address belongs to its machine. It is needed if the others reach the node through address
 translation, or by a name that resolves to loopback on this machine (127.0.1.1 in /etc/hosts). Then set it to an address of the
 machine, or to all of them ("0.0.0.0", "::"). A `host` at which the others could never reach the node is rejected: loopback on
@@ -100,9 +103,10 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The configuration of one node."""
 
     id: int
-    """This node's id. It must be a key of `voters` or `learners`."""
+    """This node's id. It must be a key of `voters` or `learners`, unless `address` is set."""
     voters: dict[str, str]
-    """The peer address of every voting node, by id, such as `1 = "10.0.0.1:2185"`. Give all nodes the same table."""
+    """The peer address of every voting node, by id, such as `1 = "10.0.0.1:2185"`. Give all nodes the same table. Once the
+    cluster's members have changed, only this node's own entry counts. Omit it if `address` is set."""
     data: str
     """The data directory."""
     cluster: str = msgspec.field(default="loggos", name="cell")
@@ -122,6 +126,9 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Further host names under which the HTTP ports may be reached; `["*"]` allows all. Others are rejected, to prevent DNS
     rebinding."""
     security: SecurityConfig = SecurityConfig()
+    address: str = ""
+    """This node's peer address, such as "10.0.0.2:2185", for a node that `loggos init` or `loggos join` has set up. It replaces
+    `voters` and `learners`. To move the node, change it and restart the node."""
 
     @property
     def node(self) -> NodeId:
@@ -130,12 +137,12 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def voter_ids(self) -> list[NodeId]:
-        """The ids of all voters, ascending."""
+        """The ids of the configured voters, ascending. The cluster's present voters may differ (membership/nodes.py)."""
         return sorted(NodeId(int(name)) for name in self.voters)
 
     def peer_addresses(self) -> dict[NodeId, tuple[str, int]]:
-        """Return the peer address of every voter and learner, ordered by node id."""
-        merged = {**self.voters, **self.learners}
+        """Return the peer address of every configured voter and learner, ordered by node id, or only this node's `address`."""
+        merged = {str(self.id): self.address} if self.address else {**self.voters, **self.learners}
         return {NodeId(int(name)): parse_address(merged[name]) for name in sorted(merged, key=int)}
 
     @property
@@ -225,6 +232,8 @@ def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sect
     known = [name for name in NodeConfig.__struct_fields__ if name != "services" and (sections or name != "place")]
     data = with_current_keys(data, NodeConfig, where)
     check_known_keys(data, [*known, *sections], where)
+    if "address" in data:
+        data.setdefault("voters", {})
     tables: Sections = {"ports": Ports, "coordination": CoordinationConfig, "place": Location, "security": SecurityConfig}
     tables = {**tables, **sections}
     services = {}
@@ -270,7 +279,21 @@ def check(config: NodeConfig, where: str = "configuration") -> None:
     _check_host(config, where)
 
 
+def _check_own_address(config: NodeConfig, where: str) -> None:
+    if config.voters or config.learners:
+        raise ConfigError(f"{where}: address replaces [voters] and [learners]: keep either the key or the sections")
+    if not is_node_id(str(config.id)):
+        raise ConfigError(f"{where}: id is {config.id}: node ids are whole numbers from 1 to {NODE_ID_MAX}")
+    try:
+        parse_address(config.address)
+    except ConfigError as error:
+        raise ConfigError(f"{where}: address: {error}") from None
+
+
 def _check_nodes(config: NodeConfig, where: str) -> None:
+    if config.address:
+        _check_own_address(config, where)
+        return
     for section, members in (("voters", config.voters), ("learners", config.learners)):
         for name, address in members.items():
             if not is_node_id(name):

@@ -21,6 +21,7 @@ from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, Index, NodeId, Slot
 from loggos.base.interfaces import Disk, Entropy
 from loggos.base.limits import SEGMENT_BYTES
 from loggos.base.recovery_floor import RecoveryFloor
+from loggos.consensus.codec import batch_of
 from loggos.consensus.types import Entry, EntryKind, Membership, Voter
 from loggos.node.registry import StateMachineRegistry
 from loggos.node.snapshots.meta import decode_meta, make_meta
@@ -71,7 +72,7 @@ def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot
             origin = entry.origin
         elif entry.origin != origin:
             origin = NO_BALLOT
-        yield entry.payload if entry.kind is EntryKind.DATA and entry.origin == origin else b""
+        yield batch_of(entry) if entry.origin == origin else b""
 
 
 def new_identity(old: Identity, entropy: Entropy) -> Identity:

@@ -15,7 +15,8 @@ from typing import Any, Protocol
 from loggos.base.ids import Slot
 from loggos.base.limits import TURN_MS_MAX
 from loggos.base.steps import run_steps_on_chunks
-from loggos.consensus.types import Entry, EntryKind, Ready, RestoredState
+from loggos.consensus.codec import batch_of
+from loggos.consensus.types import Entry, Ready, RestoredState
 from loggos.node.registry import StateMachineRegistry
 from loggos.storage.journal import RecoveredJournal
 from loggos.storage.snapshots import SnapshotReader
@@ -78,7 +79,7 @@ async def _apply(registry: StateMachineRegistry, committed: tuple[Entry, ...]) -
     now = asyncio.get_running_loop().time
     began = now()
     for entry in committed:
-        registry.apply(entry.slot, entry.payload if entry.kind is EntryKind.DATA else b"")
+        registry.apply(entry.slot, batch_of(entry))
         if now() - began > TURN_MS_MAX / 1000:
             await asyncio.sleep(0)
             began = now()

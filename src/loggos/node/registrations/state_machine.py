@@ -3,6 +3,8 @@
 A process registers itself and receives an epoch, which is the index of that entry. Each of its later commands carries the epoch.
 When the registration is fenced, other state machines are notified by an event (base/events.py), so they reject its late commands.
 Registering again fences the previous epoch. failure_detector.py decides when to fence. Clients find all service addresses here.
+
+Once the cluster's members have changed, it also lists the nodes, for services that cannot ask the consensus engine.
 """
 
 from __future__ import annotations
@@ -13,10 +15,10 @@ from typing import Final
 from msgspec import field
 from msgspec.structs import replace
 
-from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import NodeRemoved, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import REGISTRATION_ADDRESSES_MAX
-from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 
 MEMBERS: Final = 2  # the state machine's id
@@ -90,6 +92,16 @@ class Registration(Record, frozen=True):
         return self.state is RegistrationState.FENCED
 
 
+class NodeInfo(Record, frozen=True):
+    """One node of the cluster. Ids are reused, so a member is identified by its id together with `joined`."""
+
+    node: int
+    joined: int  # the log slot in which it joined; 0 for the nodes of the first start
+    address: str  # "host:port", at which the other nodes reach it
+    is_voter: bool
+    wants_vote: bool  # False for a node that only holds data
+
+
 class Register(Command, frozen=True, tag=1):
     """The command that registers a broker or block store process. Its result is the registration's epoch.
 
@@ -126,16 +138,33 @@ class Fence(Command, frozen=True, tag=3):
     reason: FenceReason
 
 
+class ChangeNodes(Command, frozen=True, tag=4):
+    """The command that replaces the list of nodes, and drops all that is recorded about the ids in `removed`.
+
+    It needs feature level 5. The leader puts it into the log entry that changes the members, so both take effect together.
+    """
+
+    nodes: tuple[NodeInfo, ...]
+    removed: tuple[int, ...]
+
+
 class MembersStateMachine(TableStateMachine):
     """The table of registered broker and block store processes, by node and kind of process. Fenced ones stay in it."""
 
     ID = MEMBERS
     LEVEL = LEVEL
-    EMITS = (RegistrationLive, RegistrationDraining, RegistrationFenced)
+    EMITS = (RegistrationLive, RegistrationDraining, RegistrationFenced, NodeRemoved)
 
     def __init__(self) -> None:
         self.registrations: Table[RegistrationKey, Registration] = Table(Registration, lambda registration: registration.key)
-        super().__init__((self.registrations,), {Register: self._register, ChangeState: self._change, Fence: self._fence})
+        self.nodes: Table[int, NodeInfo] = Table(NodeInfo, lambda info: info.node)  # empty until the members first change
+        handlers: dict[type[Command], CommandHandler] = {
+            Register: self._register,
+            ChangeState: self._change,
+            Fence: self._fence,
+            ChangeNodes: self._change_nodes,
+        }
+        super().__init__((self.registrations, self.nodes), handlers)
 
     def current(self, node: int, kind: str, epoch: int) -> Registration | None:
         """Return the registration if it has this epoch and is not fenced, otherwise None."""
@@ -145,6 +174,8 @@ class MembersStateMachine(TableStateMachine):
     def _register(self, command: Register, index: Index, stamps: Stamps) -> int:
         if not command.kind or command.timeout_ms <= 0:
             raise CommandRejectedError("a registration needs a kind and a positive timeout")
+        if len(self.nodes) and command.node not in self.nodes:
+            raise CommandRejectedError(f"node {command.node} is not a member of the cluster")
         former = self.registrations.get((command.node, command.kind))
         present = former.epoch if former is not None else 0
         if present != command.former:
@@ -183,6 +214,25 @@ class MembersStateMachine(TableStateMachine):
         self.registrations.put(replace(registration, state=RegistrationState.FENCED, fence_reason=command.reason))
         self.emit(RegistrationFenced(registration.node, registration.kind, registration.epoch))
         return 0
+
+    def _change_nodes(self, command: ChangeNodes, index: Index, stamps: Stamps) -> int:
+        listed = {info.node for info in command.nodes}
+        for node in [node for node in self.nodes.keys() if node not in listed]:  # noqa: SIM118  # a table iterates over rows
+            self.nodes.drop(node)
+        for info in command.nodes:
+            if self.nodes.get(info.node) != info:
+                self.nodes.put(info)
+        for node in command.removed:
+            self._drop_node(node)
+        return len(self.nodes)
+
+    def _drop_node(self, node: int) -> None:
+        """Drop the registrations of a node that has left the cluster, and notify the other state machines."""
+        for registration in [each for each in self.registrations if each.node == node]:
+            self.registrations.drop(registration.key)
+            if not registration.is_fenced:
+                self.emit(RegistrationFenced(node, registration.kind, registration.epoch))
+        self.emit(NodeRemoved(node))
 
     def _require_current(self, command: ChangeState | Fence) -> Registration:
         registration = self.current(command.node, command.kind, command.epoch)

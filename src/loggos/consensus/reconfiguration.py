@@ -1,0 +1,131 @@
+"""Changes of the cluster's members: the leader proposes them one at a time, with nothing in flight behind (safety rules 39, 40).
+
+An entry holds the whole next membership, which governs the slots after it. A proposer uses a slot only when it has applied every
+change below it, and holds promises from a majority of that slot's voters. So each slot is an ordinary instance of Paxos.
+
+    open ─ proposes a change ─► closed ─ the change is chosen and applied ─► phase 1 among the next voters, at the same ballot
+        ─ a majority promises ─► a no-op ─ it is chosen ─► open
+
+A change that leaves the voters alone skips phase 1. A later leader that finds the entry in its own phase 1 proposes it again, and
+waits for it in the same way (`may_void_promises`). A leader that has lost its vote tells the others so, and resigns.
+
+Sources: Lamport, Malkhi and Zhou, Reconfiguring a State Machine; Ongaro, dissertation, chapter 4. See docs/internals/log.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from loggos.base.ids import Incarnation, NodeId, Slot
+from loggos.consensus.acceptor import NO_SLOT
+from loggos.consensus.codec import encode_change
+from loggos.consensus.election import Campaign
+from loggos.consensus.leader import Leader, Leadership
+from loggos.consensus.progress import PeerProgress
+from loggos.consensus.types import Accept, Entry, EntryKind, Membership, Resign, Voter
+
+
+class Reconfiguration(Leader):
+    """The part of the Paxos engine that adds and removes voters and learners."""
+
+    changes_voters = False  # whether the change that this node last proposed adds or removes a voter
+
+    # --- proposing a change -----------------------------------------------------------------------------------------------------
+
+    def can_change_members(self) -> bool:
+        """Return whether this node is a serving leader that has applied every membership change that it has proposed."""
+        lead = self.lead
+        return lead is not None and self.can_propose_config(lead) and not self.log.has_config_between(self.delivered, lead.next)
+
+    def next_slot(self) -> Slot:
+        """Return the slot that this leader's next proposal takes."""
+        assert self.lead is not None
+        return self.lead.next
+
+    def change_members(
+        self, voters: Collection[NodeId], learners: Collection[NodeId], details: bytes = b"", batch: bytes = b""
+    ) -> bool:
+        """Propose that the cluster has these members, and return whether the change was proposed.
+
+        At most one voter may be added or removed, an added one must be a learner that has caught up, and a majority of `voters`
+        must be able to vote at once. `details` is kept with the membership, and `batch` is applied in the slot of the change.
+        """
+        lead = self.lead
+        if lead is None or not self.can_change_members() or not self.is_valid_change(voters):
+            return False
+        present = self.membership.voters
+        first_slot = Slot(lead.next + 1)
+        membership = Membership(
+            {node: present.get(node) or Voter(lead.peers[node].incarnation, first_slot) for node in sorted(voters)},
+            {node: Incarnation(0) for node in sorted(learners) if node not in voters},
+            lead.next,
+            details,
+        )
+        self.changes_voters = membership.voters.keys() != present.keys()
+        self.propose_entry(lead, Entry(lead.next, lead.ballot, lead.ballot, EntryKind.CONFIG, encode_change(membership, batch)))
+        self.close(lead)
+        return True
+
+    def close(self, lead: Leadership) -> None:
+        """Accept no proposals and start no linearizable reads until the change of members that was just proposed is complete."""
+        lead.is_open = False
+        lead.opening_slot = NO_SLOT
+
+    def is_valid_change(self, voters: Collection[NodeId]) -> bool:
+        """Return whether `voters` differ from the present ones by at most one node, and would have a working majority."""
+        changed = self.membership.voters.keys() ^ set(voters)
+        added = changed - self.membership.voters.keys()
+        return len(changed) <= 1 and all(self.is_caught_up(node) for node in added) and self.can_rely_on(voters)
+
+    def can_rely_on(self, voters: Collection[NodeId]) -> bool:
+        """Return whether a majority of these nodes answers this leader, has caught up and has its data (safety rule 40)."""
+        return 2 * sum(self.is_caught_up(node) and not self.has_lost_data(node) for node in voters) > len(voters)
+
+    def is_caught_up(self, node: NodeId) -> bool:
+        """Return whether a member answers this leader, knows the present members, and holds nearly the whole log."""
+        lead = self.lead
+        if lead is None or node == self.node:
+            return lead is not None
+        peer = lead.peers.get(node)
+        if peer is None or not peer.incarnation or not self.is_recently_active(peer):
+            return False
+        return peer.chosen >= max(self.membership.version, self.log.chosen - self.bounds.window_slots // 2)
+
+    def has_lost_data(self, node: NodeId) -> bool:
+        """Return whether a voter answers this leader from another data directory than the one whose votes count."""
+        peer = self.lead.peers.get(node) if self.lead is not None else None
+        return peer is not None and node in self.membership.voters and not self.may_count(node, peer)
+
+    # --- after a change is chosen -----------------------------------------------------------------------------------------------
+
+    def members_changed(self) -> None:
+        """On the leader, announce the change to the former members, and replicate to the present ones from here on."""
+        super().members_changed()
+        self.admissions = {node: incarnation for node, incarnation in self.admissions.items() if node in self.membership.voters}
+        lead = self.lead
+        if lead is None:
+            return
+        self.broadcast(lead.peers, Accept(lead.ballot, (), self.log.chosen))
+        lead.peers = {node: lead.peers.get(node) or PeerProgress(self.now) for node in self.followers}
+        lead.heartbeat_due_ms = self.now
+        if not self.may_vote():
+            self.broadcast(lead.peers, Resign(lead.ballot))
+
+    def config_delivered(self) -> None:
+        """After this leader's own change has taken effect, accept proposals again, or first ask the next voters for promises."""
+        lead = self.lead
+        if lead is None or lead.is_open or lead.campaign is not None or lead.opening_slot:
+            super().config_delivered()  # a Rejoin, or an earlier leader's change
+        elif self.changes_voters:
+            self.prepare_again(lead)
+        else:
+            lead.is_open = True
+
+    def prepare_again(self, lead: Leadership) -> None:
+        """Repeat phase 1 at this leader's ballot, for the slots behind a change of voters."""
+        campaign = lead.campaign = self.campaign = Campaign(lead.ballot)
+        campaign.prepared_ms = self.now
+        campaign.first = lead.next
+        self.count_own_promise(campaign)  # it has been durable since the term began
+        self.send_prepares(campaign)
+        self.promises_changed(campaign)
