@@ -22,12 +22,12 @@ from loggos.cli.ports import (
     assign_ports,
     avoid_ports_in_use,
     check_ports_free,
-    free_base,
     ports_of,
     with_free_service_ports,
 )
 from loggos.cli.up import UpOptions, node_configs
 from loggos.node.config import NodeConfig, Ports, from_dict
+from tests.reserved_ports import reserved_base
 
 HOST = "127.0.0.1"
 
@@ -41,7 +41,7 @@ def listening(host: str = HOST, family: socket.AddressFamily = socket.AF_INET) -
 
 def config(data: Path, *, host: str = HOST, **ports: int) -> NodeConfig:
     """A node whose ports are all free but for those given."""
-    free = ports_of(free_base(HOST, 1), 1)
+    free = ports_of(reserved_base(1), 1)
     chosen = Ports(ports.get("zookeeper", free.zookeeper), ports.get("console", free.console), ports.get("peer", free.peer))
     return NodeConfig(id=1, voters={"1": f"{HOST}:{chosen.peer}"}, data=str(data), host=host, ports=chosen)
 
@@ -85,7 +85,7 @@ def test_a_port_whose_connections_still_linger_is_free(tmp_path: Path) -> None:
 
 
 def test_one_port_for_two_things_is_refused(tmp_path: Path) -> None:
-    port = free_base(HOST, 1)
+    port = reserved_base(1)
     with pytest.raises(ConfigError, match=f"zookeeper port and the console port are both {port}"):
         check_ports_free(config(tmp_path, zookeeper=port, console=port))
     check_ports_free(config(tmp_path, zookeeper=0, console=0))
@@ -115,7 +115,7 @@ def test_names_and_both_families_are_looked_at(tmp_path: Path) -> None:
 
 
 def test_a_named_base_with_a_port_in_use_is_refused() -> None:
-    base = free_base(HOST, 3)
+    base = reserved_base(3)
     assert assign_ports(HOST, 3, base) == [ports_of(base, number) for number in (1, 2, 3)]
     with socket.create_server((HOST, base + 13)), pytest.raises(ConfigError, match=f"port {base + 13} is in use"):
         assign_ports(HOST, 3, base)
@@ -131,7 +131,7 @@ def taken(*ports: int) -> Iterator[None]:
 
 def wanted() -> list[Ports]:
     """Of three nodes, all free."""
-    base = free_base(HOST, 3)
+    base = reserved_base(3)
     return [ports_of(base, number) for number in (1, 2, 3)]
 
 
@@ -198,6 +198,6 @@ def test_up_moves_the_port_of_a_data_service_and_announces_it(tmp_path: Path) ->
 
 def test_up_announces_that_kafka_is_not_at_its_standard_port(tmp_path: Path) -> None:
     said: list[str] = []
-    port = free_base(HOST, 1)
+    port = reserved_base(1)
     with_free_service_ports([replace(config(tmp_path, zookeeper=2181), services={"streams": {"port": port}})], said.append)
     assert said == [f"port 9092 is in use on {HOST}: the Kafka port of node 1 is {port}"]
