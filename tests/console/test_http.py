@@ -48,6 +48,7 @@ async def serve(directory: Path, refused: list[str]) -> tuple[HostEnvironment, C
         (b"HEAD /health", b"200"),
         (b"POST /health", b"405"),
         (b"GET /none", b"404"),
+        (b"HEAD /none", b"404"),
         (b"GET /ill", b"503"),
     ],
 )

@@ -71,17 +71,18 @@ class _Connection(asyncio.Protocol):
     def _answer(self, request: h11.Request) -> None:
         path = request.target.decode("latin-1").partition("?")[0]
         page = self._console.page(path)
+        with_body = request.method != b"HEAD"
         if reason := self._rejection_reason(request):
-            self._send(403, "text/plain; charset=utf-8", f"{reason}\n".encode(), with_body=request.method != b"HEAD")
+            self._send(403, "text/plain; charset=utf-8", f"{reason}\n".encode(), with_body=with_body)
         elif request.method not in (b"GET", b"HEAD"):
             self._send(405, "text/plain; charset=utf-8", b"only GET and HEAD are supported\n", with_body=True)
         elif page is None:
             known = " ".join(sorted(self._console.pages)).encode()
-            self._send(404, "text/plain; charset=utf-8", b"no such page; the pages are " + known + b"\n", with_body=True)
+            self._send(404, "text/plain; charset=utf-8", b"no such page; the pages are " + known + b"\n", with_body=with_body)
         else:
             accept = b",".join([value for name, value in request.headers if name == b"accept"]).decode("latin-1")
             content_type, body, status = page(ConsoleRequest(path, accept))
-            self._send(status, content_type, body, with_body=request.method == b"GET")
+            self._send(status, content_type, body, with_body=with_body)
 
     def _rejection_reason(self, request: h11.Request) -> str:
         """Return why a browser's request is rejected, or "" if it is allowed. Links from other sites are allowed.
