@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
 import subprocess
 import sys
+from contextlib import suppress
 from typing import Any
 
 from loggos.host.processes import child_environment
@@ -36,3 +39,17 @@ def error_line(*words: str, code: int, **variables: str) -> str:
     """The one line that a failing command prints."""
     (line,) = loggos(*words, code=code, **variables).stderr.decode().splitlines()
     return line
+
+
+def on_terminal(*words: str) -> str:
+    """All that a successful command writes to a terminal."""
+    reader, terminal = pty.openpty()
+    with subprocess.Popen([*LOGGOS, *words], stdout=terminal, stderr=terminal, env=environment(COLUMNS="130")) as process:
+        os.close(terminal)
+        output = b""
+        with suppress(OSError):  # Linux reports the end of a terminal's output as an error
+            while piece := os.read(reader, 65_536):
+                output += piece
+    os.close(reader)
+    assert process.returncode == 0, output
+    return output.decode()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import shlex
 import subprocess
@@ -16,8 +17,9 @@ import typer.main
 from typer.testing import CliRunner
 
 from loggos.__main__ import TOOLS
+from loggos.cli.fs.main import fs_app
 from loggos.cli.main import COMMANDS, build_app
-from tests.cli.kit import environment, loggos
+from tests.cli.kit import environment, loggos, on_terminal
 
 
 def leaves(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
@@ -39,6 +41,31 @@ def test_every_command_has_help_for_each_parameter_and_an_example_that_parses() 
             words = shlex.split(example.rpartition(" | ")[2].partition(" > ")[0])
             assert words[: len(path) + 1] == ["loggos", *path]
             command.make_context(path[-1], words[len(path) + 1 :])
+
+
+@pytest.mark.parametrize("markup", [None, "markdown"], ids=["plain", "terminal"])
+def test_help_shows_no_python_types_and_keeps_its_examples(markup: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    app = build_app(TOOLS)
+    app.rich_markup_mode = markup
+    for path, command in leaves(typer.main.get_command(app)):
+        text = command.get_help(typer.Context(command, info_name=path[-1])) + capsys.readouterr().out
+        text = " ".join(re.sub(r"\x1b\[[\d;]*m", "", text).split())
+        assert not re.search(r"\{\S+\}|<\w+", text), text
+        for example in re.findall(r"^Example: (.*)$", command.help, re.M):
+            assert example.replace(" ", "") in text.replace(" ", ""), text
+
+
+@pytest.mark.process
+def test_usage_names_arguments_plainly_on_a_terminal() -> None:
+    assert "<bool>" not in on_terminal("--help")
+    assert "loggos group rm [OPTIONS] GROUP" in re.sub(r"\x1b\[[\d;]*m", "", on_terminal("group", "rm", "--help"))
+
+
+def test_the_generated_signatures_of_file_commands_agree_with_their_annotations() -> None:
+    """Typer 0.29.5 prefers the annotations, and earlier versions the signature."""
+    for command in fs_app.registered_commands:
+        declared = {name: parameter.annotation for name, parameter in inspect.signature(command.callback).parameters.items()}
+        assert command.callback.__annotations__ == declared
 
 
 def test_the_extra_all_is_the_union_of_the_features() -> None:

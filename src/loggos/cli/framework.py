@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import copy
 import inspect
+import re
 import sys
 from collections.abc import Sequence
 from typing import Annotated, Any, Final
 
 import typer
-from typer.core import TyperGroup
+from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 
 DEFAULT_CLUSTER: Final = "127.0.0.1:2181"
 CLUSTER_VARIABLE: Final = "LOGGOS_CLUSTER"
 ADDRESSES: Final = "HOST:PORT[,…]"
 SHORT_HELP: Final = {"help_option_names": ["-h", "--help"]}  # only for the tools: in Hadoop's syntax, -h has other meanings
 PASS_THROUGH: Final = {"allow_extra_args": True, "ignore_unknown_options": True}  # for options in Hadoop's syntax
+_PLACEHOLDERS: Final = {"int": "N", "float": "NUMBER", "path": "PATH", "str": "TEXT"}  # by Python type
 
 ClusterOption = Annotated[
     str, typer.Option("--cluster", envvar=CLUSTER_VARIABLE, metavar=ADDRESSES, help="ZooKeeper address of any node")
@@ -28,8 +30,61 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation")]
 
 
+class _Argument(TyperArgument):
+    """An argument that help shows as NAME, [NAME] or NAME..., where Typer would show `{name}` and its Python type."""
+
+    def get_usage_pieces(self, ctx: Any) -> list[str]:
+        """Return the argument's spelling in the usage line."""
+        name = f"{self.metavar}{'...' if self.nargs != 1 else ''}"
+        return [name if self.required else f"[{name}]"]
+
+    def display_type_rich(self, ctx: Any) -> None:
+        """Leave the argument's type out of the help."""
+
+
+class _Option(TyperOption):
+    """An option whose value help shows as N, NUMBER, PATH or TEXT, where Typer would show its Python type."""
+
+    def display_type_rich(self, ctx: Any) -> str | None:
+        """Return the placeholder for the option's value, or None for a flag."""
+        if self.is_flag:
+            return None
+        shown = super().display_type_rich(ctx)
+        python_type = re.match(r"<(?:list\[)?(int|float|path|str)\b", shown or "", re.IGNORECASE)
+        return _PLACEHOLDERS[python_type[1].lower()] if python_type else shown
+
+
+def _with_plain_placeholders(parameters: list[Any]) -> list[Any]:
+    """Make help name the values of these parameters as the manual does. Typer has no setting for the class of a parameter."""
+    for parameter in parameters:
+        if isinstance(parameter, TyperArgument):
+            parameter.__class__ = _Argument
+            parameter.metavar = parameter.metavar or str(parameter.name).upper()
+        elif isinstance(parameter, TyperOption):
+            parameter.__class__ = _Option
+    return parameters
+
+
+class _Command(TyperCommand):
+    """A command whose help shows placeholders such as PATH and N instead of Python types."""
+
+    def get_params(self, ctx: Any) -> list[Any]:
+        """Return the command's arguments and options, including --help."""
+        return _with_plain_placeholders(super().get_params(ctx))
+
+
 class CommandGroup(TyperGroup):
     """Lists commands under their panels, with whole summaries, also when help is plain text."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        for command in self.commands.values():
+            if isinstance(command, TyperCommand):  # it may have a class of its own, whose behaviour must stay
+                command.__class__ = type("Command", (_Command, type(command)), {})
+
+    def get_params(self, ctx: Any) -> list[Any]:
+        """Return the group's own options, including --help."""
+        return _with_plain_placeholders(super().get_params(ctx))
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Write one section for each panel."""
@@ -89,6 +144,8 @@ def run_command(app: typer.Typer, words: Sequence[str], program: str) -> int:
     use_terminal_style(app)
     is_group = len(app.registered_commands) > 1
     command = typer.main.get_group(narrowed(app, words)) if is_group else typer.main.get_command(app)
+    if not is_group:
+        command.__class__ = _Command
     try:
         command.main(list(words), program)
     except SystemExit as end:

@@ -104,6 +104,8 @@ def fs_command(
         shared += [inspect.Parameter("cluster", keyword, default="", annotation=_Cluster)]
         shared += [inspect.Parameter("as_json", keyword, default=False, annotation=JsonOption)] if has_json else []
         command.__signature__ = inspect.Signature([*own, *shared])  # type: ignore[attr-defined]
+        # Typer reads both the signature and the annotations, and its versions differ in which one wins.
+        command.__annotations__ = {parameter.name: parameter.annotation for parameter in (*own, *shared)}
         command.__doc__ = function.__doc__
         fs_app.command(name, rich_help_panel=panel)(command)
         if alias:
