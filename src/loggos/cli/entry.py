@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import sys
 from importlib import import_module
+from types import TracebackType
 from typing import NamedTuple
 
 from loggos.host.signals import exit_on_stop_signals
@@ -22,10 +23,17 @@ class Command(NamedTuple):
     target: str
 
 
+def _print_unless_interrupted(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
+    """Print an uncaught exception, except for Ctrl-C, which Typer handles only once the imports are done."""
+    if not isinstance(error, KeyboardInterrupt):
+        sys.__excepthook__(kind, error, traceback)
+
+
 def prepare_process() -> None:
     """Install the signal handlers and tune the garbage collector for the command in `sys.argv`."""
     name = sys.argv[1] if len(sys.argv) > 1 else ""
     exit_on_stop_signals(is_graceful=name in SERVER_COMMANDS)
+    sys.excepthook = _print_unless_interrupted
     if name in SHORT_LIVED_COMMANDS:
         gc.set_threshold(100_000)
 

@@ -10,6 +10,7 @@ import sys
 from enum import Enum, IntEnum
 
 from loggos.base.errors import LoggosError
+from loggos.cli.escaping import escape_controls
 
 
 class ExitCode(IntEnum):
@@ -115,6 +116,6 @@ def situation_of(error: LoggosError) -> Situation:
 def warn(line: str) -> None:
     """Print one line on standard error, after "loggos: "."""
     try:
-        print(f"loggos: {line}", file=sys.stderr, flush=True)
+        print(f"loggos: {escape_controls(line)}", file=sys.stderr, flush=True)
     except OSError:
         pass  # a closed terminal must not stop a cluster

@@ -85,10 +85,15 @@ def build_app(tools: Sequence[Command] = (), words: Sequence[str] | None = None)
 
 
 def prepare_streams() -> None:
-    """Keep output problems from ending a command halfway: unencodable characters become "?", and closed streams discard."""
+    """Make the standard streams safe to use: a closed input is empty, a closed output discards, and unencodable text is "?"."""
+    if sys.stdin is None:
+        sys.stdin = open(os.devnull)  # noqa: SIM115 (lives as long as the process)
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115 (lives as long as the process)
+    if isinstance(getattr(sys.stdout, "buffer", None), io.RawIOBase):
+        # With PYTHONUNBUFFERED, Python ignores a partial write, so a disk that fills up would cut the output without an error.
+        sys.stdout = open(sys.stdout.fileno(), "w", buffering=1, encoding=sys.stdout.encoding, closefd=False)  # noqa: SIM115
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="replace")
 
@@ -117,6 +122,11 @@ def main(tools: Sequence[Command] = ()) -> None:
     except LoggosError as error:
         warn(str(error))
         sys.exit(situation_of(error).exit_code)
+    except UnicodeEncodeError as error:
+        if error.encoding != "utf-8":  # UTF-8 fails only on the surrogates that stand for an argument's undecodable bytes
+            raise
+        warn(f"{error.object!r} is not valid UTF-8: check the arguments and the terminal's encoding")
+        sys.exit(Situation.INVALID_INPUT.exit_code)
     except OSError as error:
         is_write_error = error.errno in _WRITE_ERRORS and error.filename is None
         if is_write_error:

@@ -7,7 +7,6 @@ satisfies the intent, and 2 for invalid input.
 from __future__ import annotations
 
 import importlib
-import json
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -18,6 +17,7 @@ import typer
 from loggos.base.errors import ConfigError, InputError
 from loggos.cli.exit_codes import warn
 from loggos.cli.framework import JsonOption, command_group
+from loggos.cli.json_values import dumps_finite
 from loggos.cli.plan_data import (
     DAY_S,
     DAYS,
@@ -162,7 +162,7 @@ def make(
     if report is not None:
         save_report(of_plan.report(answer, outlook), report)
     if as_json:
-        print(json.dumps(json_output.plan_to_dict(answer)))
+        print(dumps_finite(json_output.plan_to_dict(answer)))
     else:
         show_plan(answer, outlook)
     raise typer.Exit(1 if isinstance(answer, Refusal) else 0)
@@ -250,7 +250,7 @@ def advise(
     if report is not None:
         save_report(of_advice.report(advice), report)
     if as_json:
-        print(json.dumps(plain.advice_to_dict(advice)))
+        print(dumps_finite(plain.advice_to_dict(advice)))
     else:
         show_advice(advice)
     raise typer.Exit(0 if advice.meets else 1)
@@ -359,7 +359,7 @@ def observe(
     if as_json:
         messages = (*found.findings, *resets)
         findings = [{"kind": f.kind, "severity": f.severity, "what": f.what, "where": f.where} for f in messages]
-        print(json.dumps({"series": [dict(zip(columns, row, strict=True)) for row in rows], "findings": findings}))
+        print(dumps_finite({"series": [dict(zip(columns, row, strict=True)) for row in rows], "findings": findings}))
     else:
         show(data, columns, rows)
 
@@ -386,7 +386,7 @@ def fit(
         answer: dict[str, Any] = {"model": law.model.name, "words": law.words, "r_squared": law.r_squared}
         answer["parameters"] = {name: value._asdict() for name, value in law.parameters.items()}
         answer["predictions"] = {load: value._asdict() for load, value in predicted.items()}
-        print(json.dumps(answer))
+        print(dumps_finite(answer))
         return
     print(law.words)
     print("\n".join(f"{name} {value}" for name, value in law.parameters.items()))
@@ -435,7 +435,7 @@ def show_forecast(found: Forecast, as_json: bool) -> None:
         peak["hold"] = found.peak.hold._asdict()
         peak["measured"] = found.measured._asdict() if found.measured else None
         scores = [{"model": score.model, "mase": score.mase} for score in found.scores]
-        print(json.dumps({"model": found.model, "beats_naive": found.beats_naive, "peak": peak, "scores": scores}))
+        print(dumps_finite({"model": found.model, "beats_naive": found.beats_naive, "peak": peak, "scores": scores}))
         return
     print(found.summary())
     rows = [(score.model, f"{score.mase:.3f}", str(score.origins)) for score in found.scores]

@@ -6,6 +6,7 @@ request. If the response is not the expected one, further probes find out which 
 
 from __future__ import annotations
 
+import re
 import socket
 import struct
 from collections.abc import Callable
@@ -157,6 +158,8 @@ def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
         raise Situation.NO_SERVICE.error(address=cluster, protocol=protocol, section=section)
 
 
-def require_brokers(servers: str, option: str = "--kafka") -> None:
-    """Raise UnreachableError unless one address of "HOST:PORT[,…]" speaks the Kafka protocol."""
+def require_brokers(servers: str, option: str = "--kafka") -> str:
+    """Return "HOST:PORT[,…]" without Kafka's PLAINTEXT:// prefixes. Raises UnreachableError unless one address speaks Kafka."""
+    servers = re.sub("(?i)plaintext://", "", servers)
     _require(servers, KAFKA, option)
+    return servers

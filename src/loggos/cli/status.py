@@ -73,6 +73,8 @@ def with_port(address: str) -> str:
 
 def parse_cluster(cluster: str) -> list[str]:
     """Return each "host:port" of a --cluster value, without its chroot. Raises ConfigError if it is empty or invalid."""
+    if "://" in cluster:  # the scheme would be taken for a host, and the rest for a chroot
+        raise ConfigError(f"the address {cluster!r} is not host:port: write for example 127.0.0.1:{ZOOKEEPER.default_port}")
     addresses = [with_port(part.strip()) for part in cluster.partition("/")[0].split(",") if part.strip()]
     if not addresses:
         raise ConfigError("--cluster names no address: write for example 127.0.0.1:2181")

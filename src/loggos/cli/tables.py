@@ -7,9 +7,13 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from loggos.cli.escaping import escape_controls
+
 
 def show(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print a table below a title."""
+    """Print a table below a title. Control characters in the title and the rows are escaped."""
+    title = escape_controls(title)
+    rows = [[escape_controls(str(value)) for value in row] for row in rows]
     if sys.stdout.isatty():
         from rich.box import SIMPLE_HEAD
         from rich.console import Console
@@ -70,6 +74,6 @@ def show_status(nodes: Sequence[dict[str, Any]]) -> None:
         show("services", ("node", "service", "address", "health"), services)
     for node in nodes:
         for problem in [node["error"]] if "error" in node else _process_problems(node):
-            print(f"{node['address']}: {problem}")
+            print(escape_controls(f"{node['address']}: {problem}"))
     for reason in dict.fromkeys([node["writes_refused"] for node in nodes if "writes_refused" in node]):
         print(f"the cluster is read-only: {reason}")

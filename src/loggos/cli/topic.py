@@ -14,6 +14,7 @@ from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
+from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import Situation
 from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.json_values import bytes_fields
@@ -42,6 +43,9 @@ GroupName = Annotated[str, Argument(metavar="GROUP", help="Name of the consumer 
 Settings = Annotated[
     list[str] | None, Option("--set", metavar="NAME=VALUE", help="Topic setting, such as retention.ms=86400000; repeatable")
 ]
+# The bounds are those of the protocol's fields. In Kafka's own tools, -1 selects the broker's default.
+_PARTITIONS_MAX = 2**31 - 1
+_REPLICATION_MAX = 2**15 - 1
 Replication = Annotated[int, Option(show_default=False, help="Replication factor [default: the broker's]")]
 FormerReplication = Annotated[int, Option("--copies", hidden=True)]  # the released spelling of --replication
 _HEADINGS = {"copies": "replication", "behind": "under-replicated", "without_leader": "offline"}  # by JSON key
@@ -52,8 +56,7 @@ def _bootstrap_servers(cluster: str | None, servers: str | None) -> str:
     if cluster is None and servers is None:
         servers = os.environ.get(KAFKA_VARIABLE)
     if servers:
-        require_brokers(servers)
-        return servers
+        return require_brokers(servers)
     return _brokers_of((os.environ.get(CLUSTER_VARIABLE) or DEFAULT_CLUSTER) if cluster is None else cluster)
 
 
@@ -73,8 +76,7 @@ def _brokers_of(cluster: str) -> str:
     if not servers:
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
         raise Situation.NO_CLUSTER.error(address=cluster, reason="its nodes respond too slowly", option="--cluster")
-    require_brokers(",".join(servers))
-    return ",".join(servers)
+    return require_brokers(",".join(servers))
 
 
 @contextmanager
@@ -114,6 +116,13 @@ def _parse_settings(given: list[str] | None) -> dict[str, str]:
             raise ConfigError(f"--set {one!r} is not a setting: write NAME=VALUE, as retention.ms=86400000")
         found[name] = value
     return found
+
+
+def _check_count(option: str, count: int, count_max: int) -> int:
+    """Return the value of a numeric option. Raises ConfigError if Kafka's protocol cannot carry it."""
+    if not -1 <= count <= count_max:
+        raise ConfigError(f"{option} {count} is out of range: give 1 to {count_max:,}")
+    return count
 
 
 def _show(title: str, rows: list[dict[str, Any]]) -> None:
@@ -169,7 +178,7 @@ def show_topic(name: TopicName, cluster: Cluster = None, kafka: Servers = None, 
     _show(name, topic["partitions"])
     for setting, value in topic["settings"].items():
         idle = topic["without_effect"].get(setting)
-        print(f"{setting}={value}" + (f"    # {idle}" if idle else ""))
+        print(escape_controls(f"{setting}={value}" + (f"    # {idle}" if idle else "")))
 
 
 @topic_app.command("create")
@@ -188,8 +197,10 @@ def create_topic(
     """
     from loggos.client import kafka_admin
 
+    _check_count("--partitions", partitions, _PARTITIONS_MAX)
+    replication = _check_count("--replication", replication or copies, _REPLICATION_MAX)
     with _kafka(cluster, kafka) as found:
-        kafka_admin.create(found, name, partitions, replication or copies, _parse_settings(settings))
+        kafka_admin.create(found, name, partitions, replication, _parse_settings(settings))
 
 
 @topic_app.command("alter")
@@ -207,6 +218,9 @@ def alter_topic(
     """
     from loggos.client import kafka_admin
 
+    _check_count("--partitions", partitions, _PARTITIONS_MAX)
+    if not (partitions or settings or default):
+        raise ConfigError("there is nothing to change: give --partitions, --set or --default")
     with _kafka(cluster, kafka, topic=name) as found:
         kafka_admin.alter(found, name, partitions, _parse_settings(settings), default or ())
 
@@ -226,7 +240,7 @@ def remove_topic(
 
     servers = _bootstrap_servers(cluster, kafka)
     if not yes:
-        typer.confirm(f"Delete topic {name} at {servers}, with all its records?", abort=True)
+        typer.confirm(f"Delete topic {name} at {servers}, with all its records?", abort=True, err=True)
     with _kafka(None, servers, topic=name) as found:
         kafka_admin.drop(found, name)
 
@@ -273,15 +287,37 @@ def tail(
 
     Example: loggos topic tail orders --from earliest --quiet 2
     """
-    with _topic(name, cluster, kafka) as topic:
-        for record in topic.read(group, start=start, timeout=quiet):
-            if as_json:
-                print(json.dumps(_record_fields(record)), flush=True)
-            elif sys.stdout.isatty():
-                print((record.value or b"").decode("utf-8", "replace"), flush=True)
-            else:
-                sys.stdout.buffer.write((record.value or b"") + b"\n")
-                sys.stdout.buffer.flush()
+    from loggos.client.streams.records import TopicError
+
+    if group == "":  # librdkafka would abort the process
+        raise ConfigError("--group is empty: name a consumer group, or leave the option out")
+    servers = _bootstrap_servers(cluster, kafka)
+    try:
+        with _topic(name, None, servers) as topic:
+            for record in topic.read(group, start=start, timeout=quiet):
+                _print_record(record, as_json)
+    except TopicError:
+        _require_topic(name, servers)
+        raise
+
+
+def _require_topic(name: str, servers: str) -> None:
+    """Raise CommandError if the topic does not exist or the brokers cannot be reached."""
+    from loggos.client import kafka_admin
+
+    with _kafka(None, servers, topic=name) as found:
+        kafka_admin.topic(found, name)
+
+
+def _print_record(record: Record[bytes], as_json: bool) -> None:
+    """Print a record on one line: as JSON, as escaped text on a terminal, and otherwise as the exact bytes of its value."""
+    if as_json:
+        print(json.dumps(_record_fields(record)), flush=True)
+    elif sys.stdout.isatty():
+        print(escape_controls((record.value or b"").decode("utf-8", "replace")), flush=True)
+    else:
+        sys.stdout.buffer.write((record.value or b"") + b"\n")
+        sys.stdout.buffer.flush()
 
 
 def _record_fields(record: Record[bytes]) -> dict[str, Any]:
@@ -312,10 +348,11 @@ def mirror(
 
     if bool(source) == bool(target):
         raise ConfigError("give exactly one of --from and --to: the other end of the mirror is this cluster")
-    require_brokers(source or target, "--from" if source else "--to")
-    ends = source or _brokers_of(cluster), target or _brokers_of(cluster)
+    replication = _check_count("--replication", replication or copies, _REPLICATION_MAX)
+    other = require_brokers(source or target, "--from" if source else "--to")
+    ends = (other, _brokers_of(cluster)) if source else (_brokers_of(cluster), other)
     job = Mirror(*ends, topics or (), lambda line: print(line, file=sys.stderr), accept_differences=accept_differences)
-    done = job.run(replication or copies)
+    done = job.run(replication)
     print(f"copied {done.records:,} records of {done.topics} topics, and the offsets of {done.groups} groups")
 
 
@@ -331,14 +368,14 @@ def why(
     Example: loggos topic why orders/0
     """
     found = _state_from_brokers(what, kafka) if kafka else _reasons_from_nodes(what, cluster)
-    print(json.dumps({"why": found}) if as_json else "\n".join(found))
+    print(json.dumps({"why": found}) if as_json else escape_controls("\n".join(found)))
 
 
 def _state_from_brokers(what: str, servers: str) -> list[str]:
     from loggos.client import kafka_admin
 
     name, slash, number = what.rpartition("/")
-    with _kafka(None, servers) as found:
+    with _kafka(None, servers, topic=name, group=what) as found:
         return kafka_admin.explain_partition(found, name, number) if slash else kafka_admin.explain_group(found, what)
 
 

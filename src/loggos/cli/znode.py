@@ -6,8 +6,10 @@ import json
 import logging
 import os
 import posixpath
+import re
 import sys
 import threading
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
@@ -19,10 +21,11 @@ from kazoo.handlers.threading import KazooTimeoutError
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
+from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
 from loggos.cli.json_values import bytes_fields
-from loggos.cli.probe import require_cluster
+from loggos.cli.probe import ZOOKEEPER, parse_target, require_cluster
 
 znode_app = command_group("Read, write and watch znodes, on Loggos or on Apache ZooKeeper.")
 
@@ -35,6 +38,7 @@ Auth = Annotated[
 CONNECT_TIMEOUT_S: Final = 10.0  # long enough for an election
 VALUE_BYTES_MAX: Final = 1_000_000  # servers close the connection on a request above 1 MiB
 _ANY_VERSION: Final = -1
+_CONTROL_OR_UNDECODABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _CONNECTION_ERRORS: Final = (exceptions.ConnectionLoss, exceptions.SessionExpiredError, exceptions.OperationTimeoutError)
 _REJECTIONS: Final = {
     exceptions.NodeExistsError: "it already exists. Change its value with `loggos znode set`",
@@ -46,16 +50,36 @@ _REJECTIONS: Final = {
 }
 
 
+def _check_path(path: str) -> None:
+    """Raise ConfigError unless the path is absolute, valid UTF-8, and free of control characters, `.` and `..`."""
+    if not path.startswith("/") or _CONTROL_OR_UNDECODABLE.search(path) or {".", ".."} & set(path.split("/")):
+        raise ConfigError(f"{path!r} is not a znode path: write an absolute path without . and .., such as /app/config")
+
+
+def _connection_string(cluster: str) -> str:
+    """Return a value of --cluster in the strict form that kazoo parses. Raises ConfigError if it is invalid."""
+    if "://" in cluster:  # kazoo would take the scheme for a host, and the rest for a chroot
+        raise ConfigError(f"the address {cluster!r} is not host:port: write for example {DEFAULT_CLUSTER}")
+    addresses, slash, chroot = cluster.partition("/")
+    if slash:
+        _check_path(slash + chroot)
+    targets = [parse_target(address.strip(), ZOOKEEPER.default_port) for address in addresses.split(",") if address.strip()]
+    return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in targets) + slash + chroot
+
+
 @contextmanager
 def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooClient]:
     """Yield a connected client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
-    if not path.startswith("/") or not path.isprintable() or {".", ".."} & set(path.split("/")):
-        raise ConfigError(f"{path!r} is not a znode path: write an absolute path without . and .., such as /app/config")
+    _check_path(path)
     if auth and ":" not in auth:
         raise ConfigError("--auth is not USER:PASSWORD")
-    require_cluster(cluster)
+    if os.fsencode(auth).decode("utf-8", "replace") != auth:  # kazoo's connection thread would die of it
+        raise ConfigError("--auth is not valid UTF-8")
+    hosts = _connection_string(cluster)
+    require_cluster(hosts)
+    warnings.filterwarnings("ignore", "No chroot path exists")  # the first request reports that as a missing znode
     silent = logging.Logger("loggos.cli.znode", logging.CRITICAL + 1)
-    client = KazooClient(cluster, auth_data=[("digest", auth)] if auth else None, logger=silent)
+    client = KazooClient(hosts, auth_data=[("digest", auth)] if auth else None, logger=silent)
     try:
         client.start(CONNECT_TIMEOUT_S)
         yield client
@@ -126,7 +150,7 @@ def get_value(path: ZnodePath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: A
         print(json.dumps({"path": path, **bytes_fields("value", data), **_stat_fields(stat)}))
     elif sys.stdout.isatty():
         text = (data or b"").decode("utf-8", "replace").removesuffix("\n")
-        print("".join(letter if letter.isprintable() or letter in "\n\t" else repr(letter)[1:-1] for letter in text))
+        print(escape_controls(text))
     else:
         sys.stdout.buffer.write(data or b"")
 
@@ -141,6 +165,8 @@ def set_value(
     as_json: JsonOption = False,
 ) -> None:
     """Replace the value of an existing znode.
+
+    A value that begins with a hyphen must follow `--`, as in `loggos znode set /limit -- -1`.
 
     Example: loggos znode set /app/config blue --version 0
     """
@@ -318,4 +344,4 @@ def watch(
         for change in islice(_changes(client, path), None if count is None else count + 1):
             key = "children" if change["event"] == "children" else "value"
             detail = f" {json.dumps(change[key], ensure_ascii=False)}" if key in change else ""
-            print(json.dumps(change) if as_json else f"{change['event']} {path}{detail}", flush=True)
+            print(json.dumps(change) if as_json else escape_controls(f"{change['event']} {path}{detail}"), flush=True)

@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import errno
 import fnmatch
+import lzma
 import posixpath
 import re
-import shutil
 import stat
 import sys
+import zipfile
+import zlib
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Annotated, Final
 
 from typer import Argument, Option
 
+from loggos.base.errors import ConfigError
+from loggos.cli.exit_codes import Situation
 from loggos.cli.fs.app import Paths, Recursive, fs_command
 from loggos.cli.fs.shell import FsShell, format_size, is_directory
+from loggos.client.files.errors import os_error
 from loggos.client.files.webhdfs import FileStatus
 
 _PANEL: Final = "Read"
 _HEAD_TAIL_BYTES: Final = 1024
+_DECOMPRESSED_PIECE_BYTES: Final = 65_536
 
 OptionalPaths = Annotated[
     list[str] | None, Argument(metavar="PATH", help="Paths or glob patterns [default: your home, or / without one]")
@@ -83,6 +91,8 @@ def _find(
 
     Example: loggos fs find /data -name '*.csv'
     """
+    if kind not in (None, "f", "d"):
+        raise ConfigError(f"-type {kind} is unknown: give f for files or d for directories")
     for path, status in shell.expand(paths, deep=True):
         name = posixpath.basename(path)
         is_kind = kind in (None, "d" if is_directory(status) else "f")
@@ -90,8 +100,25 @@ def _find(
             print(path, end="\0" if print_nul else "\n")
 
 
+def _write_output(pieces: Iterable[bytes]) -> None:
+    """Write bytes to standard output. A failed write ends the command, and is not reported as an error of the file being read."""
+    for piece in pieces:
+        try:
+            sys.stdout.buffer.write(piece)
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            raise Situation.OUTPUT_FAILED.error(reason=error.strerror) from None
+
+
+def _decompression_errors() -> tuple[type[Exception], ...]:
+    """Return what the decompressors raise for damaged data. lz4 raises RuntimeError, and the Zstandard modules are optional."""
+    zstd = [sys.modules[name].ZstdError for name in ("zstandard", "backports.zstd", "compression.zstd") if name in sys.modules]
+    return EOFError, ValueError, RuntimeError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, *zstd
+
+
 def _write_contents(shell: FsShell, paths: list[str], start: int | None = None, end: int | None = None) -> None:
-    shell.for_each(paths, lambda path, _: sys.stdout.buffer.writelines(shell.fs.stream(path, start, end)))
+    shell.for_each(paths, lambda path, _: _write_output(shell.fs.stream(path, start, end)))
 
 
 @fs_command("cat", _PANEL)
@@ -109,9 +136,15 @@ def _text(shell: FsShell, paths: Paths) -> None:
 
     Example: loggos fs text /logs/access.log.gz
     """
-    for path, _ in shell.expand(paths):
-        with shell.reporting_errors(path), shell.fs.open(path, compression="infer") as file:
-            shutil.copyfileobj(file, sys.stdout.buffer)
+
+    def write_decompressed(path: str, _: FileStatus) -> None:
+        try:
+            with shell.fs.open(path, compression="infer") as file:
+                _write_output(iter(lambda: file.read(_DECOMPRESSED_PIECE_BYTES), b""))
+        except _decompression_errors() as error:
+            raise os_error(errno.EINVAL, path, f"cannot decompress: {error}") from None
+
+    shell.for_each(paths, write_decompressed)
 
 
 @fs_command("head", _PANEL)
@@ -217,7 +250,8 @@ def _count(
     if header:
         names = "QUOTA REM_QUOTA SPACE_QUOTA REM_SPACE_QUOTA " * with_quotas + "DIR_COUNT FILE_COUNT CONTENT_SIZE"
         shell.emit(" ".join([*[f"{name:>12}" for name in names.split()], "PATHNAME"]))
-    for path, _ in shell.expand(paths):
+
+    def print_counts(path: str, _: FileStatus) -> None:
         sums = shell.api.get("GETCONTENTSUMMARY", path)
         quotas = (sums["quota"], sums["directoryCount"] + sums["fileCount"]), (sums["spaceQuota"], sums["spaceConsumed"])
         columns = []
@@ -225,6 +259,8 @@ def _count(
             columns += ["none", "inf"] if quota < 0 else [format_size(size, human_readable) for size in (quota, quota - used)]
         columns += [format_size(sums[name], human_readable) for name in ("directoryCount", "fileCount", "length")]
         shell.emit(" ".join([*[f"{column:>12}" for column in columns], path]), {"path": path, **sums})
+
+    shell.for_each(paths, print_counts)
 
 
 @fs_command("df", _PANEL, has_json=True)
@@ -250,6 +286,9 @@ def _checksum(shell: FsShell, paths: Paths) -> None:
 
     Example: loggos fs checksum /data/orders.csv
     """
-    for path, _ in shell.expand(paths):
+
+    def print_checksum(path: str, _: FileStatus) -> None:
         total = shell.api.get("GETFILECHECKSUM", path)
         print(path, total["algorithm"], total["bytes"][: 2 * total["length"]], sep="\t")
+
+    shell.for_each(paths, print_checksum)

@@ -284,7 +284,8 @@ def _getfacl(shell: FsShell, paths: Paths, recursive: Recursive = False) -> None
 
     Example: loggos fs getfacl /data
     """
-    for path, status in shell.expand(paths, deep=recursive):
+
+    def print_acl(path: str, status: FileStatus) -> None:
         entries = shell.api.get("GETACLSTATUS", path)["entries"]
         digits = map(int, status["permission"].zfill(3)[-3:])
         user, group, other = ("-r"[bits >> 2] + "-w"[bits >> 1 & 1] + "-x"[bits & 1] for bits in digits)
@@ -297,6 +298,8 @@ def _getfacl(shell: FsShell, paths: Paths, recursive: Recursive = False) -> None
             *entries[len(access) :],
         ]
         print(f"# file: {path}", f"# owner: {status['owner']}", f"# group: {status['group']}", *lines, "", sep="\n")
+
+    shell.for_each(paths, print_acl, deep=recursive)
 
 
 @fs_command("setfattr", _ATTRIBUTES)
@@ -328,10 +331,13 @@ def _getfattr(
 
     Example: loggos fs getfattr -d /data/orders.csv
     """
-    for path, _ in shell.expand(paths, deep=recursive):
+
+    def print_attributes(path: str, _: FileStatus) -> None:
         found = shell.api.get("GETXATTRS", path, encoding=encoding, **{"xattr.name": name})
         lines = [each["name"] + (f"={each['value']}" if each["value"] else "") for each in found]
         print(f"# file: {path}", *[line if line.isprintable() else repr(line)[1:-1] for line in lines], sep="\n")
+
+    shell.for_each(paths, print_attributes, deep=recursive)
 
 
 @fs_command("quota", _ATTRIBUTES)

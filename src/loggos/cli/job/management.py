@@ -13,9 +13,10 @@ from typing import Any
 
 import msgspec
 
+from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.job.preflight import check_ledger_cluster
-from loggos.cli.job.progress import escape_controls, print_counters
+from loggos.cli.job.progress import print_counters
 from loggos.cli.probe import require_cluster
 from loggos.cli.tables import show
 from loggos.jobs.coordinator import clean_up, describe_failure, kill
@@ -90,7 +91,7 @@ def list_jobs(cluster: str, as_json: bool) -> None:
         print(json.dumps(jobs))
     else:
         columns = "id", "name", "status", "began"
-        show("jobs", columns, [[escape_controls(job[name]) for name in columns] for job in jobs])
+        show("jobs", columns, [[job[name] for name in columns] for job in jobs])
 
 
 def show_job(job: str, cluster: str, as_json: bool) -> None:

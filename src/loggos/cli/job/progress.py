@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import ExitCode
 from loggos.cli.job.preflight import check_run_cluster
 from loggos.jobs.ledger.entries import AttemptFailed, JobClaimed, JobState, LedgerEntry, StepPlanned, TaskCommitted
@@ -16,11 +17,6 @@ from loggos.jobs.model import Job
 from loggos.jobs.records import SKIPPED, Counters, JobError
 
 _BAR_WIDTH = 30
-
-
-def escape_controls(text: str) -> str:
-    """Escape control characters. The text can contain records, which must not be able to control the terminal."""
-    return "".join([letter if letter.isprintable() or letter in "\n\t" else repr(letter)[1:-1] for letter in text])
 
 
 def print_counters(counters: Counters) -> None:
