@@ -1,4 +1,4 @@
-"""What the `loggos` command needs before its slow imports, which take a second on a small machine and longer on a busy one."""
+"""Sets up signals and garbage collection for the `loggos` command before its imports, which can take a second or more."""
 
 from __future__ import annotations
 

@@ -83,12 +83,12 @@ class Situation(Enum):
         self.template = template
 
     def error(self, **fields: object) -> CommandError:
-        """Return the error for this situation, with the fields of its template filled in."""
+        """Return the exception that ends a command in this way. Its message is `template`, formatted with `fields`."""
         return CommandError(self, self.template.format(**fields))
 
 
 class CommandError(LoggosError):
-    """A command ends in `situation`, with this message."""
+    """An error that ends a command. `situation` determines the exit code, and the message is printed on standard error."""
 
     def __init__(self, situation: Situation, message: str) -> None:
         super().__init__(message)
@@ -96,7 +96,7 @@ class CommandError(LoggosError):
 
 
 def situation_of(error: LoggosError) -> Situation:
-    """Classify an error that ended a command."""
+    """Return the kind of failure, and with it the exit code, for an error that ended a command."""
     if isinstance(error, CommandError):
         return error.situation
     # Imported here, because only a command that fails should pay for them.

@@ -17,7 +17,7 @@ fleet_app = command_group("Compare scheduling policies on a workload trace.")
 
 @fleet_app.callback()
 def fleet() -> None:
-    """Keep `fleet` a group, although it has only one command."""
+    """Do nothing. Without this callback, Typer would run a group's only command without its name, `whatif`."""
 
 
 @fleet_app.command()
@@ -29,7 +29,7 @@ def whatif(
     learn: Annotated[bool, typer.Option("--learn", help="Policies learn the workload during the replay")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Replay a trace under several policies, and compare the resources left unallocated.
+    """Replay a trace of pods under several scheduling policies, and compare the resources that each leaves unallocated.
 
     Example: loggos fleet whatif --trace ./trace --policy all
     """
@@ -44,18 +44,18 @@ def whatif(
     names = list(scores.NAMES) if not policy or "all" in policy else list(dict.fromkeys(policy))
     for name in names:
         scores.make(name, ())  # reject an unknown policy before hours of work
-    read = read_trace(trace)
+    workload = read_trace(trace)
     outcomes = []
     for name in names:
         if not as_json:
             print(f"loggos: replaying under {name}", file=sys.stderr, flush=True)
-        outcomes.append(replay(read, name, departures, not learn))
+        outcomes.append(replay(workload, name, departures, not learn))
     if as_json:
-        print(json.dumps({"trace": read.name, "outcomes": [as_data(outcome) for outcome in outcomes]}))
+        print(json.dumps({"trace": workload.name, "outcomes": [as_data(outcome) for outcome in outcomes]}))
     else:
-        heads, rows = table(outcomes)
-        show(title(read, departures), heads, rows)
+        headings, rows = table(outcomes)
+        show(title(workload, departures), headings, rows)
     if report is not None:  # written last, so that the results are shown even if the disk is full
-        write_report(report, html(read, outcomes))
+        write_report(report, html(workload, outcomes))
         if not as_json:
             print(f"report: {report}")

@@ -55,7 +55,7 @@ class _Option(TyperOption):
 
 
 def _with_plain_placeholders(parameters: list[Any]) -> list[Any]:
-    """Make help name the values of these parameters as the manual does. Typer has no setting for the class of a parameter."""
+    """Make these Typer parameters appear in help as PATH or N, not as Python types. Typer has no setting for that."""
     for parameter in parameters:
         if isinstance(parameter, TyperArgument):
             parameter.__class__ = _Argument
@@ -74,7 +74,7 @@ class _Command(TyperCommand):
 
 
 class CommandGroup(TyperGroup):
-    """Lists commands under their panels, with whole summaries, also when help is plain text."""
+    """A group of commands whose help lists them under headings, with uncut summaries, also when it is plain text."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -87,7 +87,7 @@ class CommandGroup(TyperGroup):
         return _with_plain_placeholders(super().get_params(ctx))
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        """Write one section for each panel."""
+        """Write the list of commands into plain-text help, with one section for each heading (Typer's `rich_help_panel`)."""
         panels: dict[str, list[tuple[str, str]]] = {}
         for name in self.list_commands(ctx):
             command = self.commands[name]
@@ -120,7 +120,7 @@ def choice_option(choices: Sequence[str], help: str) -> Any:
 
 
 def narrowed(group: typer.Typer, words: Sequence[str]) -> typer.Typer:
-    """Return the group with only the command that `words` begin with, or unchanged if they name none.
+    """Return a copy of a command group with only the command that the first of `words` names, or the group if it names none.
 
     Typer builds the options of every command before it parses anything, which would slow down each start.
     """

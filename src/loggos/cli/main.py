@@ -51,11 +51,11 @@ def _root(version: Annotated[bool, typer.Option("--version", help="Print the ver
 
 
 def _placeholder() -> None:
-    """Fills a row of the top-level help, so that listing the commands imports none of them."""
+    """Do nothing. This stands in for each command in `loggos --help`, so that listing the commands imports none of them."""
 
 
 def build_app(tools: Sequence[Command] = (), words: Sequence[str] | None = None) -> typer.Typer:
-    """Return the Typer application with all commands and the given tools.
+    """Return the Typer application with all commands, including the additional ones in `tools` (tour, bench and sim).
 
     With `words`, only what that command line needs is imported and built. Without, the whole tree is.
     """
@@ -99,7 +99,7 @@ def prepare_streams() -> None:
 
 
 def _words() -> list[str]:
-    """Return the arguments. For completion, the shell passes them in the environment, and only the first one is certain."""
+    """Return the command line's arguments. During shell completion, return only the first, read from the environment."""
     if "_LOGGOS_COMPLETE" in os.environ:
         return (os.environ.get("COMP_WORDS") or os.environ.get("_TYPER_COMPLETE_ARGS", "")).split()[1:2]
     return sys.argv[1:]

@@ -24,7 +24,7 @@ def config_overrides(
     learners: Sequence[str] = (),
     **plain: Any,
 ) -> dict[str, Any]:
-    """Return the configuration keys that the flags set.
+    """Return the configuration keys and values that the flags of `loggos node` set.
 
     `plain` holds the top-level keys, with None for a flag that is not given. Raises ConfigError if a voter or learner is not
     ID=HOST:PORT.

@@ -1,6 +1,6 @@
 """Runs one node as a process: the host environment, the node, its console, and the signals that stop it.
 
-SIGTERM, SIGINT and SIGHUP stop the node gracefully, with exit code 0. So does the exit of a parent that passed a lifeline pipe.
+SIGTERM, SIGINT and SIGHUP stop the node gracefully, with exit code 0. So does the exit of a supervising parent process.
 An error after which the node cannot be trusted ends it at once with exit code 1: acknowledged writes are durable, and the other
 nodes continue. A failure to start is reported in one line and overwrites nothing. Its exit code is 2 if the user must fix the
 configuration, a port or the choice of directory, and 1 if the node's data is damaged.
@@ -72,7 +72,7 @@ class StartupReporter:
 
 
 class NodeProcess:
-    """One node with its console. `lifeline` is a pipe whose end of file stops the node, or None."""
+    """Runs one node and its HTTP console. `lifeline` is None, or a pipe from the parent process whose end of file stops both."""
 
     def __init__(
         self,
@@ -84,13 +84,11 @@ class NodeProcess:
         make_env: MakeEnvironment = HostEnvironment,
         preforked: PreforkedProcess | None = None,
     ) -> None:
-        self.config, self.reporter, self._components, self._lifeline, self._preforked = (
-            config,
-            reporter,
-            components,
-            lifeline,
-            preforked,
-        )
+        self.config = config
+        self.reporter = reporter
+        self._components = components
+        self._lifeline = lifeline
+        self._preforked = preforked
         self._make_env = make_env
         stderr = open(os.devnull, "w") if quiet else sys.stderr  # noqa: SIM115 (lives as long as the process)
         self.log = EventLog(Path(config.data) / "node.log", config.id, stderr)
@@ -127,7 +125,8 @@ class NodeProcess:
 
     def _connection_limits(self) -> ConnectionLimits:
         """Derive connection limits from the limit of open files. Logs if that is low, and raises ConfigError if too low."""
-        descriptors, peers = raise_descriptor_limit(), len(self.config.peer_addresses()) - 1
+        descriptors = raise_descriptor_limit()
+        peers = len(self.config.peer_addresses()) - 1
         limits = connection_limits(descriptors, peers)
         if limits.clients < CONNECTIONS_MAX:
             self.log(
@@ -163,7 +162,7 @@ class NodeProcess:
         await self._report_write_rejections(node)
 
     async def _report_write_rejections(self, node: Node) -> None:
-        """Report whenever the node starts or stops rejecting writes. Never returns."""
+        """Log, and report to the parent process, whenever the node starts or stops rejecting writes. Never returns."""
         reported = ""
         while True:
             reason = node.refuses_writes
@@ -175,7 +174,7 @@ class NodeProcess:
             await asyncio.sleep(DISK_SPACE_CHECK_MS / 1000)
 
     def _report_crash_loop(self, node: Node) -> None:
-        """Report each crash loop of the data process once."""
+        """Warn the parent process, once per crash loop, if the child process that serves streams and files keeps crashing."""
         reason = node.crash_loop
         if reason and not self._is_crash_looping:
             self.reporter.send({"warning": f"its data process is in a crash loop: {reason}"})
@@ -203,7 +202,7 @@ class NodeProcess:
 
 
 def exit_code_of(error: BaseException) -> int:
-    """Return 2 for an error that the user must fix, and 1 for a failure of the node itself."""
+    """Return the exit code: 2 for an error that the user must fix, and 1 for a failure of the node itself."""
     return EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED
 
 
@@ -216,7 +215,7 @@ def make_data_directory(path: Path) -> None:
 
 
 def prefork_data_process(config: NodeConfig) -> PreforkedProcess | None:
-    """Fork the node's data process, if it will have one, while this process has no threads or event loop."""
+    """Fork the child that will serve streams and files, before this process has threads. Return None if neither is enabled."""
     if not config.services:
         return None
     from loggos.app.data_process import KIND

@@ -1,7 +1,7 @@
 """`loggos plan`: the commands make, advise, observe, fit and forecast.
 
 This module handles files, prompts and output; the logic is in `planner/`. The exit code is 0 if there is a plan, 1 if no plan
-satisfies the intent, and 2 for invalid input.
+satisfies the intent (the user's file of load, latency and availability targets), and 2 for invalid input.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ def make(
     as_json: JsonOption = False,
     sample: SampleOption = False,
 ) -> None:
-    """Size a cluster for an intent: node type and count, voters, partitions, replicas and cost.
+    """Size a cluster from a file of load and targets (the intent): node type and count, voters, partitions and cost.
 
     Example: loggos plan make --sample > intent.toml
 
@@ -169,7 +169,10 @@ def make(
 
 
 def intent_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
-    """Return the text of an intent and the name of its source: a file, or the options that describe one machine."""
+    """Return the planner's TOML input (the intent) and the name of its source.
+
+    The text is read from the file `intent`, or generated from one machine's capacity `per_node` (requests/s) and its price.
+    """
     from loggos.planner.plan.quick_intent import quick_intent
 
     if intent is not None and per_node is None:
@@ -182,7 +185,7 @@ def intent_text(intent: Path | None, per_node: float | None, price: float, month
 
 
 def show_plan(answer: Plan | Refusal, outlook: Outlook | None = None) -> None:
-    """Print a plan with its reasons and alternatives, or the reasons why there is none."""
+    """Print a capacity plan with its reasons and alternatives, or the reasons why there is none."""
     from loggos.cli.tables import show
     from loggos.planner.plan.formatting import format_number
     from loggos.planner.plan.make import Refusal
@@ -257,7 +260,7 @@ def advise(
 
 
 def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
-    """Ask each relevant question, and repeat it until the answer is valid."""
+    """Ask the user about an application's requirements, repeating each question until its answer is valid, and return them."""
     from loggos.planner.advise.questionnaire import QUESTIONS, needs_from_answers, parse_answer
 
     answers: dict[str, str] = {}
@@ -273,12 +276,12 @@ def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
 
 
 def format_choices(named: Sequence[str]) -> str:
-    """Return the choices of a question for its prompt, or "" if there are none or too many."""
+    """Return the allowed answers to a question as " (a, b)" for its prompt, or "" if there are none or more than five."""
     return f" ({', '.join(named)})" if named and len(named) < 6 else ""
 
 
 def show_advice(advice: Advice) -> None:
-    """Print the recommended voter layouts and the verdict on each service."""
+    """Print the recommended placements of voting nodes across regions, and whether each service suits the application."""
     from loggos.cli.tables import show
     from loggos.planner.plan.formatting import format_number
 
@@ -304,14 +307,17 @@ def show_advice(advice: Advice) -> None:
 
 
 def forecast_peak(series: Series, horizon_s: float, lead_s: float, force: bool, quiet: bool) -> tuple[Estimate, str, Outlook]:
-    """Forecast a series. Return the peak up to the horizon, a description of its source, and the series for the report."""
+    """Forecast a measured load for `horizon_s` seconds beyond the lead time `lead_s`.
+
+    Return the expected peak, a sentence on how it was forecast, and the history and forecast for the report's charts.
+    """
     from loggos.planner.forecast.forecast import estimate_peak
-    from loggos.planner.forecast.forecast import forecast as foresee
+    from loggos.planner.forecast.forecast import forecast as make_forecast
     from loggos.planner.observe.findings import format_time
     from loggos.planner.report.figures import Outlook
     from loggos.planner.report.growth import peaks_from_paths
 
-    found = foresee(series, horizon_s, seed=SEED, lead_s=lead_s, force=force)
+    found = make_forecast(series, horizon_s, seed=SEED, lead_s=lead_s, force=force)
     report_findings(found.findings, quiet)
     peak = estimate_peak(found.paths, found.median.times_s, 0.95).range
     low, high = found.intervals[max(found.intervals)]
@@ -338,7 +344,7 @@ def observe(
     csv: CsvOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Summarise measurements, and report anomalies in them.
+    """Summarise measured time series, and report anomalies in them.
 
     Example: loggos plan observe requests.csv
     """
@@ -417,11 +423,11 @@ def forecast_command(
     Example: loggos plan forecast requests.csv --months 6
     """
     require_plan_extra()
-    from loggos.planner.forecast.forecast import forecast as foresee
+    from loggos.planner.forecast.forecast import forecast as make_forecast
 
     measured = load_observation(DataSource(data, query, days, step_s, token, user, csv or ()), as_json)
     load = request_rate(measured, series, every, as_json, others=True)
-    found = foresee(load, months * MONTH_S, seed=SEED, lead_s=lead_days * DAY_S, force=force, maximum=maximum)
+    found = make_forecast(load, months * MONTH_S, seed=SEED, lead_s=lead_days * DAY_S, force=force, maximum=maximum)
     report_findings(found.findings, as_json)
     show_forecast(found, as_json)
 

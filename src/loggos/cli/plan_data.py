@@ -1,6 +1,6 @@
-"""Loads the measurements for `loggos plan` from a file or a Prometheus server, and prints findings about them.
+"""Loads the measurements for `loggos plan` from a file or a Prometheus server, and warns about their quality.
 
-Their interpretation belongs to `planner/`.
+The measurements are interpreted in `planner/`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ PASSWORD_VARIABLE: Final = "LOGGOS_PROMETHEUS_PASSWORD"
 
 
 class DataSource(NamedTuple):
-    """A file, or the address of a Prometheus server with the options of its query. None is an option that was not given."""
+    """Where measurements come from: a file, or a Prometheus URL with its query options. An option that was not given is None."""
 
     data: str
     query: str | None = None
@@ -37,13 +37,13 @@ class DataSource(NamedTuple):
 
     @property
     def server_options(self) -> str:
-        """The given options that apply only to a server, separated by commas."""
+        """The names of the given options that apply only to a Prometheus server, such as "--query, --days"."""
         options = {"query": self.query, "days": self.days, "step-s": self.step_s, "token": self.token, "user": self.user}
         return ", ".join(f"--{name}" for name, value in options.items() if value is not None)
 
 
 def load_observation(source: DataSource, quiet: bool = False) -> Observation:
-    """Load the series of a file or server, and print findings about them on standard error."""
+    """Load time series from a file or a Prometheus server, and print warnings about their quality on standard error."""
     from loggos.planner.observe.format_detection import parse_csv_options, read_file
 
     if source.data.lower().startswith(("http://", "https://")):
@@ -56,7 +56,7 @@ def load_observation(source: DataSource, quiet: bool = False) -> Observation:
 
 
 def reject_server_options(source: DataSource) -> None:
-    """Raise InputError if a file comes with options that apply only to a server, rather than ignore them."""
+    """Raise InputError if a file comes with options that apply only to a Prometheus server, rather than ignore them."""
     if source.server_options:
         ahead = "" if source.days is None else "; set the forecast's horizon with --months, or horizon_months in an intent"
         raise InputError(
@@ -66,7 +66,7 @@ def reject_server_options(source: DataSource) -> None:
 
 
 def query_server(source: DataSource) -> Observation:
-    """Query a Prometheus server for the range that ends at the latest whole step."""
+    """Run a range query on a Prometheus server. The range ends at the current time, rounded down to the query's step."""
     from loggos.planner.observe.prometheus_client import PrometheusClient
     from loggos.planner.observe.promql_windows import check_window_coverage
 
@@ -96,7 +96,7 @@ def split_credentials(address: str, user_option: str | None) -> tuple[str, str, 
 
 
 def report_findings(findings: Sequence[Finding], quiet: bool) -> None:
-    """Print findings on standard error. `quiet` leaves out those of the lowest severity."""
+    """Print notes and warnings about measured data on standard error. `quiet` leaves out the notes."""
     from loggos.planner.observe.findings import Severity
 
     for finding in findings:
@@ -107,9 +107,9 @@ def report_findings(findings: Sequence[Finding], quiet: bool) -> None:
 def request_rate(
     found: Observation, name: str | None, every: str | None = None, quiet: bool = False, others: bool = False
 ) -> Series:
-    """Return the requests per second, resampled if `every` is given. With `others`, any kind of series is accepted.
+    """Return the measured series `name` as requests per second, resampled if `every` (such as "1h:max") is given.
 
-    Each conversion is explained on standard error.
+    With `others`, a series that is not a request rate is accepted too. Each conversion is explained on standard error.
     """
     from loggos.planner.observe.request_rate import request_rate as rate_of
     from loggos.planner.observe.request_rate import resample_by_option

@@ -40,13 +40,14 @@ def check_ports_free(config: NodeConfig) -> None:
 
     A port can still be taken after this check; the node then reports that when it starts to listen.
     """
-    host, wanted = config.host, dict[int, str]()
-    of_services = _service_ports_to_check(config)
+    host = config.host
+    wanted: dict[int, str] = {}
+    ports_of_services = _service_ports_to_check(config)
     for name, port in (
         ("zookeeper", config.ports.zookeeper),
         ("console", config.ports.console),
         ("peer", config.peer_addresses()[config.node][1]),
-        *of_services,
+        *ports_of_services,
     ):
         try:
             try_listening(host, port)
@@ -58,9 +59,10 @@ def check_ports_free(config: NodeConfig) -> None:
 
 
 def _service_ports_to_check(config: NodeConfig) -> list[tuple[str, int]]:
-    """Return the name and number of each data service's port, or nothing if the node's former data process still runs.
+    """Return the name and number of each port of streams and files, which must be free before the node starts.
 
-    That process may hang. The next one kills it, so its ports must not keep the node from starting.
+    The list is empty if the child process that served them in the node's previous run still holds them. That process may hang;
+    its successor kills it, so its ports must not keep the node from starting.
     """
     ports = service_ports(config.services)
     directory = os.path.join(config.data, "data")
@@ -74,19 +76,19 @@ def _service_ports_to_check(config: NodeConfig) -> list[tuple[str, int]]:
 
 
 def port_name(section: str, key: str) -> str:
-    """Return the name that messages use for the port with this configuration key."""
+    """Return the name, such as "Kafka", that messages use for the port with this configuration section and key."""
     return SERVICE_PORT_NAMES.get((section, key), f"{section} {key.removesuffix('_port')}")
 
 
 def await_release(host: str, ports: Sequence[int]) -> None:
-    """Wait briefly for ports to become free: a node's data process outlives a killed node by a moment."""
+    """Wait briefly for ports to become free: the child process that serves streams and files briefly outlives a killed node."""
     deadline = time.monotonic() + RELEASE_WAIT_S
     while not all(is_free(host, port) for port in ports) and time.monotonic() < deadline:
         time.sleep(RELEASE_POLL_S)
 
 
 def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str], None]) -> list[NodeConfig]:
-    """Return the configurations with a free port for each port of a data service that is in use, and announce every move."""
+    """Return the node configurations, with each busy port of streams or files replaced. `notify` gets a message for each."""
     reserved = {port for config in configs for port in (*astuple(config.ports), *service_ports(config.services).values())}
     last = max(config.ports.zookeeper for config in configs) + PORTS_PER_NODE - 1
     moved = []
@@ -124,7 +126,7 @@ def ports_in_use(host: str, ports: Ports) -> list[int]:
 
 
 def free_base(host: str, nodes: int, start: int = 21_810) -> int:
-    """Return a base port at which the ports of all nodes are free. Raises ConfigError if there is none."""
+    """Return the first port of a range in which the ports of all nodes are free. Raises ConfigError if there is none."""
     for base in range(start, 32_000, PORTS_PER_NODE * nodes):
         if not any(ports_in_use(host, ports_of(base, number)) for number in range(1, nodes + 1)):
             return base

@@ -26,7 +26,7 @@ _CORRELATION_ID: Final = b"prob"
 
 
 class Protocol(NamedTuple):
-    """A request that changes nothing, and a test for the first bytes of its response."""
+    """How to recognise a wire protocol on a port: a harmless request, and a test for the first bytes of the response."""
 
     name: str
     default_port: int
@@ -45,7 +45,7 @@ HTTP: Final = Protocol("HTTP", 80, b"OPTIONS / HTTP/1.0\r\n\r\n", lambda respons
 
 
 class Failure(NamedTuple):
-    """Why a probe failed. `is_timeout` means that a longer wait might still succeed."""
+    """Why an address did not respond in the expected protocol. `is_timeout` means that a longer wait might still succeed."""
 
     reason: str
     situation: Situation = Situation.NO_CLUSTER
@@ -85,7 +85,7 @@ def describe_os_error(error: OSError) -> str:
 
 
 def _exchange(endpoint: tuple[str, int], protocol: Protocol, timeout_s: float) -> bytes:
-    """Return the start of the response, or b"" if the server closes the connection. Raises OSError."""
+    """Send the protocol's test request and return the start of the response, or b"" if the server hangs up. Raises OSError."""
     with socket.create_connection(endpoint, timeout_s) as connection:
         try:
             connection.sendall(protocol.request)
@@ -145,7 +145,11 @@ def require_cluster(cluster: str) -> None:
 
 
 def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
-    """Raise CommandError if the cluster is unreachable, has no leader, or lists no address under this key of `conf`."""
+    """Raise CommandError if the cluster is unreachable, has no leader, or does not run a service.
+
+    A service runs if a node's response to the four-letter word `conf` has its `key`, such as "kafka". `protocol` and the
+    configuration `section` are for the error message.
+    """
     require_cluster(cluster)
     responses = []
     for address in filter(str.strip, cluster.partition("/")[0].split(",")):

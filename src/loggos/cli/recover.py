@@ -30,24 +30,24 @@ def parse_voter_ids(text: str) -> list[int]:
     return found
 
 
-def describe(remains: RecoverySummary) -> str:
-    """Describe what a data directory holds, and what a recovery from it would lose."""
-    identity = remains.identity
-    written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(remains.wall_ms / 1000))
+def describe(summary: RecoverySummary) -> str:
+    """Describe what a node's data directory holds, and what would be lost if the cluster were rebuilt from it alone."""
+    identity = summary.identity
+    written = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(summary.wall_ms / 1000))
     owner = f"node {identity.node} of cluster {identity.cluster!r}"
-    lines = [f"This is the data of {owner}: {remains.znodes} znodes, up to operation {remains.index}, written at {written}."]
-    lines += [f"Not all of it can be read: {damage}." for damage in remains.damages]
+    lines = [f"This is the data of {owner}: {summary.znodes} znodes, up to operation {summary.index}, written at {written}."]
+    lines += [f"Not all of it can be read: {damage}." for damage in summary.damages]
     others = ", ".join(str(voter) for voter in identity.voters if voter != identity.node)
     lines += [
         "It will become the state of a new cluster. Acknowledged writes that this node lacks are lost permanently.",
         "All sessions expire, which releases their locks. Do this only if a majority of the cluster cannot be restored, and only",
         "on the node with the latest operation.",
     ]
-    if partitions := remains.partitions_elsewhere:
+    if partitions := summary.partitions_elsewhere:
         shown = ", ".join(partitions[:PARTITIONS_SHOWN]) + (", …" if len(partitions) > PARTITIONS_SHOWN else "")
         lines.append(f"Partitions that are offline until another node returns with its data: {len(partitions)} ({shown}).")
-    if remains.blocks_elsewhere:
-        lines.append(f"Blocks that are unreadable until another node returns with its data: {remains.blocks_elsewhere}.")
+    if summary.blocks_elsewhere:
+        lines.append(f"Blocks that are unreadable until another node returns with its data: {summary.blocks_elsewhere}.")
     if others:
         lines.append(f"Then run `loggos recover --rejoin` on each of nodes {others} that still has data.")
     lines.append("Do not empty the data directories of other nodes: they may hold the only replica of a block or partition.")
@@ -63,13 +63,16 @@ def confirm(description: str, yes: bool) -> bool:
 
 
 def run(data: Path, yes: bool, rejoins: bool = False, **options: Any) -> int:
-    """Recover the data directory, or prepare it to rejoin. Return 0, or 1 if the user declines."""
+    """Make a stopped node's data the state of a new cluster, or with `rejoins` prepare the node to join such a cluster.
+
+    Return the exit code: 0, or 1 if the user declines.
+    """
     given = {name: value for name, value in options.items() if value is not None}
     if rejoins and given:
         raise ConfigError("--rejoin takes no --voters, --id or --cluster: the node reads them from its configuration")
     if rejoins:
         kept = rejoin(data, lambda: confirm(REJOIN, yes))
     else:
-        kept = recover(data, lambda remains: confirm(describe(remains), yes), **given)
+        kept = recover(data, lambda summary: confirm(describe(summary), yes), **given)
     print(f"Done: start the node. The old data is kept in {kept}." if kept else "Nothing was changed.")
     return 0 if kept else 1

@@ -1,7 +1,7 @@
 """Collects the data for `loggos status`.
 
-Each node is queried with the four-letter word `srvr`, which works on Loggos and on Apache ZooKeeper. The console of a Loggos node
-also lists the other nodes and the node's services, so one address is enough to inspect a whole cluster.
+Each node is queried with the four-letter word `srvr`, which works on Loggos and on Apache ZooKeeper. The HTTP console of a Loggos
+node also lists the other nodes and the node's services, so one address is enough to inspect a whole cluster.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _INTERNAL_SERVICES: Final = ("replicas", "blocks")  # only other nodes connect t
 
 
 def send_four_letter_word(host: str, port: int, word: bytes, timeout_s: float) -> str:
-    """Return the node's whole response. Raises OSError if the node cannot be reached in time."""
+    """Send a ZooKeeper four-letter word and return the whole response. Raises OSError if the node cannot be reached in time."""
     with socket.create_connection((host, port), timeout=timeout_s) as connection:
         connection.sendall(word)
         pieces = []
@@ -51,7 +51,7 @@ def send_four_letter_word(host: str, port: int, word: bytes, timeout_s: float) -
 
 
 def parse_srvr(text: str) -> dict[str, Any]:
-    """Return the known lines of a response to `srvr`, by their JSON keys."""
+    """Parse a response to ZooKeeper's `srvr` command into values under the keys of `status --json`. Other lines are ignored."""
     fields: dict[str, Any] = {}
     for line in text.splitlines():
         name, colon, value = line.partition(":")
@@ -125,7 +125,7 @@ def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[st
 
 
 def exit_code(nodes: list[dict[str, Any]]) -> int:
-    """Return 3 if no node serves, 1 if a node or a service is down or a data process is in a crash loop, and otherwise 0."""
+    """Return the exit code of `status`: 3 if no node serves, 1 if a node or a service is down or keeps crashing, otherwise 0."""
     if all("error" in node for node in nodes):
         return ExitCode.UNREACHABLE
     is_node_down = any("error" in node or node.get("crash_looping") for node in nodes)
@@ -143,7 +143,7 @@ def node_configuration(address: str, timeout_s: float) -> dict[str, str]:
 
 
 def console_status(address: str, timeout_s: float, page: str = "/status") -> dict[str, Any]:
-    """Return a JSON page of the console of the node at this ZooKeeper address.
+    """Return a JSON page of the HTTP console of the node at this ZooKeeper address.
 
     The result is empty for Apache ZooKeeper, and if the console cannot be reached from this machine.
     """

@@ -81,7 +81,7 @@ def _brokers_of(cluster: str) -> str:
 
 @contextmanager
 def _kafka(cluster: str | None, servers: str | None, *, topic: str = "", group: str = "") -> Iterator[Kafka]:
-    """Yield an admin connection. `topic` and `group` are named in the message if they turn out not to exist."""
+    """Yield a Kafka admin connection. If the broker does not know `topic` or `group`, the command's error names it."""
     from loggos.protocols.kafka.client import Kafka, KafkaFailure
     from loggos.protocols.kafka.errors import Code
 
@@ -98,7 +98,7 @@ def _kafka(cluster: str | None, servers: str | None, *, topic: str = "", group: 
 
 @contextmanager
 def _topic(name: str, cluster: str | None, servers: str | None, partitioner: str | None = None) -> Iterator[Topic[bytes]]:
-    """Yield a topic of raw bytes, for sending and reading."""
+    """Yield a client that sends and reads the records of a topic as raw bytes."""
     from loggos.client.streams.topic import BrokerAccess, Topic
 
     brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", {})
@@ -128,9 +128,9 @@ def _check_count(option: str, count: int, count_max: int) -> int:
 def _show(title: str, rows: list[dict[str, Any]]) -> None:
     from loggos.cli.tables import show
 
-    heads = list(rows[0]) if rows else []
-    texts = [[_text(row[head]) for head in heads] for row in rows]
-    show(title, [_HEADINGS.get(head, head.replace("_", " ")) for head in heads], texts)
+    keys = list(rows[0]) if rows else []
+    texts = [[_text(row[head]) for head in keys] for row in rows]
+    show(title, [_HEADINGS.get(head, head.replace("_", " ")) for head in keys], texts)
 
 
 def _count(rows: list[dict[str, Any]], what: str) -> str:
@@ -177,8 +177,8 @@ def show_topic(name: TopicName, cluster: Cluster = None, kafka: Servers = None, 
         return
     _show(name, topic["partitions"])
     for setting, value in topic["settings"].items():
-        idle = topic["without_effect"].get(setting)
-        print(escape_controls(f"{setting}={value}" + (f"    # {idle}" if idle else "")))
+        why_without_effect = topic["without_effect"].get(setting)
+        print(escape_controls(f"{setting}={value}" + (f"    # {why_without_effect}" if why_without_effect else "")))
 
 
 @topic_app.command("create")
@@ -310,7 +310,7 @@ def _require_topic(name: str, servers: str) -> None:
 
 
 def _print_record(record: Record[bytes], as_json: bool) -> None:
-    """Print a record on one line: as JSON, as escaped text on a terminal, and otherwise as the exact bytes of its value."""
+    """Print a Kafka record and a newline: as JSON, as escaped text on a terminal, or else as the exact bytes of its value."""
     if as_json:
         print(json.dumps(_record_fields(record)), flush=True)
     elif sys.stdout.isatty():

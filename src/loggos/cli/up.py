@@ -42,7 +42,7 @@ POLL_INTERVAL_S = 0.1  # how often the parent checks its children
 
 
 class NoQuorumError(LoggosError):
-    """Too few nodes can start, or too few serve in time."""
+    """Fewer than a majority of the local cluster's nodes can start, or begin to serve in time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class UpOptions:
 
 @dataclass(slots=True)
 class ChildNode:
-    """The parent's view of one node.
+    """The state of one node's process, as its parent `loggos up` knows it.
 
     `pid` is 0 while the node has no process. `served` is set once the node has reported that it serves. `error` is why it cannot
     start or continue, and `refuses_writes` is why it rejects writes.
@@ -101,7 +101,7 @@ class ChildNode:
         return self.served and not self.error
 
     def read_messages(self) -> list[str]:
-        """Read the node's reports, update this record, and return the warnings among them. Closes the pipe at its end."""
+        """Read status messages from the node's pipe, update this object, and return the warnings. Closes the pipe at its end."""
         warnings = []
         data = os.read(self.pipe, 65_536)
         *lines, self.unread = (self.unread + data).split(b"\n")
@@ -191,7 +191,7 @@ class ClusterSupervisor:
             self.fork(child)
 
     def fork(self, child: ChildNode) -> None:
-        """Start a process for the node, and reset its record."""
+        """Start a process for the node, and forget what its previous process reported."""
         read_end, write_end = os.pipe()
         sys.stdout.flush()
         sys.stderr.flush()
@@ -236,32 +236,32 @@ class ClusterSupervisor:
         Raises ConfigError for an error that the user must fix, and NoQuorumError if too few nodes are left.
         """
         began = time.monotonic()
-        patience = 1  # in start timeouts
+        timeouts_allowed = 1  # in start timeouts
         while any(child.is_starting for child in self.children) and not self.stopping:
-            left = began + patience * self.options.start_timeout_ms / 1000 - time.monotonic()
+            left = began + timeouts_allowed * self.options.start_timeout_ms / 1000 - time.monotonic()
             if left > 0:
                 self.poll_children(min(left, POLL_INTERVAL_S))
-            elif self._should_stop_waiting(patience):
+            elif self._should_stop_waiting(timeouts_allowed):
                 break
             else:
-                patience += 1
+                timeouts_allowed += 1
         if not self.stopping:
             self.is_up = True
             self.late = [child for child in self.children if not child.is_serving]
 
     def poll_children(self, timeout_s: float) -> None:
-        """Handle the reports of the nodes, waiting for one at most `timeout_s`."""
+        """Handle the status messages that the nodes have written to their pipes, waiting for one at most `timeout_s`."""
         readable, _, _ = select.select([child.pipe for child in self.children if child.pipe >= 0], [], [], timeout_s)
         for child in self.children:
             if child.pipe in readable:
                 self._handle_messages(child)
 
     def _handle_messages(self, child: ChildNode) -> None:
-        did_start = child.is_starting
+        was_starting = child.is_starting
         for warning in child.read_messages():
             self.notify(f"node {child.number}: {warning}; its log is {child.config.data}/node.log")
         self._report_write_rejections()
-        if not did_start or child.is_starting or self.stopping:
+        if not was_starting or child.is_starting or self.stopping:
             return
         if not self.is_up:
             self._check_start_failure(child)
@@ -271,7 +271,7 @@ class ClusterSupervisor:
             self.notify(f"node {child.number} is serving")
 
     def _report_write_rejections(self) -> None:
-        """Print once when writes start or stop being rejected, although every node reports it."""
+        """Print a message when the cluster starts or stops rejecting writes: only one, although every node reports the change."""
         reason = next((child.refuses_writes for child in self.children if child.refuses_writes), "")
         if reason != self._write_rejection:
             self._write_rejection = reason
@@ -290,7 +290,10 @@ class ClusterSupervisor:
         self.notify(f"{what}; the others continue without it")
 
     def _should_stop_waiting(self, times: int) -> bool:
-        """Decide what to do after `times` start timeouts: continue with a quorum, wait longer for slow disks, or raise."""
+        """Return True if the cluster can run without the nodes that are still starting, and False to wait for them longer.
+
+        `times` is how often the start timeout has passed. Raises NoQuorumError if that is too often and no quorum serves.
+        """
         waiting = [child.number for child in self.children if child.is_starting]
         waited_s = times * self.options.start_timeout_ms / 1000
         what = f"nodes {waiting} do not serve after {waited_s:g} s: see node.log under {self.data}"
@@ -342,8 +345,9 @@ class ClusterSupervisor:
         return EXIT_FAILED if any(not child.served for child in self.late) else EXIT_OK
 
     def _on_child_died(self, child: ChildNode, status: int) -> None:
-        """Report a node's death, and restart it if requested. A node that exited before it served would do so again, and stays
-        down.
+        """Report a node's death, and restart the node if --restart was given.
+
+        A node that exited by itself before it served would do so again, so it is not restarted.
         """
         if not child.served and not os.WIFSIGNALED(status):
             return  # its failure to start was already reported
@@ -356,7 +360,7 @@ class ClusterSupervisor:
             self.fork(child)
 
     def reap(self, child: ChildNode) -> int | None:
-        """Return the node's wait status if it has exited, after reading its last reports. Return None while it runs."""
+        """Return the node's wait status if it has exited, after reading its last messages. Return None while it runs."""
         try:
             pid, status = os.waitpid(child.pid, os.WNOHANG)
         except ChildProcessError:
@@ -396,7 +400,7 @@ class ClusterSupervisor:
                 pass
 
     def interrupt(self, *_: object) -> None:
-        """Handle a stop signal."""
+        """Handle SIGTERM, SIGINT or SIGHUP by making the supervisor stop the cluster."""
         self.stopping = True
 
 
@@ -412,7 +416,7 @@ def make_temporary_directory(parent: Path | None) -> Path:
 
 
 def describe_wait_status(status: int) -> str:
-    """Describe a wait status, such as "killed by SIGKILL"."""
+    """Describe a status from `os.waitpid`, such as "killed by SIGKILL"."""
     if os.WIFSIGNALED(status):
         return f"killed by {signal.Signals(os.WTERMSIG(status)).name}"
     return f"exit code {os.waitstatus_to_exitcode(status)}"
@@ -421,7 +425,7 @@ def describe_wait_status(status: int) -> str:
 def up(options: UpOptions, announce: Callable[[dict[str, Any]], None], notify: Notify, node: RunNode = run_quietly) -> int:
     """Run a cluster until it is stopped, and return the exit code.
 
-    `announce` receives the description of the cluster once every node that can start is serving.
+    `announce` receives the nodes' addresses and pids once every node that can start is serving.
     """
     cluster = ClusterSupervisor(options, notify, node)
     handlers = {number: signal.signal(number, cluster.interrupt) for number in stop_signals()}

@@ -69,7 +69,7 @@ def _connection_string(cluster: str) -> str:
 
 @contextmanager
 def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooClient]:
-    """Yield a connected client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
+    """Yield a connected ZooKeeper client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
     _check_path(path)
     if auth and ":" not in auth:
         raise ConfigError("--auth is not USER:PASSWORD")
@@ -289,7 +289,7 @@ def _events(before: _Snapshot | None, after: _Snapshot | None) -> list[str]:
 
 
 def _snapshots(client: KazooClient, path: str) -> Iterator[_Snapshot | None]:
-    """Yield the state of a znode at the start, and again after each notification and each reconnection."""
+    """Yield a znode's value, stat and children (None if it is absent): at once, and after each watch event or reconnection."""
     notified = threading.Event()
 
     def wake(_: object) -> None:

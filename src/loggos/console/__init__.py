@@ -1,3 +1,1 @@
-"""A node's HTTP console: an overview page, /status (JSON), /metrics (OpenMetrics), health probes and
-ZooKeeper's admin commands.
-"""
+"""A node's HTTP console: an overview page, /status (JSON), /metrics, health probes and ZooKeeper's admin commands."""

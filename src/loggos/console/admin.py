@@ -22,7 +22,7 @@ CommandResult = dict[str, Any]
 
 
 def monitor(node: Node, server: ServerView) -> CommandResult:
-    """Return the same values as mntr."""
+    """Return the same metrics as ZooKeeper's four-letter word `mntr`."""
     return words.monitor_values(server)
 
 
@@ -43,10 +43,13 @@ def configuration(node: Node, server: ServerView) -> CommandResult:
 
 def connections(node: Node, server: ServerView) -> CommandResult:
     """Return each connection with its session and statistics."""
-    return {"connections": [{**_brief(one), **_of_session(one)} for one in server.connections], "secure_connections": []}
+    return {
+        "connections": [{**_connection_fields(one), **_session_fields(one)} for one in server.connections],
+        "secure_connections": [],
+    }
 
 
-def _brief(connection: ConnectionView) -> CommandResult:
+def _connection_fields(connection: ConnectionView) -> CommandResult:
     return {
         "remote_socket_address": f"{connection.address}:{connection.port}",
         "outstanding_requests": connection.outstanding,
@@ -55,22 +58,22 @@ def _brief(connection: ConnectionView) -> CommandResult:
     }
 
 
-def _of_session(connection: ConnectionView) -> CommandResult:
+def _session_fields(connection: ConnectionView) -> CommandResult:
     if not connection.session:
         return {}
-    tally = connection.stats
-    average_s = tally.average_s(connection.outstanding)
+    statistics = connection.stats
+    average_s = statistics.average_s(connection.outstanding)
     return {
         "session_id": connection.session,
-        "last_operation": words.operation_name(tally.last_opcode),
+        "last_operation": words.operation_name(statistics.last_opcode),
         "established": connection.established_ms,
         "session_timeout": connection.timeout_ms,
-        "last_cxid": max(tally.last_xid, 0),
+        "last_cxid": max(statistics.last_xid, 0),
         "last_zxid": connection.service.index,
-        "last_latency": int(tally.last_s * 1000),
-        "min_latency": int(tally.min_s * 1000),
+        "last_latency": int(statistics.last_s * 1000),
+        "min_latency": int(statistics.min_s * 1000),
         "avg_latency": int(average_s * 1000),
-        "max_latency": int(tally.max_s * 1000),
+        "max_latency": int(statistics.max_s * 1000),
     }
 
 
@@ -90,7 +93,11 @@ def server_stats(node: Node, server: ServerView) -> CommandResult:
 
 def stats(node: Node, server: ServerView) -> CommandResult:
     """Return the server's statistics and a list of its connections."""
-    return {**server_stats(node, server), "connections": [_brief(one) for one in server.connections], "secure_connections": []}
+    return {
+        **server_stats(node, server),
+        "connections": [_connection_fields(one) for one in server.connections],
+        "secure_connections": [],
+    }
 
 
 def leader(node: Node, server: ServerView) -> CommandResult:
@@ -123,19 +130,19 @@ def zabstate(node: Node, server: ServerView) -> CommandResult:
 
 
 def dump(node: Node, server: ServerView) -> CommandResult:
-    """Return the ephemerals by session."""
+    """Return the paths of the ephemeral znodes, by session id."""
     owners = [session for session in server.service.machine.sessions.values() if session.ephemerals]
     paths = {str(session.id): [_text(path) for path in session.ephemerals] for session in owners}
     return {"session_id_to_ephemeral_paths": paths}
 
 
 def environment(node: Node, server: ServerView) -> CommandResult:
-    """Return the server's environment."""
+    """Return the server's version and host environment, as ZooKeeper's four-letter word `envi` does."""
     return {"zookeeper.version": words.version(server), **dict(server.service.options.environment)}
 
 
 def is_read_only(node: Node, server: ServerView) -> CommandResult:
-    """Report that the server is not in read-only mode. Without a leader, `command` returns an error instead."""
+    """Report that the server is not in read-only mode. A node without a leader answers with an error instead."""
     return {"read_only": False}
 
 
@@ -200,7 +207,7 @@ ALIASES: Final = {
 
 
 def listing() -> ConsoleResponse:
-    """Return an HTML list of the commands."""
+    """Return an HTML page with a link to each of ZooKeeper's AdminServer commands."""
     links = "".join([f'<a href="{COMMANDS_PATH}{name}">{name}</a>\n<br/>\n' for name in sorted([*COMMANDS, "ruok"])])
     return ConsoleResponse("text/html; charset=utf-8", links.encode())
 

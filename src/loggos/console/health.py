@@ -1,4 +1,4 @@
-"""The readiness probes of the data services: `/health/streams` and `/health/files`."""
+"""The readiness probes of the Kafka broker and the file service: `/health/streams` and `/health/files`."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ TEXT: Final = "text/plain; charset=utf-8"
 
 
 def service_health(status: Mapping[str, Any], has_leader: bool) -> ConsoleResponse:
-    """Return 200 if the node with this `/status` can serve from its data process, and else 503 with the reason.
+    """Return HTTP 200 if a node can serve streams and files, and otherwise 503 with the reason.
 
-    A process in a crash loop is not ready, even in the moments in which it listens."""
+    `status` is the node's `/status` document. If the child process that runs those services keeps crashing, the node is not
+    ready, even in the moments in which that process listens.
+    """
     if status.get("crash_looping"):
         process = status["processes"]["data"]
         reason = f"the data process is in a crash loop ({process['starts']} starts): {process['why']}"

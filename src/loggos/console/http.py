@@ -85,9 +85,10 @@ class _Connection(asyncio.Protocol):
             self._send(status, content_type, body, with_body=with_body)
 
     def _rejection_reason(self, request: h11.Request) -> str:
-        """Return why a browser's request is rejected, or "" if it is allowed. Links from other sites are allowed.
+        """Return why a browser's request is rejected for its Host or Origin header, or "" if it is allowed.
 
-        Other clients are not checked, because monitoring systems use whatever host name they were configured with.
+        Links from other sites are allowed. Clients other than browsers are not checked, because monitoring systems use
+        whatever host name they were configured with.
         """
         headers = {name: value.decode("latin-1") for name, value in request.headers}
         is_browser = headers.keys() & _BROWSER_HEADERS or headers.get(b"user-agent", "").startswith("Mozilla")
@@ -113,7 +114,7 @@ class _Connection(asyncio.Protocol):
 
 
 class ConsoleServer:
-    """Serves `pages` by path. A path that ends with a slash, except "/", also serves everything below it.
+    """An HTTP server that serves `pages` by path. A path that ends with a slash, except "/", also serves everything below it.
 
     `on_refused()` is called for each connection that is closed because of the connection limit.
     """
@@ -138,7 +139,7 @@ class ConsoleServer:
         return self._server.port
 
     def page(self, path: str) -> Page | None:
-        """Return the page for a path, by exact match or else by the longest prefix, or None."""
+        """Return the handler for a URL path, by exact match or else by the longest prefix, or None."""
         if path in self.pages:
             return self.pages[path]
         parts = path.split("/")

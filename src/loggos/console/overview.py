@@ -19,7 +19,7 @@ PAGES: Final = (
 
 
 def render_overview(status: Mapping[str, Any], serves: bool) -> str:
-    """Return the front page as HTML, for a node with this `/status`."""
+    """Return the console's front page as HTML, from a node's `/status` document and whether the node accepts clients."""
     number = str(status["node"])
     cluster = str(status["cell"])
     state = "serving" if serves else "not serving: waiting for a connection to a leader"
@@ -65,10 +65,14 @@ def _refused_writes(status: Mapping[str, Any]) -> str:
 
 def _nodes(status: Mapping[str, Any]) -> str:
     """Render the table of the cluster's nodes and their ZooKeeper addresses."""
-    leads, this, rows = [str(status.get("leader"))], [str(status["node"])], []
+    nodes_by_mark = {
+        "leader": [str(status.get("leader"))],
+        "this node": [str(status["node"])],
+        "no connection": [str(number) for number in status.get("away", ())],
+    }
+    rows = []
     for number, address in status.get("nodes", {}).items():
-        marked = {"leader": leads, "this node": this, "no connection": map(str, status.get("away", ()))}
-        marks = [mark for mark, numbers in marked.items() if number in numbers]
+        marks = [mark for mark, numbers in nodes_by_mark.items() if number in numbers]
         rows.append(
             f"<tr><td>{escape(number)}</td><td class='words'><code>{escape(address or 'not known yet')}</code></td>"
             f"<td class='words'>{', '.join(marks)}</td></tr>"

@@ -1,4 +1,4 @@
-"""The routes of a node's console."""
+"""The routes of a node's HTTP console."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OPENMETRICS: Final = "application/openmetrics-text"
 
 
 def console_pages(node: Node) -> dict[str, Page]:
-    """Return the console's pages by path."""
+    """Return the request handlers of a node's HTTP console, by URL path."""
 
     def metrics(request: ConsoleRequest) -> ConsoleResponse:
         """Return OpenMetrics, or Prometheus's older text format if the client accepts only that."""
@@ -45,7 +45,7 @@ def console_pages(node: Node) -> dict[str, Page]:
         return ConsoleResponse(TEXT, b"alive\n")
 
     def why(request: ConsoleRequest) -> ConsoleResponse:
-        """Explain the state of a group or partition: /why/group/NAME or /why/topic/NAME/PARTITION."""
+        """Explain the state of a consumer group or partition: /why/group/NAME or /why/topic/NAME/PARTITION."""
         words = [unquote(word) for word in request.path.removeprefix(WHY).split("/")]
         lines = [line for service in node.services for line in service.explain(words)]
         return ConsoleResponse("application/json", json.dumps({"why": lines}).encode(), 200 if lines else 404)

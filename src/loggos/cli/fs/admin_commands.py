@@ -141,8 +141,8 @@ def _recommission(shell: FsShell, node: Node) -> None:
 def _decommission(shell: FsShell, node: Node) -> None:
     """Move all replicas off a node, and wait until that is done.
 
-    The cluster continues if you interrupt the command. It never finishes for files whose replication factor is above the number
-    of remaining nodes.
+    The cluster keeps moving replicas if you interrupt the command. The command never finishes if a file's replication factor is
+    above the number of remaining nodes.
 
     Example: loggos fs decommission 4
     """

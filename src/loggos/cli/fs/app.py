@@ -1,4 +1,4 @@
-"""The group of file commands, the decorator that adds one, and the translation of Hadoop's spellings."""
+"""The `loggos fs` command group, the decorator that adds a command to it, and the translation of `hdfs dfs` command lines."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ _HADOOP_ALIASES: Final = {
 
 
 def _command_first(words: list[str]) -> list[str]:
-    """Move the options that precede the command to the end. Of Hadoop's -D settings, `put` takes two; others are dropped."""
+    """Move the options that precede the command's name to the end of the command line.
+
+    For `put`, Hadoop's `-D dfs.replication` and `-D dfs.blocksize` become options. All other -D settings are dropped.
+    """
     if words[:1] == ["--cluster"] and words[2:] and words[2] != "--cluster":
         return [*_command_first(words[2:]), *words[:2]]
     if not words or not words[0].startswith("-D"):
@@ -67,7 +70,7 @@ fs_app = command_group(
 
 
 def _cluster_in_urls(arguments: Iterable[object]) -> str:
-    """Return the first address that a loggos:// path names, or ""."""
+    """Return the cluster address of the first loggos://HOST:PORT/… URL among a command's arguments, or "" if there is none."""
     words = [word for value in arguments for word in (value if isinstance(value, list) else [value])]
     hosts = [word.split("/")[2] for word in words if isinstance(word, str) and word.startswith("loggos://")]
     return next(filter(None, hosts), "")
@@ -76,8 +79,9 @@ def _cluster_in_urls(arguments: Iterable[object]) -> str:
 def fs_command(
     name: str, panel: str, *, alias: str = "", has_json: bool = False, takes_urls: bool = False
 ) -> Callable[[Callable[..., None]], None]:
-    """Register a function whose first parameter is an FsShell, and whose other parameters are Typer's.
+    """Return a decorator that makes a function a `loggos fs` command, listed in the help under the heading `panel`.
 
+    The function's first parameter receives an FsShell, and the others are Typer arguments and options.
     Every command gets --cluster, and with `has_json` also --json. `alias` is a hidden second name from Hadoop. A command that
     `takes_urls` can address other file systems, so it decides itself whether it needs the cluster.
     """

@@ -43,7 +43,7 @@ def pair_with_targets(sources: list[str], target: str, is_into: bool) -> Iterato
 
 
 def cluster_targets(shell: FsShell, sources: list[str], text: str) -> Iterator[tuple[str, str]]:
-    """Pair each source with its target path in the cluster, given the target as the user typed it."""
+    """Pair each source with its target path in the cluster. `text` is the target argument, which may name a directory."""
     is_into = text.endswith(("/", "/.")) or text == "." or shell.fs.isdir(shell.path(text))
     return pair_with_targets(sources, shell.path(text), is_into)
 
@@ -53,7 +53,10 @@ def _local_path(text: str) -> str:
 
 
 def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, str, int]]:
-    """Yield the source, target and size of each file of a local tree, and create the target directories on the way."""
+    """Yield the source, target and size in bytes of each file of a local tree, and create the target directories on the way.
+
+    `above` holds the real paths of the directories that lead to `source`, to detect loops of symbolic links.
+    """
     with shell.reporting_errors(source):
         if not os.path.isdir(source):
             yield source, target, os.path.getsize(source) if os.path.isfile(source) else _stream_size(source)
@@ -66,7 +69,7 @@ def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...]
 
 
 def _stream_size(path: str) -> int:
-    """Return a size for a pipe or device. Its length is unknown, so it counts as a large file."""
+    """Return a stand-in size for a pipe or device, whose length is unknown. The size makes it be copied as a large file."""
     os.stat(path)
     return PIECE_BYTES + 1
 
@@ -190,7 +193,7 @@ def _append(shell: FsShell, sources: LocalSources, target: Target) -> None:
 
 
 def _resolve_url(shell: FsShell, url: str) -> str:
-    """Fill in the cluster of a loggos:/// URL. Raises UnreachableError if the URL's cluster does not respond."""
+    """Return the URL, with the cluster's address added to loggos:///PATH. Raises UnreachableError if that does not respond."""
     url = url.replace("loggos:///", shell.fs.unstrip_protocol("/"), 1)
     if url.startswith("loggos://"):
         require_cluster(url.split("/")[2] or shell.fs.cluster)

@@ -1,4 +1,4 @@
-"""Assembles the file commands, and runs one for `loggos hadoop fs`."""
+"""Collects all `loggos fs` commands, and provides the function through which `loggos hadoop fs` runs them."""
 
 from __future__ import annotations
 

@@ -221,7 +221,7 @@ def _du(
     human_readable: HumanReadable = False,
     header: Header = False,
 ) -> None:
-    """Show sizes, without and with replicas.
+    """Show the size of files and directories, and the disk space that all their replicas use.
 
     Example: loggos fs du -s -h /data
     """

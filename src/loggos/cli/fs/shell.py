@@ -44,7 +44,7 @@ def is_directory(status: FileStatus | None) -> bool:
 
 
 class FsShell:
-    """The state of one file command. After a path fails, the command continues with the next one and ends with exit code 1."""
+    """The connection and exit code of one `loggos fs` command. After a path fails, the command continues and exits with 1."""
 
     def __init__(self, name: str, cluster: str, as_json: bool) -> None:
         self.name = name
@@ -91,17 +91,17 @@ class FsShell:
         if (status := self.api.look(path := self.path(text))) is not None:
             return [(path, status)]
         if choice := self._first_choice(path):
-            texts = [path[: choice.start()] + expand + path[choice.end() :] for expand in choice[1].split(",")]
-            return sorted({name: status for expand in texts for name, status in self.glob(expand)}.items())
+            texts = [path[: choice.start()] + alternative + path[choice.end() :] for alternative in choice[1].split(",")]
+            return sorted({name: status for pattern in texts for name, status in self.glob(pattern)}.items())
         names = (as_pattern(self.fs, path) or path).replace("[^", "[!").split("/")
         fixed = next((place for place, name in enumerate(names) if has_magic(name)), 0)
         if not fixed or not self.api.look(top := "/".join(names[:fixed]) or "/"):
             return []
         found = {info["name"] for info in glob_entries(self.fs, self.fs.info(top), names[fixed:], bool)}
-        return [(expand, self.api.status(expand)) for expand in sorted(found - {top})]
+        return [(name, self.api.status(name)) for name in sorted(found - {top})]
 
     def _first_choice(self, path: str) -> re.Match[str] | None:
-        """Return the first `{a,b}` that is not part of the name of an existing directory."""
+        """Find the first glob alternative `{a,b}` in a path, skipping braces that belong to the name of an existing directory."""
         for choice in _CHOICE.finditer(path):
             end = path.find("/", choice.end())
             if end < 0 or self.api.look(path[:end]) is None:
@@ -129,7 +129,7 @@ class FsShell:
                 yield from self.walk(path, deep=True) if deep and is_directory(status) else ()
 
     def for_each(self, texts: list[str], do: Callable[[str, FileStatus], object], *, deep: bool = False) -> None:
-        """Call `do` for each path that `expand` yields, and report its errors."""
+        """Call `do(path, status)` for each match of the glob patterns `texts`. An OSError is printed, and the loop continues."""
         for path, status in self.expand(texts, deep=deep):
             with self.reporting_errors(path):
                 do(path, status)

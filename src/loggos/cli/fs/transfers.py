@@ -37,12 +37,18 @@ class TransferQueue:
     """A bounded queue of file copies. A caller that knows the total number of bytes in advance can set `total`."""
 
     def __init__(self, shell: FsShell, pool: ThreadPoolExecutor, pending_max: int, show: ShowProgress) -> None:
-        self._shell, self._pool, self._pending_max, self._show = shell, pool, pending_max, show
+        self._shell = shell
+        self._pool = pool
+        self._pending_max = pending_max
+        self._show = show
         self._pending: dict[str, tuple[str, int, Future[object]]] = {}  # by target path
         self.total = self._added = self._done = 0
 
     def add(self, source: str, target: str, size: int, copy: CopyFile) -> None:
-        """Start a copy. Its OSError is reported against the source. Copies with the same target run in the order of the calls."""
+        """Run `copy`, which copies one file of `size` bytes: in a thread if the file is small, and otherwise at once.
+
+        An OSError is printed as an error of `source`. Copies with the same target run in the order of the calls.
+        """
         self._added += size
         while target in self._pending or len(self._pending) >= self._pending_max:
             self._finish_oldest()
@@ -86,7 +92,7 @@ def _progress_bar() -> Iterator[ShowProgress]:
 
 @contextmanager
 def open_transfers(shell: FsShell, threads: str | None) -> Iterator[TransferQueue]:
-    """Yield a queue of copies, and wait for them all at the end of the block. `threads` is the value of -t as typed."""
+    """Yield a queue of file copies, and wait for them at the end of the block. `threads` is the unparsed value of option -t."""
     count = parse_number(threads) if threads else IDLE_CONNECTIONS_MAX
     if not 1 <= count <= _THREADS_MAX:
         raise ConfigError(f"-t {threads} is not a valid number of threads: give 1 to {_THREADS_MAX}")

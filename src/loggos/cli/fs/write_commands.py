@@ -78,7 +78,7 @@ def _mv(shell: FsShell, sources: Sources, target: Target) -> None:
 
 
 def _move_to_trash(shell: FsShell, path: str, trash: str) -> str:
-    """Move a path to the same path below the trash, and return that. A name that is taken gets a timestamp, as in Hadoop."""
+    """Move a path into the directory `trash` and return its path there. As in Hadoop, a name that is taken gets a timestamp."""
     destination = f"{trash}/Current"
     stamp = str(time.time_ns() // 1_000_000)
     *directories, name = path[1:].split("/")
@@ -165,7 +165,7 @@ def _concat(
     target: Target,
     sources: Annotated[list[str], Argument(metavar="SOURCE", help="Files in the target's directory")],
 ) -> None:
-    """Move the contents of files to the end of another file, and delete them.
+    """Append files to a target file, and delete the source files.
 
     Example: loggos fs concat /data/all /data/part-1 /data/part-2
     """

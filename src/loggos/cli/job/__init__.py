@@ -1,1 +1,1 @@
-"""`loggos job` and `loggos hadoop`."""
+"""The commands that run and manage MapReduce jobs: `loggos job` and `loggos hadoop`."""

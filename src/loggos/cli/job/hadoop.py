@@ -73,7 +73,7 @@ def _run_streaming(words: list[str]) -> int:
 
 
 def _install(home: Path) -> None:
-    """Create a HADOOP_HOME whose scripts call Loggos. Its jar is empty, because tools only look for its name."""
+    """Create a HADOOP_HOME whose scripts call Loggos. Its streaming jar is empty, because tools only look for the name."""
     scripts, jars = [home / "bin" / name for name in ("hadoop", "hdfs", "mapred")], home / "share/hadoop/tools/lib"
     try:
         if any(script.exists() and _MARK.encode() not in script.read_bytes() for script in scripts):

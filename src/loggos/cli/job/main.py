@@ -28,7 +28,7 @@ Encoding = Annotated[str | None, Option(help="Encoding of input text that is not
 
 
 def _job_settings(**settings: Any) -> dict[str, Any]:
-    """Return the settings that were given, with megabytes converted to bytes."""
+    """Return the job options that the user has set, as arguments of `Job.run`: each `NAME_mb` in MiB becomes `NAME_bytes`."""
     given = {name: value for name, value in settings.items() if value not in (None, {})}
     return {name.replace("_mb", "_bytes"): value << 20 if name.endswith("_mb") else value for name, value in given.items()}
 
@@ -146,7 +146,7 @@ def replay(
 
 @job_app.command()
 def ls(cluster: Cluster = "", as_json: JsonOption = False) -> None:
-    """List the jobs of this machine, and of the given or last used cluster.
+    """List the jobs whose state is on this machine, or in the given or last used cluster.
 
     Example: loggos job ls --cluster 127.0.0.1:2181
     """

@@ -1,4 +1,4 @@
-"""Implements the job commands that inspect, kill and remove jobs, using their ledgers."""
+"""Implements the commands that inspect, kill and remove MapReduce jobs, using each job's ledger (its stored log of events)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ _FAILURES_SHOWN = 10  # the limit applies separately to failures and to skipped 
 
 @contextmanager
 def open_ledger(job: str, cluster: str, *, is_trusted: bool = False) -> Iterator[Ledger]:
-    """Yield the ledger of a job. Raises CommandError if there is no such job, or its cluster cannot be reached."""
+    """Yield a job's ledger (its stored log of events). Raises CommandError if the job or its cluster cannot be found.
+
+    Pass `is_trusted` if the caller will run code or delete paths that the ledger names; it must then be this user's own.
+    """
     check_ledger_cluster(job, cluster)
     with closing(backend_for(job, cluster)) as backend:
         if not (ledger := Ledger(backend, job, is_trusted=is_trusted)).length:
@@ -74,7 +77,7 @@ def _summaries(backend: LedgerBackend) -> list[dict[str, Any]]:
 
 
 def list_jobs(cluster: str, as_json: bool) -> None:
-    """Print the jobs of this machine, and those of the given cluster or else of the one used last."""
+    """Print the jobs whose state is stored on this machine, and those in the given cluster or else in the one used last."""
     local = LocalBackend()
     used_clusters = list(local.cluster_jobs().values())
     jobs = _summaries(local)
@@ -108,12 +111,12 @@ def show_job(job: str, cluster: str, as_json: bool) -> None:
     summary |= {"inputs": " ".join(summary["inputs"]), **{f"step {at}": step for at, step in enumerate(steps, 1)}}
     summary |= {"why": state.why.partition("\n")[0]} if state.why else {}
     print(escape_controls("\n".join([f"{name:<12} {value}" for name, value in summary.items()])))
-    for what, those in failures.items():
-        for failure in list(dict.fromkeys(those))[-_FAILURES_SHOWN:]:
+    for kind, entries in failures.items():
+        for failure in list(dict.fromkeys(entries))[-_FAILURES_SHOWN:]:
             explanation = describe_failure(failure, job)
             if state.status is JobStatus.SUCCEEDED:  # the last line suggests a replay, which is then pointless
                 explanation = explanation.rpartition("\n")[0]
-            print(escape_controls(f"\n{what} in {explanation}"))
+            print(escape_controls(f"\n{kind} in {explanation}"))
     for task, log in logs.items():
         print(escape_controls(f"\nlog of task {task}:\n{log.rstrip()}"))
 
@@ -121,11 +124,15 @@ def show_job(job: str, cluster: str, as_json: bool) -> None:
 def show_counters(job: str, cluster: str, as_json: bool) -> None:
     """Print the counters of a job's committed tasks."""
     with open_ledger(job, cluster) as ledger:
-        print(json.dumps(ledger.state.counters())) if as_json else print_counters(ledger.state.counters())
+        counters = ledger.state.counters()
+    if as_json:
+        print(json.dumps(counters))
+    else:
+        print_counters(counters)
 
 
 def kill_job(job: str, cluster: str) -> None:
-    """Kill a job. Its work directory is removed only if this user wrote the ledger, since the ledger names that directory."""
+    """Kill a job. Its work directory is removed only if this user started the job, since another user could name any path."""
     with open_ledger(job, cluster) as ledger:
         kill(ledger)
         try:
@@ -136,7 +143,7 @@ def kill_job(job: str, cluster: str) -> None:
 
 
 def remove_job(job: str, cluster: str) -> None:
-    """Delete the ledger and the work directory of a job. Raises JobError if the job is running."""
+    """Delete the stored state and the work directory of a job. Raises JobError if the job is running."""
     with open_ledger(job, cluster, is_trusted=True) as ledger, closing(LocalBackend()) as local:
         if ledger.backend.has_coordinator(job):
             raise JobError(f"job {job} is running: kill it first")
@@ -148,7 +155,7 @@ def remove_job(job: str, cluster: str) -> None:
 
 
 def replay(job: str, cluster: str, task: str, use_pdb: bool) -> int:
-    """Run one task in this process. Return 1 if it fails, and otherwise 0."""
+    """Run one task of a job again in this process, for debugging. Return 1 if it fails, and otherwise 0."""
     with open_ledger(job, cluster, is_trusted=True) as ledger:
         enter_directory(ledger.state.spec)
         failure = replay_task(ledger, task, use_pdb)

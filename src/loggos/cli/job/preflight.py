@@ -12,7 +12,7 @@ from loggos.jobs.runner import cluster_of
 
 
 def check_ledger_cluster(job: str, cluster: str) -> None:
-    """Raise UnreachableError if the job's ledger is in a cluster that does not respond. `job` is "" for a job without an id."""
+    """Raise UnreachableError if the cluster that stores a job's state does not respond. `job` is its id, or "" without one."""
     if job:
         with closing(LocalBackend()) as local:
             cluster = "" if job in local.jobs() else cluster or local.cluster_jobs().get(job, "")

@@ -27,17 +27,19 @@ def print_counters(counters: Counters) -> None:
 
 
 class _ProgressDisplay:
-    """Shows a progress bar on a terminal, and elsewhere one line for each quarter of a step."""
+    """Shows a job's progress: as a bar on a terminal, and elsewhere as one line per quarter of each MapReduce step's tasks."""
 
     def __init__(self) -> None:
-        self.job, self._clear, self._last = "", "\r\x1b[K" if sys.stderr.isatty() else "", (0, 0)
+        self.job = ""
+        self._clear = "\r\x1b[K" if sys.stderr.isatty() else ""  # erases the current line
+        self._last = (0, 0)  # the step and the quarter that were printed last
 
     def write(self, text: str, end: str = "\n") -> None:
         """Print a message on standard error, in place of the progress bar."""
         print(self._clear + escape_controls(text), end=end, file=sys.stderr, flush=True)
 
     def on_entry(self, entry: LedgerEntry, state: JobState) -> None:
-        """Update the display after an entry was added to the job's ledger."""
+        """Update the display for one event of the job, such as its start, a finished task or a failed attempt."""
         if isinstance(entry, JobClaimed):
             self.job = state.spec.id
             self.write(
@@ -47,7 +49,8 @@ class _ProgressDisplay:
             self.write(f"an attempt at task {entry.failure.task} failed: {entry.failure.why}".partition("\n")[0])
         elif isinstance(entry, StepPlanned | TaskCommitted):
             done, total = state.progress(step := max(state.plans))
-            line, share = f"step {step + 1}, {state.plans[step].name}: {done:,} of {total:,} tasks", done / max(total, 1)
+            line = f"step {step + 1}, {state.plans[step].name}: {done:,} of {total:,} tasks"
+            share = done / max(total, 1)
             if self._clear:
                 self.write(f"{'━' * int(share * _BAR_WIDTH):·<{_BAR_WIDTH}} {line}", "\n" if done == total else "")
             elif done and (step, int(share * 4)) != self._last:
