@@ -145,9 +145,7 @@ class PrometheusClient:
         if status == 200 or body.lstrip().startswith(b'{"status":"error"'):
             return body
         if 300 <= status < 400:
-            raise InputError(
-                f"{self.address} answers {status} {reason} and redirects to {reason!r}; give that address, if you trust it"
-            )
+            raise InputError(f"{self.address} answers {status} and redirects to {reason!r}; give that address, if you trust it")
         excerpt = " ".join(body[:300].decode("utf-8", errors="replace").split())
         raise InputError(
             f"{self.address} answers {status} {reason}: {excerpt or 'empty body'}; {_ADVICE.get(status, 'see its log')}"

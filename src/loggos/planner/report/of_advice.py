@@ -104,7 +104,7 @@ def latency_plot(needs: Needs, layouts: tuple[VoterLayout, ...]) -> Plot:
         where = "+".join(str(count) for count in layout.voters)
         far = max(0.0, layout.write_far_ms - layout.write_home_ms)
         rows.append(
-            StackedBar(f"{where}, led from {layout.leader}", (layout.write_home_ms, far), f"survives a {layout.survives}")
+            StackedBar(f"{where}, led from {layout.leader}", (layout.write_home_ms, far), f"survives: {layout.survives}")
         )
     parts = (f"from {needs.home_region}", "more from the worst region")
     text = f"Voters in {' + '.join(needs.regions)}, and the network time of a write in each layout."

@@ -248,7 +248,8 @@ def assumptions(plan: Plan, outlook: Outlook | None) -> Iterator[str]:
         yield (
             f"Service time: given {kind}; squared coefficient of variation {intent.demand.service.cv2:g}, of arrivals"
             f" {intent.demand.service.arrival_cv2:g}. Waiting times use Allen-Cunneen, which is off by 0 to +10 % at"
-            " 80 to 90 % utilisation, and by -10 % for very bursty loads at 60 %, compared with simulation."
+            " 80 to 90 % utilisation, and by -10 % for very bursty loads at 60 %, compared with simulation of up to 3 servers."
+            " With 10 servers the error is between -26 % and +38 %."
         )
     yield from plan.notes
     if plan.points is None and intent.demand.scaling is not None:
