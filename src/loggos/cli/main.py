@@ -52,11 +52,11 @@ def _root(version: Annotated[bool, typer.Option("--version", help="Print the ver
 
 
 def _placeholder() -> None:
-    """Fills a row of the top-level help, so that listing the commands imports none of them."""
+    """Do nothing. This stands in for each command in `loggos --help`, so that listing the commands imports none of them."""
 
 
 def build_app(tools: Sequence[Command] = (), words: Sequence[str] | None = None) -> typer.Typer:
-    """Return the Typer application with all commands and the given tools.
+    """Return the Typer application with all commands, including the additional ones in `tools` (tour, bench and sim).
 
     With `words`, only what that command line needs is imported and built. Without, the whole tree is.
     """
@@ -86,16 +86,21 @@ def build_app(tools: Sequence[Command] = (), words: Sequence[str] | None = None)
 
 
 def prepare_streams() -> None:
-    """Keep output problems from ending a command halfway: unencodable characters become "?", and closed streams discard."""
+    """Make the standard streams safe to use: a closed input is empty, a closed output discards, and unencodable text is "?"."""
+    if sys.stdin is None:
+        sys.stdin = open(os.devnull)  # noqa: SIM115 (lives as long as the process)
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115 (lives as long as the process)
+    if isinstance(getattr(sys.stdout, "buffer", None), io.RawIOBase):
+        # With PYTHONUNBUFFERED, Python ignores a partial write, so a disk that fills up would cut the output without an error.
+        sys.stdout = open(sys.stdout.fileno(), "w", buffering=1, encoding=sys.stdout.encoding, closefd=False)  # noqa: SIM115
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="replace")
 
 
 def _words() -> list[str]:
-    """Return the arguments. For completion, the shell passes them in the environment, and only the first one is certain."""
+    """Return the command line's arguments. During shell completion, return only the first, read from the environment."""
     if "_LOGGOS_COMPLETE" in os.environ:
         return (os.environ.get("COMP_WORDS") or os.environ.get("_TYPER_COMPLETE_ARGS", "")).split()[1:2]
     return sys.argv[1:]
@@ -118,6 +123,11 @@ def main(tools: Sequence[Command] = ()) -> None:
     except LoggosError as error:
         warn(str(error))
         sys.exit(situation_of(error).exit_code)
+    except UnicodeEncodeError as error:
+        if error.encoding != "utf-8":  # UTF-8 fails only on the surrogates that stand for an argument's undecodable bytes
+            raise
+        warn(f"{error.object!r} is not valid UTF-8: check the arguments and the terminal's encoding")
+        sys.exit(Situation.INVALID_INPUT.exit_code)
     except OSError as error:
         is_write_error = error.errno in _WRITE_ERRORS and error.filename is None
         if is_write_error:

@@ -1,13 +1,12 @@
 """`loggos plan`: the commands make, advise, observe, fit and forecast.
 
 This module handles files, prompts and output; the logic is in `planner/`. The exit code is 0 if there is a plan, 1 if no plan
-satisfies the intent, and 2 for invalid input.
+satisfies the intent (the user's file of load, latency and availability targets), and 2 for invalid input.
 """
 
 from __future__ import annotations
 
 import importlib
-import json
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -18,6 +17,7 @@ import typer
 from loggos.base.errors import ConfigError, InputError
 from loggos.cli.exit_codes import warn
 from loggos.cli.framework import JsonOption, command_group
+from loggos.cli.json_values import dumps_finite
 from loggos.cli.plan_data import (
     DAY_S,
     DAYS,
@@ -123,7 +123,7 @@ def make(
     as_json: JsonOption = False,
     sample: SampleOption = False,
 ) -> None:
-    """Size a cluster for an intent: node type and count, voters, partitions, replicas and cost.
+    """Size a cluster from a file of load and targets (the intent): node type and count, voters, partitions and cost.
 
     Example: loggos plan make --sample > intent.toml
 
@@ -162,14 +162,17 @@ def make(
     if report is not None:
         save_report(of_plan.report(answer, outlook), report)
     if as_json:
-        print(json.dumps(json_output.plan_to_dict(answer)))
+        print(dumps_finite(json_output.plan_to_dict(answer)))
     else:
         show_plan(answer, outlook)
     raise typer.Exit(1 if isinstance(answer, Refusal) else 0)
 
 
 def intent_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
-    """Return the text of an intent and the name of its source: a file, or the options that describe one machine."""
+    """Return the planner's TOML input (the intent) and the name of its source.
+
+    The text is read from the file `intent`, or generated from one machine's capacity `per_node` (requests/s) and its price.
+    """
     from loggos.planner.plan.quick_intent import quick_intent
 
     if intent is not None and per_node is None:
@@ -182,7 +185,7 @@ def intent_text(intent: Path | None, per_node: float | None, price: float, month
 
 
 def show_plan(answer: Plan | Refusal, outlook: Outlook | None = None) -> None:
-    """Print a plan with its reasons and alternatives, or the reasons why there is none."""
+    """Print a capacity plan with its reasons and alternatives, or the reasons why there is none."""
     from loggos.cli.tables import show
     from loggos.planner.plan.formatting import format_number
     from loggos.planner.plan.make import Refusal
@@ -250,14 +253,14 @@ def advise(
     if report is not None:
         save_report(of_advice.report(advice), report)
     if as_json:
-        print(json.dumps(plain.advice_to_dict(advice)))
+        print(dumps_finite(plain.advice_to_dict(advice)))
     else:
         show_advice(advice)
     raise typer.Exit(0 if advice.meets else 1)
 
 
 def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
-    """Ask each relevant question, and repeat it until the answer is valid."""
+    """Ask the user about an application's requirements, repeating each question until its answer is valid, and return them."""
     from loggos.planner.advise.questionnaire import QUESTIONS, needs_from_answers, parse_answer
 
     answers: dict[str, str] = {}
@@ -273,12 +276,12 @@ def prompt_for_needs(prompt: Callable[..., str] = typer.prompt) -> Needs:
 
 
 def format_choices(named: Sequence[str]) -> str:
-    """Return the choices of a question for its prompt, or "" if there are none or too many."""
+    """Return the allowed answers to a question as " (a, b)" for its prompt, or "" if there are none or more than five."""
     return f" ({', '.join(named)})" if named and len(named) < 6 else ""
 
 
 def show_advice(advice: Advice) -> None:
-    """Print the recommended voter layouts and the verdict on each service."""
+    """Print the recommended placements of voting nodes across regions, and whether each service suits the application."""
     from loggos.cli.tables import show
     from loggos.planner.plan.formatting import format_number
 
@@ -304,14 +307,17 @@ def show_advice(advice: Advice) -> None:
 
 
 def forecast_peak(series: Series, horizon_s: float, lead_s: float, force: bool, quiet: bool) -> tuple[Estimate, str, Outlook]:
-    """Forecast a series. Return the peak up to the horizon, a description of its source, and the series for the report."""
+    """Forecast a measured load for `horizon_s` seconds beyond the lead time `lead_s`.
+
+    Return the expected peak, a sentence on how it was forecast, and the history and forecast for the report's charts.
+    """
     from loggos.planner.forecast.forecast import estimate_peak
-    from loggos.planner.forecast.forecast import forecast as foresee
+    from loggos.planner.forecast.forecast import forecast as make_forecast
     from loggos.planner.observe.findings import format_time
     from loggos.planner.report.figures import Outlook
     from loggos.planner.report.growth import peaks_from_paths
 
-    found = foresee(series, horizon_s, seed=SEED, lead_s=lead_s, force=force)
+    found = make_forecast(series, horizon_s, seed=SEED, lead_s=lead_s, force=force)
     report_findings(found.findings, quiet)
     peak = estimate_peak(found.paths, found.median.times_s, 0.95).range
     low, high = found.intervals[max(found.intervals)]
@@ -338,7 +344,7 @@ def observe(
     csv: CsvOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Summarise measurements, and report anomalies in them.
+    """Summarise measured time series, and report anomalies in them.
 
     Example: loggos plan observe requests.csv
     """
@@ -359,7 +365,7 @@ def observe(
     if as_json:
         messages = (*found.findings, *resets)
         findings = [{"kind": f.kind, "severity": f.severity, "what": f.what, "where": f.where} for f in messages]
-        print(json.dumps({"series": [dict(zip(columns, row, strict=True)) for row in rows], "findings": findings}))
+        print(dumps_finite({"series": [dict(zip(columns, row, strict=True)) for row in rows], "findings": findings}))
     else:
         show(data, columns, rows)
 
@@ -386,7 +392,7 @@ def fit(
         answer: dict[str, Any] = {"model": law.model.name, "words": law.words, "r_squared": law.r_squared}
         answer["parameters"] = {name: value._asdict() for name, value in law.parameters.items()}
         answer["predictions"] = {load: value._asdict() for load, value in predicted.items()}
-        print(json.dumps(answer))
+        print(dumps_finite(answer))
         return
     print(law.words)
     print("\n".join(f"{name} {value}" for name, value in law.parameters.items()))
@@ -417,11 +423,11 @@ def forecast_command(
     Example: loggos plan forecast requests.csv --months 6
     """
     require_plan_extra()
-    from loggos.planner.forecast.forecast import forecast as foresee
+    from loggos.planner.forecast.forecast import forecast as make_forecast
 
     measured = load_observation(DataSource(data, query, days, step_s, token, user, csv or ()), as_json)
     load = request_rate(measured, series, every, as_json, others=True)
-    found = foresee(load, months * MONTH_S, seed=SEED, lead_s=lead_days * DAY_S, force=force, maximum=maximum)
+    found = make_forecast(load, months * MONTH_S, seed=SEED, lead_s=lead_days * DAY_S, force=force, maximum=maximum)
     report_findings(found.findings, as_json)
     show_forecast(found, as_json)
 
@@ -435,7 +441,7 @@ def show_forecast(found: Forecast, as_json: bool) -> None:
         peak["hold"] = found.peak.hold._asdict()
         peak["measured"] = found.measured._asdict() if found.measured else None
         scores = [{"model": score.model, "mase": score.mase} for score in found.scores]
-        print(json.dumps({"model": found.model, "beats_naive": found.beats_naive, "peak": peak, "scores": scores}))
+        print(dumps_finite({"model": found.model, "beats_naive": found.beats_naive, "peak": peak, "scores": scores}))
         return
     print(found.summary())
     rows = [(score.model, f"{score.mase:.3f}", str(score.origins)) for score in found.scores]

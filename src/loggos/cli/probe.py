@@ -6,6 +6,7 @@ request. If the response is not the expected one, further probes find out which 
 
 from __future__ import annotations
 
+import re
 import socket
 import struct
 from collections.abc import Callable
@@ -25,7 +26,7 @@ _CORRELATION_ID: Final = b"prob"
 
 
 class Protocol(NamedTuple):
-    """A request that changes nothing, and a test for the first bytes of its response."""
+    """How to recognise a wire protocol on a port: a harmless request, and a test for the first bytes of the response."""
 
     name: str
     default_port: int
@@ -44,7 +45,7 @@ HTTP: Final = Protocol("HTTP", 80, b"OPTIONS / HTTP/1.0\r\n\r\n", lambda respons
 
 
 class Failure(NamedTuple):
-    """Why a probe failed. `is_timeout` means that a longer wait might still succeed."""
+    """Why an address did not respond in the expected protocol. `is_timeout` means that a longer wait might still succeed."""
 
     reason: str
     situation: Situation = Situation.NO_CLUSTER
@@ -84,7 +85,7 @@ def describe_os_error(error: OSError) -> str:
 
 
 def _exchange(endpoint: tuple[str, int], protocol: Protocol, timeout_s: float) -> bytes:
-    """Return the start of the response, or b"" if the server closes the connection. Raises OSError."""
+    """Send the protocol's test request and return the start of the response, or b"" if the server hangs up. Raises OSError."""
     with socket.create_connection(endpoint, timeout_s) as connection:
         try:
             connection.sendall(protocol.request)
@@ -144,7 +145,11 @@ def require_cluster(cluster: str) -> None:
 
 
 def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
-    """Raise CommandError if the cluster is unreachable, has no leader, or lists no address under this key of `conf`."""
+    """Raise CommandError if the cluster is unreachable, has no leader, or does not run a service.
+
+    A service runs if a node's response to the four-letter word `conf` has its `key`, such as "kafka". `protocol` and the
+    configuration `section` are for the error message.
+    """
     require_cluster(cluster)
     responses = []
     for address in filter(str.strip, cluster.partition("/")[0].split(",")):
@@ -157,6 +162,8 @@ def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
         raise Situation.NO_SERVICE.error(address=cluster, protocol=protocol, section=section)
 
 
-def require_brokers(servers: str, option: str = "--kafka") -> None:
-    """Raise UnreachableError unless one address of "HOST:PORT[,…]" speaks the Kafka protocol."""
+def require_brokers(servers: str, option: str = "--kafka") -> str:
+    """Return "HOST:PORT[,…]" without Kafka's PLAINTEXT:// prefixes. Raises UnreachableError unless one address speaks Kafka."""
+    servers = re.sub("(?i)plaintext://", "", servers)
     _require(servers, KAFKA, option)
+    return servers

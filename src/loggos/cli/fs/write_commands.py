@@ -78,7 +78,7 @@ def _mv(shell: FsShell, sources: Sources, target: Target) -> None:
 
 
 def _move_to_trash(shell: FsShell, path: str, trash: str) -> str:
-    """Move a path to the same path below the trash, and return that. A name that is taken gets a timestamp, as in Hadoop."""
+    """Move a path into the directory `trash` and return its path there. As in Hadoop, a name that is taken gets a timestamp."""
     destination = f"{trash}/Current"
     stamp = str(time.time_ns() // 1_000_000)
     *directories, name = path[1:].split("/")
@@ -165,7 +165,7 @@ def _concat(
     target: Target,
     sources: Annotated[list[str], Argument(metavar="SOURCE", help="Files in the target's directory")],
 ) -> None:
-    """Move the contents of files to the end of another file, and delete them.
+    """Append files to a target file, and delete the source files.
 
     Example: loggos fs concat /data/all /data/part-1 /data/part-2
     """
@@ -284,7 +284,8 @@ def _getfacl(shell: FsShell, paths: Paths, recursive: Recursive = False) -> None
 
     Example: loggos fs getfacl /data
     """
-    for path, status in shell.expand(paths, deep=recursive):
+
+    def print_acl(path: str, status: FileStatus) -> None:
         entries = shell.api.get("GETACLSTATUS", path)["entries"]
         digits = map(int, status["permission"].zfill(3)[-3:])
         user, group, other = ("-r"[bits >> 2] + "-w"[bits >> 1 & 1] + "-x"[bits & 1] for bits in digits)
@@ -297,6 +298,8 @@ def _getfacl(shell: FsShell, paths: Paths, recursive: Recursive = False) -> None
             *entries[len(access) :],
         ]
         print(f"# file: {path}", f"# owner: {status['owner']}", f"# group: {status['group']}", *lines, "", sep="\n")
+
+    shell.for_each(paths, print_acl, deep=recursive)
 
 
 @fs_command("setfattr", _ATTRIBUTES)
@@ -328,10 +331,13 @@ def _getfattr(
 
     Example: loggos fs getfattr -d /data/orders.csv
     """
-    for path, _ in shell.expand(paths, deep=recursive):
+
+    def print_attributes(path: str, _: FileStatus) -> None:
         found = shell.api.get("GETXATTRS", path, encoding=encoding, **{"xattr.name": name})
         lines = [each["name"] + (f"={each['value']}" if each["value"] else "") for each in found]
         print(f"# file: {path}", *[line if line.isprintable() else repr(line)[1:-1] for line in lines], sep="\n")
+
+    shell.for_each(paths, print_attributes, deep=recursive)
 
 
 @fs_command("quota", _ATTRIBUTES)
