@@ -20,6 +20,7 @@ from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment
 from loggos.node.config import NodeConfig
 from loggos.node.feature_levels import NO_LEVEL
+from loggos.node.membership.nodes import configured_nodes
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.cluster import SimCluster
 from loggos.sim.scenarios.recorder import LogRecorder
@@ -67,7 +68,7 @@ def test_a_learner_is_an_observer_and_only_who_is_alone_is_standalone() -> None:
 def test_the_members_are_said_as_zookeeper_says_them() -> None:
     """With the addresses of all clients' ports, or not at all: Curator would hold on to the one that is named."""
     clients = {NodeId(1): "127.0.0.1:2181", NodeId(2): "[::1]:2181", NodeId(3): "127.0.0.1:2201"}
-    three = config(2, voters=2, learners=1)
+    three = {NodeId(info.node): info for info in configured_nodes(config(2, voters=2, learners=1))}
     assert members_text(three, clients).decode() == (
         "server.1=127.0.0.1:2185:2186:participant;127.0.0.1:2181\n"
         "server.2=127.0.0.1:2195:2196:participant;[::1]:2181\n"
@@ -75,7 +76,7 @@ def test_the_members_are_said_as_zookeeper_says_them() -> None:
         "version=0"
     )
     assert members_text(three, {**clients, NodeId(3): ""}) == b""
-    assert members_text(config(1), {NodeId(1): "127.0.0.1:2181"}) == b""
+    assert members_text({NodeId(1): three[NodeId(1)]}, {NodeId(1): "127.0.0.1:2181"}) == b""
 
 
 def test_the_version_is_the_package_s() -> None:

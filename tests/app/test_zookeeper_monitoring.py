@@ -6,8 +6,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from loggos.app.zookeeper_monitoring import extra_monitor_values
+from loggos.base.ids import NodeId
 from loggos.base.limits import WINDOW_SLOTS
 from loggos.node.config import NodeConfig
+from loggos.node.membership.nodes import configured_nodes
 
 CONFIG = NodeConfig(
     id=1,
@@ -19,6 +21,7 @@ CONFIG = NodeConfig(
 
 def replica(leader: int, chosen: dict[int, int], up: tuple[int, ...]) -> Any:
     return SimpleNamespace(
+        node=1,
         leader=leader,
         leader_tracker=SimpleNamespace(term_elapsed_s=2.5),
         status=SimpleNamespace(chosen=1_000),
@@ -29,7 +32,7 @@ def replica(leader: int, chosen: dict[int, int], up: tuple[int, ...]) -> Any:
 
 def said(replica: Any, descriptors: tuple[int, int] | None = None) -> dict[str, object]:
     world: Any = SimpleNamespace(descriptors=lambda: descriptors)
-    return extra_monitor_values(CONFIG, world, replica)
+    return extra_monitor_values({NodeId(info.node): info for info in configured_nodes(CONFIG)}, world, replica)
 
 
 def test_a_leader_says_who_follows_it_and_who_is_as_far_as_it_is() -> None:

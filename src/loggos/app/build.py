@@ -14,10 +14,12 @@ from typing import Any
 from loggos import __version__
 from loggos.app.access import secure_process
 from loggos.app.connection_limits import ConnectionLimits
+from loggos.app.member_records import record_store
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
 from loggos.app.services.base import DataService, NodeService, ServiceContext
 from loggos.app.services.coordination import CoordinationNodeService
 from loggos.app.services.members import MembersNodeService
+from loggos.app.services.membership import MembershipService
 from loggos.app.services.registry import SERVICES
 from loggos.app.services.security import SecurityNodeService
 from loggos.base.errors import StorageError
@@ -28,6 +30,7 @@ from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
 from loggos.node.interfaces import Logger
 from loggos.node.member import ClusterMember, MemberComponents
+from loggos.node.membership.record import RecordStore
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.replica import Replica
 from loggos.security.state_machine import UsersStateMachine
@@ -46,6 +49,7 @@ class Components:
     service: type[CoordinationService] = CoordinationService
     listener: type[ZooKeeperServer] = ZooKeeperServer
     services: tuple[type[DataService], ...] = SERVICES
+    records: Callable[[NodeConfig], RecordStore | None] = record_store  # where a node keeps the record of its cluster
 
 
 class Node:
@@ -67,7 +71,11 @@ class Node:
         security = secure_process(config, env, UsersStateMachine(), self._read_barrier)
         self.access = security.access
         machines = lambda: [service.machine for service in self.services if service.machine is not None]
-        self.member = components.member_type(config, env, machines, log, fatal, components.member, limits.peer_handshakes)
+        records = components.records(config)
+        self.member = components.member_type(
+            config, env, machines, log, fatal, components.member, limits.peer_handshakes, records
+        )
+        self.membership = MembershipService(self.member)
         self.members = MembersStateMachine()
         context = ServiceContext(
             config,
@@ -82,10 +90,11 @@ class Node:
             lambda: self.crash_loop,
         )
         self.coordination = CoordinationNodeService(context, components.machine(), components.service, components.listener)
+        self.coordination.follow(self.member.roster)
         data_services = [kind(context) for kind in components.services]
         members = MembersNodeService(context)
         self.security = SecurityNodeService(context, security)
-        self.services: list[NodeService] = [self.coordination, members, *data_services, self.security]
+        self.services: list[NodeService] = [self.coordination, members, self.membership, *data_services, self.security]
         served = [service for service in data_services if service.NAME in config.services]
         if served:
             # Imported late, so that a node without a data process starts faster.
@@ -222,7 +231,7 @@ class Node:
     async def stop(self, grace_s: float = 0.3) -> None:
         """Stop gracefully: hand over leadership, disconnect the clients, and stop the services. No acknowledged write is lost."""
         replica = self.member.replica
-        if replica is not None and not replica.stopped and replica.leader == self.config.node and len(self.config.voters) > 1:
+        if replica is not None and not replica.stopped and self.is_leader and len(self.member.roster.voters) > 1:
             replica.resign("planned stop")
             await asyncio.sleep(min(grace_s, 0.05))
         for service in reversed(self.services) if replica is not None else ():

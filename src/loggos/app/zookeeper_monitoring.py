@@ -8,14 +8,15 @@ from typing import Final
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment
 from loggos.base.limits import WINDOW_SLOTS
-from loggos.node.config import NodeConfig
+from loggos.node.config import parse_address
+from loggos.node.registrations.state_machine import NodeInfo
 from loggos.node.replica import Replica
 
 PORT_MAX: Final = 65_535
 
 
-def members_text(config: NodeConfig, client_addresses: Mapping[NodeId, str]) -> bytes:
-    """Return the content of /zookeeper/config in ZooKeeper's format.
+def members_text(nodes: Mapping[NodeId, NodeInfo], client_addresses: Mapping[NodeId, str], version: int = 0) -> bytes:
+    """Return the content of /zookeeper/config in ZooKeeper's format. `version` is the log slot of the last change of members.
 
     Clients that track it connect only to the addresses that it lists. So it lists all nodes or is empty, as it is for a
     standalone server. ZooKeeper's format has two peer ports, which must differ. Loggos has only one, so the second is a
@@ -24,11 +25,12 @@ def members_text(config: NodeConfig, client_addresses: Mapping[NodeId, str]) -> 
     if len(client_addresses) == 1 or not all(client_addresses.values()):
         return b""
     lines = []
-    for node, (host, port) in sorted(config.peer_addresses().items()):
-        role = "participant" if str(node) in config.voters else "observer"
+    for node, info in nodes.items():
+        host, port = parse_address(info.address)
+        role = "participant" if info.is_voter else "observer"
         other = port + 1 if port < PORT_MAX else port - 1
         lines.append(f"server.{node}={bracketed(host)}:{port}:{other}:{role};{client_addresses[node]}")
-    return "\n".join([*lines, "version=0"]).encode()
+    return "\n".join([*lines, f"version={version:x}"]).encode()
 
 
 def bracketed(host: str) -> str:
@@ -36,22 +38,22 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def extra_monitor_values(config: NodeConfig, env: Environment, replica: Replica) -> dict[str, object]:
+def extra_monitor_values(nodes: Mapping[NodeId, NodeInfo], env: Environment, replica: Replica) -> dict[str, object]:
     """Return values for ZooKeeper's `mntr` command: file descriptors, the quorum size, and a leader's follower counts."""
     found: dict[str, object] = {}
     descriptors = env.descriptors()
     if descriptors is not None:
         found["open_file_descriptor_count"], found["max_file_descriptor_count"] = descriptors
-    found["quorum_size"] = len(config.voters)
-    if replica.leader == config.node:
-        following = [node for node in config.peer_addresses() if node != config.node and replica.mesh.is_up(node)]
+    found["quorum_size"] = sum(info.is_voter for info in nodes.values())
+    if replica.leader == replica.node:
+        following = [node for node in nodes if node != replica.node and replica.mesh.is_up(node)]
         synced = [node for node in following if is_synced(replica, node)]
         found["learners"] = len(following)
-        found["followers"] = sum(str(node) in config.voters for node in following)  # the name up to ZooKeeper 3.5
+        found["followers"] = sum(nodes[node].is_voter for node in following)  # the name up to ZooKeeper 3.5
         found["leader_uptime"] = int(replica.leader_tracker.term_elapsed_s * 1000)
         found["synced_non_voting_followers"] = 0
-        found["synced_followers"] = sum(str(node) in config.voters for node in synced)
-        found["synced_observers"] = sum(str(node) in config.learners for node in synced)
+        found["synced_followers"] = sum(nodes[node].is_voter for node in synced)
+        found["synced_observers"] = sum(not nodes[node].is_voter for node in synced)
     return found
 
 

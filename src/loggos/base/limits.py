@@ -104,6 +104,13 @@ PARALLEL_SYNCS_MAX: Final = 8  # files synced in parallel; more gained nothing o
 PEER_FRAME_BYTES_MAX: Final = 16 << 20
 PEER_QUEUE_BYTES_MAX: Final = 32 << 20  # unsent bytes per peer; beyond it messages are dropped, and consensus retransmits
 PEER_RECONNECT_MS: Final = 50
+VOTERS_MAX: Final = 7  # further nodes that want to vote stay learners until a voter leaves
+MEMBERS_CHECK_MS: Final = 100  # how often a node checks for peers to promote or drop, and repeats a request about members
+MEMBERS_REQUEST_MS: Final = 15_000  # a request about members fails if no leader has answered by then
+MEMBERS_PATIENCE_MS: Final = 2_000  # a request that is refused because nodes lag or are away is repeated for this long
+MEMBERS_REQUESTS_MAX: Final = 64  # requests about members that one node has in progress
+UNPAIRED_VOTER_MS: Final = 10_000  # the first of two promotions is undone if the second is not possible for this long
+REMOVED_STOP_MS: Final = 1_000  # a removed node stops this long after it learns of that, so that it can answer its operator
 PEER_REFUSAL_LOG_MS: Final = 60_000  # a peer rejection with the same reason is logged at most this often
 PEER_REFUSALS_KNOWN_MAX: Final = 100  # distinct reasons remembered; further ones are not logged
 # timeout of one connection attempt, far above a round trip between regions. Without it the kernel would resend the SYN after 1,

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from loggos.app.build import Components, Node
 from loggos.app.connection_limits import ConnectionLimits, connection_limits, descriptors_for_all
+from loggos.app.member_records import record_store
 from loggos.app.services.registry import load_services
 from loggos.base.errors import ConfigError, DamageError, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS
@@ -108,7 +109,7 @@ class NodeProcess:
         make_data_directory(Path(self.config.data))
         self._env = self._make_env(self.config.data, lambda name, error: self.fatal(error))
         self._env.host_children.preforked = self._preforked
-        await check_data_directory(self.config, self._env.disk)  # must precede the first line of node.log
+        await check_data_directory(self.config, self._env.disk, record_store(self.config))  # before node.log is written
         limits = self._connection_limits()
         node = Node(self.config, self._env, self.log, self.fatal, self._components or Components(), limits)
         node.member.may_start_empty = not await has_retired_log(self._env.disk)

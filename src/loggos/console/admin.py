@@ -14,6 +14,7 @@ from loggos.app.build import Node
 from loggos.console.http import ConsoleRequest, ConsoleResponse
 from loggos.coordination.zookeeper import four_letter as words
 from loggos.coordination.zookeeper.interfaces import ConnectionView, ServerView
+from loggos.node.config import parse_address
 
 COMMANDS_PATH: Final = "/commands/"
 NOT_SERVING: Final = words.NOT_SERVING.strip()
@@ -103,7 +104,8 @@ def stats(node: Node, server: ServerView) -> CommandResult:
 def leader(node: Node, server: ServerView) -> CommandResult:
     """Return the leader's id and address."""
     number = server.service.log.leader
-    address, _ = node.config.peer_addresses().get(number, ("", 0))
+    info = node.member.roster.nodes.get(number)
+    address = parse_address(info.address)[0] if info is not None else ""
     return {"is_leader": node.is_leader, "leader_id": int(number), "leader_ip": address}
 
 
@@ -113,19 +115,19 @@ def voting_view(node: Node, server: ServerView) -> CommandResult:
     return {
         "current_config": {
             str(voter): {
-                "server_addresses": [node.config.voters[str(voter)]],
-                "election_addresses": [node.config.voters[str(voter)]],
+                "server_addresses": [node.member.roster.nodes[voter].address],
+                "election_addresses": [node.member.roster.nodes[voter].address],
                 "client_address": clients[voter],
                 "learner_type": "PARTICIPANT",
             }
-            for voter in node.config.voter_ids
+            for voter in node.member.roster.voters
         }
     }
 
 
 def zabstate(node: Node, server: ServerView) -> CommandResult:
     """Return whether this node votes. Loggos does not use Zab, so the phase is always "broadcast"."""
-    is_voter = str(node.config.id) in node.config.voters
+    is_voter = node.config.node in node.member.roster.voters
     return {"voting": is_voter and not server.service.options.standalone, "zabstate": "broadcast"}
 
 

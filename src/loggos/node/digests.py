@@ -37,6 +37,11 @@ class DigestVotes:
         self._votes: dict[Slot, dict[NodeId, int]] = {}
         self.agreed_slot = Slot(0)
 
+    def set_voters(self, voters: Iterable[NodeId]) -> None:
+        """Count the checksums of these nodes from here on. Those reported so far are dropped, because ids may be reused."""
+        self._voters = sorted(voters)
+        self._votes = {}
+
     def record(self, slot: Slot, node: NodeId, digest: int) -> Verdict:
         """Record a node's state checksum for a log slot, and return whether this node agrees with a majority, as far as known."""
         if slot <= self.agreed_slot or (node != self._node and node not in self._voters):
@@ -49,7 +54,7 @@ class DigestVotes:
 
     def _decide(self, slot: Slot, votes: dict[NodeId, int]) -> Verdict:
         mine = votes.get(self._node)
-        if mine is None:
+        if mine is None or not self._voters:  # a node that has just joined knows no voters yet
             return Verdict.UNDECIDED
         counts: dict[int, int] = {}
         for node, digest in votes.items():

@@ -9,6 +9,7 @@ journal and the persister handle a disk that is completely full.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Protocol
 
 from loggos.base.errors import StorageError
@@ -88,6 +89,12 @@ class DiskSpaceMonitor:
         return f"less than {self.reserve_bytes >> 20} MiB free"
 
     # --- the cluster ------------------------------------------------------------------------------------------------------------
+
+    def set_voters(self, voters: Collection[NodeId]) -> None:
+        """Consider only these nodes from here on, after the cluster's voters have changed."""
+        self._votes = self._node in voters
+        reported = {**self._has_space, self._node: not self.is_low}
+        self._has_space = {node: has_space for node, has_space in reported.items() if node in voters}
 
     def update_peer(self, voter: NodeId, has_space: bool) -> None:
         """Record whether another voter reports enough free disk space."""

@@ -55,10 +55,16 @@ class ClusterLevels:
         self._others = dict.fromkeys(others, NO_LEVELS)  # a disconnected node counts as supporting none
         self._recompute(NO_LEVEL)
 
-    def update(self, node: NodeId, known: range) -> None:
-        """Record the range of feature levels that a node supports."""
-        self._others[node] = known
+    def set_nodes(self, others: Iterable[NodeId]) -> None:
+        """Set the other members of the cluster, after they have changed."""
+        self._others = {node: self._others.get(node, NO_LEVELS) for node in others}
         self._recompute(self._cached_for)
+
+    def update(self, node: NodeId, known: range) -> None:
+        """Record the range of feature levels that a node supports, if it is a member."""
+        if node in self._others:
+            self._others[node] = known
+            self._recompute(self._cached_for)
 
     def lost(self, node: NodeId) -> None:
         """Forget which feature levels a disconnected node supports, because it may return with another release."""

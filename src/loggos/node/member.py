@@ -17,6 +17,9 @@ readmits it (docs/internals/log.md). An initial voter does not campaign until it
 The initial voter with the lowest id picks a random cluster id, and the others adopt it. The id distinguishes clusters that have
 the same name. A node stops if a majority of the voters has another cluster id. A cluster may also start from the remains of an
 earlier one (disaster_recovery.py).
+
+A node that has a record of its cluster (membership/record.py) never takes part in a first start. If it is empty, it waits for any
+node of that cluster, and learns the members from the log.
 """
 
 from __future__ import annotations
@@ -41,6 +44,9 @@ from loggos.node import replay
 from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import RECOVERED_INCARNATION
 from loggos.node.interfaces import Engine, Logger
+from loggos.node.membership.manager import MembershipManager
+from loggos.node.membership.record import DiskRecordStore, RecordStore
+from loggos.node.membership.roster import Roster
 from loggos.node.metrics import Metrics
 from loggos.node.peers import PeerMesh
 from loggos.node.registry import StateMachine, StateMachineRegistry
@@ -63,6 +69,10 @@ NOTHING_TO_REJOIN = (
     "destroy its blocks and partitions. Stop all nodes. On the node with the latest data, move journal/, snapshots/ and "
     "identity.json back from the newest before-recovery-N/, and run `loggos recover` without --rejoin"
 )
+ONLY_NODE_IS_EMPTY = (
+    "the data directory is empty, but this node was the only member of its cluster: mount the right directory, or restore a "
+    "backup. To start an empty cluster, move the node's configuration and secrets aside and run `loggos init`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +89,8 @@ class MemberComponents:
     snapshots: type[SnapshotStore] = SnapshotStore
     registry: type[StateMachineRegistry] = StateMachineRegistry
     replica: type[Replica] = Replica
+    roster: type[Roster] = Roster
+    membership: type[MembershipManager] = MembershipManager
     sizes: StorageSizes = field(default_factory=StorageSizes)
 
 
@@ -92,22 +104,25 @@ class _DataDirectory:
     reader: SnapshotReader | None
 
 
-async def _load_identity(config: NodeConfig, disk: Disk) -> Identity | None:
-    voters = [int(node) for node in config.voter_ids]
+async def _load_identity(config: NodeConfig, disk: Disk, has_record: bool) -> Identity | None:
+    voters = None if has_record or config.address else [int(node) for node in config.voter_ids]  # else the log decides them
     return await identities.load(disk, cluster=config.cluster, node=config.node, voters=voters)
 
 
-async def check_data_directory(config: NodeConfig, disk: Disk) -> None:
+async def check_data_directory(config: NodeConfig, disk: Disk, records: RecordStore | None = None) -> None:
     """Raise ConfigError if the data directory belongs to another node or cluster, or has a newer format.
 
     Nothing is written. A damaged directory passes, because `ClusterMember.start` handles that case.
     """
     with suppress(DamageError):
-        await _load_identity(config, disk)
+        await _load_identity(config, disk, await (records or DiskRecordStore(disk)).load() is not None)
 
 
 class ClusterMember:
-    """One member of the cluster. It opens the data directory, connects to its peers and runs its replica of the log."""
+    """One member of the cluster. It opens the data directory, connects to its peers and runs its replica of the log.
+
+    `records` is where it keeps the record of its cluster; by default that is the data directory.
+    """
 
     def __init__(
         self,
@@ -118,6 +133,7 @@ class ClusterMember:
         fatal: Callable[[BaseException], None],
         components: MemberComponents | None = None,
         handshakes_max: int = PEER_HANDSHAKES_MAX,
+        records: RecordStore | None = None,
     ) -> None:
         self.config = config
         self.env = env
@@ -125,12 +141,13 @@ class ClusterMember:
         self.metrics = Metrics()
         self.volume_bytes = 0  # the size of the data directory's volume, measured by `start`
         self.replica: Replica | None = None
+        self.membership: MembershipManager | None = None  # exists once the replica does
         self.may_start_empty = True  # False if the directory holds blocks or partitions that only a recovered state accounts for
         self._components = components or MemberComponents()
         self._sizes = self._components.sizes
         self._make_machines = make_machines
         self._fatal = fatal
-        self._voters = config.voter_ids
+        self._voters = config.voter_ids or [config.node]  # of the cluster's first start
         self._hellos: dict[NodeId, Hello] = {}
         self._foreign: set[NodeId] = set()  # peers whose address is used by a node of another cluster
         self._hello_received = asyncio.Event()
@@ -139,6 +156,7 @@ class ClusterMember:
         hello = self._hello(BootstrapState.EMPTY, 0, NO_CLUSTER_ID)
         addresses = config.peer_addresses()
         self.mesh = PeerMesh(env, self, hello, addresses, log, self.metrics.count, handshakes_max)
+        self.roster = self._components.roster(config, env, self.mesh, records or DiskRecordStore(env.disk), log, fatal)
 
     # --- start ---------------------------------------------------------------------------------------------------------------
 
@@ -150,15 +168,21 @@ class ClusterMember:
         """
         self.volume_bytes = await self.env.disk.volume_bytes()
         self._sizes = fit_to_volume(self._sizes, self.volume_bytes, self.config.data)
+        await self.roster.load()
         identity = await self._load()
         if identity is None:
             check_free_space(await self.env.disk.free_bytes(), self.config.data)
+            if self.roster.has_cluster:
+                self._mark_lost()
+        else:
+            await self._check_cluster(identity)
         opened = None if identity is None else await self._open_or_quarantine(identity)
         if opened is not None:
             self.mesh.hello = self._hello_for(opened)
         await self.mesh.start(self.config.host, self._peer_port())
         if opened is None:
             opened = await self._open_new(await self._first_identity())
+            await self.roster.set_cluster(opened.identity.cluster_id)
             self.mesh.update_hello(self._hello_for(opened))
             self._hellos = {node: hello for node, hello in self._hellos.items() if not self.mesh.is_foreign(hello)}
         await self._run(opened, attach)
@@ -166,9 +190,9 @@ class ClusterMember:
     async def _load(self) -> Identity | None:
         """Return the contents of the node's identity file, or None if the other voters must supply the cluster id."""
         try:
-            identity = await _load_identity(self.config, self.env.disk)
+            identity = await _load_identity(self.config, self.env.disk, self.roster.record is not None)
         except DamageError as damage:
-            if len(self._voters) == 1:
+            if self._has_no_other_copy():
                 raise
             await self._quarantine(self._identity(self._fresh_incarnation(), NO_CLUSTER_ID), damage)
             self._mark_lost()
@@ -182,6 +206,19 @@ class ClusterMember:
             self.metrics.count("identities_mended")
             self.log("identity repaired", why=f"{identities.PATH} was missing or damaged, and was restored from the journal")
         return identity
+
+    def _has_no_other_copy(self) -> bool:
+        """Return whether this node cannot recover from damage by itself, because the cluster has no other voter."""
+        return len(self._voters) == 1 if self.roster.record is None else self.roster.voters == [self.config.node]
+
+    async def _check_cluster(self, identity: Identity) -> None:
+        """Raise ConfigError if the data directory belongs to another cluster than the node's record names."""
+        record = self.roster.record
+        if record is None:
+            return
+        if record.cluster_id not in (NO_CLUSTER_ID, identity.cluster_id) and identity.incarnation != RECOVERED_INCARNATION:
+            raise ConfigError("the data directory belongs to another cluster than the secrets directory: use the matching ones")
+        await self.roster.set_cluster(identity.cluster_id)
 
     def _mark_lost(self) -> None:
         """Make this node's handshake report that it has lost its data, and with it the Paxos promises that it had made."""
@@ -201,7 +238,7 @@ class ClusterMember:
         bootstrap_state = BootstrapState.ESTABLISHED
         if self._is_fresh(opened):
             bootstrap_state = BootstrapState.FRESH if opened.reader is None else BootstrapState.RECOVERED
-        return self._hello(bootstrap_state, opened.identity.incarnation, opened.identity.cluster_id)
+        return self.roster.with_record(self._hello(bootstrap_state, opened.identity.incarnation, opened.identity.cluster_id))
 
     def _is_fresh(self, opened: _DataDirectory) -> bool:
         """Return whether this is an initial voter of a new or recovered cluster that has promised and accepted nothing."""
@@ -258,7 +295,7 @@ class ClusterMember:
             error = DamageError("journal", 0, "the journal is missing, so this incarnation's promises are lost")
         except DamageError as damage:
             error = damage
-        if len(self._voters) == 1:
+        if self._has_no_other_copy():
             raise error
         await self._quarantine(identity, error)
         return await self._open_new(self._identity(self._fresh_incarnation(), identity.cluster_id))
@@ -276,7 +313,7 @@ class ClusterMember:
         return Incarnation(RECOVERED_INCARNATION + 1 + self.env.entropy.below(1 << INCARNATION_BITS))
 
     def _identity(self, incarnation: Incarnation, cluster_id: int) -> Identity:
-        voters = [int(node) for node in self._voters]
+        voters = [] if self.roster.has_cluster else [int(node) for node in self._voters]
         return Identity(
             cluster=self.config.cluster, node=self.config.node, incarnation=incarnation, voters=voters, cluster_id=cluster_id
         )
@@ -285,7 +322,9 @@ class ClusterMember:
 
     async def _first_identity(self) -> Identity:
         """Wait until the other voters' handshakes show which cluster this empty node joins, and return its identity record."""
-        while (identity := self._identity_from_peers()) is None:
+        if self.roster.has_cluster and list(self.roster.nodes) == [self.config.node]:
+            raise ConfigError(ONLY_NODE_IS_EMPTY)
+        while (identity := await self._identity_in_changed_cluster() or self._identity_from_peers()) is None:
             self._hello_received.clear()
             try:
                 await asyncio.wait_for(self._hello_received.wait(), FIRST_START_LOG_MS / 1000)
@@ -293,8 +332,18 @@ class ClusterMember:
                 self.log("first start waits for voters", **self._bootstrap_status())
         return identity
 
+    async def _identity_in_changed_cluster(self) -> Identity | None:
+        """Return the identity record of this empty node if a peer shows that its cluster takes the members from the log."""
+        cluster_id = self.roster.cluster_id_among(self._hellos.values())
+        if not cluster_id:
+            return None
+        await self.roster.set_cluster(cluster_id)
+        return msgspec.structs.replace(self._identity(self._fresh_incarnation(), cluster_id), voters=[])
+
     def _bootstrap_status(self) -> dict[str, Any]:
         """Return log fields that explain why an empty node cannot start: which voters are missing, or what they disagree on."""
+        if self.roster.has_cluster:
+            return {"missing": self.disconnected_peers(), "why": "no node that has this cluster's log is connected"}
         missing = [int(n) for n in self._voters if n != self.config.node and n not in self._hellos]
         lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.bootstrap_state == BootstrapState.LOST]
         fields: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
@@ -315,6 +364,8 @@ class ClusterMember:
         The node bootstraps a cluster only if all other voters are connected and none has started. Otherwise it joins as a voter
         that has lost its data (safety rule 6).
         """
+        if self.roster.has_cluster:
+            return None
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
         connected = [hello for hello in others if hello is not None]
         states = [hello.bootstrap_state for hello in connected]
@@ -343,6 +394,7 @@ class ClusterMember:
     # --- running -------------------------------------------------------------------------------------------------------------
 
     async def _run(self, opened: _DataDirectory, attach: Callable[[Replica], None]) -> None:
+        self._voters = [NodeId(node) for node in opened.identity.voters]
         registry = self._components.registry(list(self._make_machines()), lambda origin, epoch: False)
         if opened.reader is not None:
             await replay.restore(registry, opened.reader)
@@ -370,13 +422,15 @@ class ClusterMember:
         )
         snapshot_bytes = opened.reader.size_bytes if opened.reader is not None else 0
         replica.snapshots.creator.resume(opened.recovered.deferred_bytes + entries_bytes(restored.entries), snapshot_bytes)
+        self.membership = self._components.membership(self.config, replica, self.roster)
         attach(replica)
         self.replica = replica
         self.env.spawner.spawn(opened.recovered.journal.keep_prepared(), "prepare-segments")
         self.env.spawner.spawn(self._log_missing_leader(replica), "no-leader")
         replica.start(campaign=not self._is_fresh(opened) or self._all_have_identities())
         for node in sorted(self._hellos):
-            replica.peer_hello(node, self._hellos[node])
+            if self.roster.is_member(self._hellos[node]):
+                replica.peer_hello(node, self._hellos[node])
 
     async def _log_missing_leader(self, replica: Replica) -> None:
         """Log why there is no leader once that has lasted a while, and again whenever the reason changes."""
@@ -398,6 +452,8 @@ class ClusterMember:
         so it reports only itself and the missing voters.
         """
         voters = replica.engine.membership.voters
+        if not voters:
+            return {"missing": self.disconnected_peers(), "why": "no leader has sent this node the log yet"}
         mine = self.config.node
         incarnations = {node: hello.incarnation for node, hello in self._hellos.items() if self.mesh.is_up(node)}
         missing = [int(node) for node in voters if node != mine and node not in incarnations]
@@ -456,11 +512,11 @@ class ClusterMember:
         """Return the address of each node for ZooKeeper clients, or "" for a node that has not connected yet."""
         addresses = {node: hello.client for node, hello in self._hellos.items()}
         addresses[self.config.node] = self.config.client_address
-        return {node: addresses.get(node, "") for node in self.config.peer_addresses()}
+        return {node: addresses.get(node, "") for node in self.roster.nodes}
 
     def disconnected_peers(self) -> list[int]:
         """Return the ids of the nodes that this one is not connected to."""
-        return [int(node) for node in self.config.peer_addresses() if node != self.config.node and not self.mesh.is_up(node)]
+        return [int(node) for node in self.roster.nodes if node != self.config.node and not self.mesh.is_up(node)]
 
     # --- MeshOwner --------------------------------------------------------------------------------------------------------------
 
@@ -472,7 +528,8 @@ class ClusterMember:
         if self.replica is not None:
             if self._all_have_identities():
                 self.replica.allow_campaign()
-            self.replica.peer_hello(node, hello)
+            if self.roster.is_member(hello):  # a guest must never be readmitted as the voter whose id it has
+                self.replica.peer_hello(node, hello)
 
     def peer_foreign(self, node: NodeId) -> None:
         """Record that a peer belongs to another cluster with the same name.
@@ -480,7 +537,8 @@ class ClusterMember:
         This node stops if most voters belong to another cluster and it is not connected to any node of its own.
         """
         self._foreign.add(node)
-        if 2 * len(self._foreign.intersection(self._voters)) > len(self._voters) and not self.mesh.receiving:
+        voters = self.roster.voters
+        if 2 * len(self._foreign.intersection(voters)) > len(voters) and not self.mesh.receiving:
             self._fatal(
                 ConfigError(
                     f"the data directory belongs to a different cluster named {self.config.cluster!r} than nodes "

@@ -13,7 +13,10 @@ away. The outbound connection may then be silently dead or in a long TCP backoff
 a deadline, and is restarted as soon as the peer dials in, because its SYN may have been lost and the kernel resends it ever more
 rarely.
 
-This module interprets no frame except the hello.
+Members. The set of peers changes with the cluster's members. A `PeerGate` decides whom to admit, and a node that has left the
+cluster is told so on the connection that it dialled.
+
+This module interprets no frame except the hello and that notice.
 """
 
 from __future__ import annotations
@@ -41,7 +44,17 @@ from loggos.base.limits import (
     SNAPSHOT_TRANSFER_STALL_MS,
 )
 from loggos.node.feature_levels import format_levels
-from loggos.node.wire import PROTOCOL, BootstrapState, FrameReader, FrameType, Hello, decode_hello, encode_hello, frame
+from loggos.node.wire import (
+    CLUSTER_ID,
+    PROTOCOL,
+    BootstrapState,
+    FrameReader,
+    FrameType,
+    Hello,
+    decode_hello,
+    encode_hello,
+    frame,
+)
 
 
 class MeshOwner(Protocol):
@@ -61,17 +74,39 @@ class MeshOwner(Protocol):
         ...
 
 
+class RemovedPeerError(PeerError):
+    """A peer is not a member of the cluster any more. It is told so, and stops."""
+
+
+class PeerGate(Protocol):
+    """Decides which nodes may connect, in a cluster whose members are kept in the log."""
+
+    def admit(self, hello: Hello) -> None:
+        """Make sure that there is a link to the sender of a handshake message, or raise PeerError to reject it."""
+
+    def on_removed(self, cluster_id: int) -> None:
+        """Called when a node of the cluster with this id reports that this node is not a member any more."""
+
+
 class _Outbound(asyncio.Protocol):
-    """The connection that this node dialled to a peer. Only this node writes to it."""
+    """The connection that this node dialled to a peer. The peer writes to it only to report this node's removal."""
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
-        self._reader = FrameReader(self._unexpected)
+        self._reader = FrameReader(self._frame)
         self.writable = asyncio.Event()
         self.writable.set()
 
-    def _unexpected(self, kind: FrameType, body: bytes) -> None:
-        raise PeerError(f"peer {self._link.node} sent data on a one-way connection")
+    def data_received(self, data: bytes) -> None:
+        try:
+            self._reader.feed(data)
+        except PeerError:  # whatever listens there is not a node of this cluster; what it sends is discarded
+            self._reader = FrameReader(self._frame)
+
+    def _frame(self, kind: FrameType, body: bytes) -> None:
+        if kind is not FrameType.REMOVED or len(body) != CLUSTER_ID.size:
+            raise PeerError(f"peer {self._link.node} sent data on a one-way connection")
+        self._link.report_removal(CLUSTER_ID.unpack(body)[0])
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._link.opened(cast(asyncio.WriteTransport, transport), self)
@@ -103,6 +138,7 @@ class PeerLink:
         self._peer_dialled_in = False  # the peer has connected to this node during that attempt
         self.knows_peer = False  # a hello has arrived since the peer was last lost
         self.is_refused = False  # the last attempt was refused: the host is up, but the port is closed
+        self.is_retired = False  # the peer has left the cluster or has moved, so this link is not used any more
         self.dropped = 0
         self.closed_event = asyncio.Event()
 
@@ -138,6 +174,9 @@ class PeerLink:
 
     def opened(self, transport: asyncio.WriteTransport, protocol: _Outbound) -> None:
         """Start using a newly opened connection to the peer, and send this node's handshake message."""
+        if self.is_retired:
+            transport.abort()
+            return
         self.transport = transport
         self._protocol = protocol
         self._outgoing = []
@@ -149,8 +188,24 @@ class PeerLink:
         """Send this node's handshake message, and request the peer's if it has not been received."""
         if self.transport is not None:
             hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, requests_hello=True)
+            if hello.address:
+                hello = msgspec.structs.replace(hello, to=int(self.node))
             self.post(frame(FrameType.HELLO, encode_hello(hello)))
             self.flush()
+
+    def report_removal(self, cluster_id: int) -> None:
+        """Pass on the peer's notice that this node is not a member of the cluster with this id any more."""
+        if self._mesh.gate is not None:
+            self._mesh.gate.on_removed(cluster_id)
+
+    def retire(self) -> None:
+        """Send what is queued, close the connection and stop dialling, without reporting the peer as lost."""
+        self.is_retired = True
+        self.flush()
+        if self.transport is not None:
+            self.transport.close()
+        self.transport = self._protocol = None
+        self.closed_event.set()
 
     def redial(self) -> bool:
         """Abort the connection so that it is opened again, and report the peer as lost. Return whether that was done.
@@ -183,8 +238,8 @@ class PeerLink:
             self._mesh.lost(self.node)
 
     async def keep_dialling(self) -> None:
-        """Connect to the peer, and reconnect whenever the connection breaks, until this node stops."""
-        while not self._mesh.closing:
+        """Connect to the peer, and reconnect whenever the connection breaks, until this node stops or the link is retired."""
+        while not self._mesh.closing and not self.is_retired:
             self.closed_event.clear()
             self._peer_dialled_in = False
             if await self._dial():
@@ -266,7 +321,11 @@ class _Inbound(asyncio.Protocol):
                     raise PeerError(f"no hello in the first {self._early_bytes} bytes")
         except PeerError as error:
             self._mesh.log_rejected_peer(self.hello, error)
-            self.abort()
+            if isinstance(error, RemovedPeerError) and self._transport is not None and not self._transport.is_closing():
+                self._transport.writelines(frame(FrameType.REMOVED, CLUSTER_ID.pack(self._mesh.hello.cluster_id)))
+                self._transport.close()
+            else:
+                self.abort()
 
     def _frame(self, kind: FrameType, body: bytes) -> None:
         if kind is FrameType.HELLO:
@@ -341,6 +400,7 @@ class PeerMesh:
         self._handshakes_max = handshakes_max
         self.receiving: dict[NodeId, _Inbound] = {}
         self.links = {node: PeerLink(self, node, address) for node, address in addresses.items() if node != hello.node}
+        self.gate: PeerGate | None = None  # without one, the peers are those in `addresses`
         self._server: Server | None = None
         self._posted: dict[NodeId, None] = {}
         self._quiet_until_s: dict[str, float] = {}  # until when each rejection reason is not logged again
@@ -350,6 +410,33 @@ class PeerMesh:
         self._server = await self.env.network.listen(host, port, lambda: _Inbound(self), nodes_only=True)
         for link in self.links.values():
             self.env.spawner.spawn(link.keep_dialling(), f"dial-{link.node}")
+
+    def set_peer(self, node: NodeId, address: tuple[str, int]) -> None:
+        """Dial a peer at this address from here on. Nothing changes if that is already its address."""
+        old = self.links.get(node)
+        if old is not None and old.address == address:
+            return
+        link = self.links[node] = PeerLink(self, node, address)
+        if self._server is not None and not self.closing:
+            self.env.spawner.spawn(link.keep_dialling(), f"dial-{node}")
+        if old is not None:
+            old.retire()
+            self.lost(node)
+
+    def drop_peer(self, node: NodeId) -> None:
+        """Close both connections to a peer that has left the cluster, and stop dialling it."""
+        inbound = self.receiving.pop(node, None)
+        if inbound is not None:
+            inbound.abort()
+        self.links[node].retire()
+        self.lost(node)
+        self._posted.pop(node, None)
+        del self.links[node]
+
+    def hello_of(self, node: NodeId) -> Hello | None:
+        """Return the latest handshake message of a peer that is connected to this node, or None."""
+        inbound = self.receiving.get(node)
+        return inbound.hello if inbound is not None else None
 
     def add_inbound(self, inbound: _Inbound) -> None:
         """Track an accepted connection. If too many have not completed their handshake, the oldest of those is closed."""
@@ -414,14 +501,15 @@ class PeerMesh:
             raise PeerError(
                 f"node {hello.node} belongs to cluster {hello.cluster!r}, not {mine.cluster!r}: check its configuration"
             )
-        if hello.node not in self.links:
+        gate = self.gate if hello.address or mine.address else None
+        if gate is None and hello.node not in self.links:
             raise PeerError(f"node {hello.node} is not in this node's configuration: add it to voters or learners")
         if self.is_foreign(hello):
             self.owner.peer_foreign(NodeId(hello.node))
             raise PeerError(
                 f"node {hello.node} belongs to a different cluster named {mine.cluster!r}: check both data directories"
             )
-        if hello.voters != mine.voters:
+        if gate is None and hello.voters != mine.voters:
             raise PeerError(
                 f"node {hello.node} has voters {hello.voters}, this node {mine.voters}: configure the same voters on all nodes"
             )
@@ -432,6 +520,8 @@ class PeerMesh:
             raise PeerError(f"node {hello.node} supports {levels}: run releases with a level in common")
         if hello.bootstrap_state not in tuple(BootstrapState):
             raise PeerError(f"node {hello.node} reports the unknown bootstrap state {hello.bootstrap_state}")
+        if gate is not None:
+            gate.admit(hello)
 
     def log_rejected_peer(self, hello: Hello | None, error: PeerError) -> None:
         """Log a rejected peer, at most once per PEER_REFUSAL_LOG_MS and reason, because such a peer keeps redialling."""

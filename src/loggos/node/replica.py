@@ -28,7 +28,7 @@ from loggos.base.limits import (
     TICK_MS,
     TURN_MS_MAX,
 )
-from loggos.consensus.codec import decode_message, encode_parts
+from loggos.consensus.codec import batch_of, decode_message, encode_parts
 from loggos.consensus.types import Entry, EntryKind, Outgoing, Ready, Role, Status
 from loggos.node.alarm import Alarm
 from loggos.node.batch import count_valid_runs, encode_batch
@@ -101,6 +101,8 @@ class Replica:
         self.snapshots = self.make_snapshot_manager(journal, snapshots, sizes.snapshot_journal_bytes)
         self.leader_tracker = LeaderTracker(self)
         self._chosen_at_start = self.leader_tracker.status.chosen  # the chosen prefix that was found on disk
+        self.stored_chosen = self._chosen_at_start  # the chosen prefix that this node would find on its disk after a crash
+        self.on_membership: Callable[[], None] = lambda: None  # called after the engine's membership may have changed
         self._has_recovered = False  # whether that prefix has been applied
         self._level = NO_LEVEL  # the feature level that was last logged
         self._ticking = False  # whether the engine's timers run
@@ -122,6 +124,10 @@ class Replica:
             FrameType.SNAPSHOT_END: self.snapshots.receiver.on_end,
             FrameType.SNAPSHOT_ACK: self.snapshots.sender.on_ack,
         }
+
+    def add_handler(self, kind: FrameType, handler: Callable[[NodeId, Incarnation, bytes], None]) -> None:
+        """Have `handler(node, incarnation, body)` called for each frame of this type from a peer."""
+        self._handlers[kind] = handler
 
     def make_levels(self) -> ClusterLevels:
         """Create the record of which feature levels each node supports."""
@@ -448,6 +454,8 @@ class Replica:
     def ready_durable(self, ready: PendingReady) -> None:
         """Report a completed journal write to the consensus engine, and send the messages that waited for it."""
         self.engine.persisted(ready.number)
+        if ready.must_sync and ready.hard_state is not None and ready.hard_state.chosen > self.stored_chosen:
+            self.stored_chosen = ready.hard_state.chosen
         self._send(ready.messages_after)
 
     def _send(self, messages: tuple[Outgoing, ...]) -> None:
@@ -507,13 +515,22 @@ class Replica:
             if entry.slot <= registry.slot:
                 continue  # a snapshot that was installed meanwhile covers it
             before_ms = registry.stamps.cluster_ms
-            registry.apply(entry.slot, entry.payload if entry.kind is EntryKind.DATA else b"")
+            if entry.kind is EntryKind.CONFIG:
+                registry.apply(entry.slot, batch_of(entry))
+                self.on_membership()
+            else:
+                registry.apply(entry.slot, entry.payload)
             self.tail.applied(entry.slot, len(entry.payload))
             self.consistency.applied(entry.slot, before_ms)
         self.engine.applied(registry.slot)
         compactable = self.tail.drop_oldest()
         if compactable:
             self.engine.compact(compactable)
+
+    def snapshot_installed(self) -> None:
+        """Act on the members in the snapshot that has just replaced this node's state."""
+        self.stored_chosen = max(self.stored_chosen, self.registry.slot)
+        self.on_membership()
 
     def stop_writes(self, reason: str) -> None:
         """Reject all writes until this node is restarted, so that an operator can determine which replica is correct."""

@@ -13,6 +13,8 @@
     SNAPSHOT_CHUNK   slot i64, number u32, then a chunk
     SNAPSHOT_END     slot i64, chunks u32
     SNAPSHOT_ACK     slot i64, chunks stored u32; chunks + 1 means installed, and SNAPSHOT_REFUSED means rejected
+    MEMBERSHIP       a request to change or list the members, or its reply (membership/messages.py); needs feature level 5
+    REMOVED          cluster id u64; the only frame sent back to the node that connects: it is not a member any more
 
 A length over PEER_FRAME_BYTES_MAX, a wrong checksum or an unknown type raises PeerError, which only closes the connection.
 """
@@ -39,6 +41,7 @@ FULL_DIGEST: Final = struct.Struct(">qQ")
 CHUNK: Final = struct.Struct(">qI")
 SNAPSHOT_REFUSED: Final = 0xFFFFFFFF
 EPOCH: Final = struct.Struct(">H")
+CLUSTER_ID: Final = struct.Struct(">Q")
 
 
 class FrameType(IntEnum):
@@ -55,6 +58,8 @@ class FrameType(IntEnum):
     SNAPSHOT_END = 9
     SNAPSHOT_ACK = 10
     FULL_DIGEST = 11
+    MEMBERSHIP = 12
+    REMOVED = 13
 
 
 class BootstrapState(IntEnum):
@@ -87,6 +92,12 @@ class Hello(msgspec.Struct, frozen=True):
     levels: tuple[int, int] = (0, 0)  # its oldest and newest feature level; zeros until it has recovered
     requests_hello: bool = msgspec.field(default=False, name="asks")  # the sender lacks the receiver's hello
     has_space: bool = msgspec.field(default=True, name="has_room")  # more than the reserve is free (disk_space.py)
+    # Only a node that takes its members from the log (membership/roster.py) sets the following. Older releases ignore them.
+    address: str = ""  # its own peer address
+    joined: int = 0  # the log slot in which it joined
+    members_slot: int = 0  # the log slot of the latest change of members that its disk records as chosen
+    recovered_from: int = 0  # its cluster's id before `loggos recover`
+    to: int = 0  # the node that it means to reach, whose address may have passed to another
 
     @property
     def known_levels(self) -> range:

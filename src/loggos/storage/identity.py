@@ -54,7 +54,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     cluster: str = msgspec.field(name="cell")
     node: NodeId
     incarnation: Incarnation
-    voters: Sequence[int]  # the cluster's voters when this identity was written
+    voters: Sequence[int]  # the voters at the start of the log; empty if this directory learns them from the log
     has_journal: bool = False  # a journal was created under this identity; if there is none, it was lost
     is_lost: bool = False  # this incarnation's promises were lost, so the node must take another
     cluster_id: int = msgspec.field(default=LEGACY_CLUSTER_ID, name="founding")  # random, and the same on all nodes
@@ -146,7 +146,7 @@ def _check_matches(identity: Identity, cluster: str | None, node: NodeId | None,
         raise ConfigError(
             f"the data directory belongs to node {identity.node}, not {node}: fix the node id or use another directory"
         )
-    if voters is not None and list(identity.voters) != list(voters):
+    if voters is not None and identity.voters and list(identity.voters) != list(voters):
         theirs, ours = (", ".join(str(voter) for voter in some) for some in (identity.voters, voters))
         raise ConfigError(
             f"the data directory belongs to a cluster with the voters {theirs}; the configuration names {ours}: "

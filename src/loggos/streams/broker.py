@@ -18,6 +18,7 @@ from loggos.base.limits import LEADER_CHANGE_MS, PARTITION_REVIEW_MS, STREAMS_RE
 from loggos.base.state_machine import Command, Outcome
 from loggos.node.config import NodeConfig
 from loggos.node.log_listeners import BaseLogListener
+from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.remote.client import RemoteLog
@@ -389,11 +390,10 @@ class Broker(BaseLogListener):
 
     def racks(self) -> dict[int, str]:
         """Return the rack of every broker of the cluster, including those that are down or shutting down."""
-        config = self.context.config
+        nodes = {info.node for info in current_nodes(self.context.config, self.context.members)}
         racks = {broker.node: "" for broker in self.topics.brokers}
         for registration in self.context.members.registrations:
-            is_member = str(registration.node) in config.voters or str(registration.node) in config.learners
-            if registration.kind == DATA and (is_member or registration.node in racks):
+            if registration.kind == DATA and (registration.node in nodes or registration.node in racks):
                 racks[registration.node] = registration.place.rack if registration.place is not None else ""
         return racks
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from loggos import __released__, __version__
@@ -16,6 +15,7 @@ from loggos.coordination.service import ZOOKEEPER_VERSION, CoordinationService, 
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
+from loggos.node.membership.roster import Roster
 from loggos.node.replica import Replica
 
 
@@ -69,20 +69,33 @@ class CoordinationNodeService(NodeService):
         self.listener: ZooKeeperServer | None = None
         self.port = context.config.ports.zookeeper
 
+    def follow(self, roster: Roster) -> None:
+        """Report the members in `roster` to ZooKeeper clients and monitoring tools. Call this before `attach`."""
+        self._roster = roster
+        roster.listeners.append(self._update_mode)
+
+    def _update_mode(self) -> None:
+        """Set whether this node is the cluster's only one, and whether it votes."""
+        if self.service is not None:
+            standalone = len(self._roster.nodes) == 1
+            observer = self._context.config.node not in self._roster.voters
+            self.service.options = replace(self.service.options, standalone=standalone, observer=observer)
+
     def attach(self, replica: Replica) -> None:
         """Start the coordination service on the node's replicated log, and register its metrics."""
         context = self._context
         env = self._context.env
-        extra_stats = partial(extra_monitor_values, context.config, env, replica)
+        roster = self._roster
         options = replace(
             service_options(context.config, context.limits),
-            extra_stats=extra_stats,
-            members=lambda: members_text(context.config, context.client_addresses()),
+            extra_stats=lambda: extra_monitor_values(roster.nodes, env, replica),
+            members=lambda: members_text(roster.nodes, context.client_addresses(), roster.slot),
             refuses_writes=lambda: replica.write_rejection_reason,
             crash_loop=context.crash_loop,
         )
         node = context.config.node
         self.service = self._service_type(replica, self.machine, env.clock, env.entropy, env.spawner, node=node, options=options)
+        self._update_mode()
         self.service.start()
         metrics.register(self.service, context.metrics)
 

@@ -26,6 +26,7 @@ from loggos.files.limits import JOIN_WAIT_MS, MIN_REPLICATION, PACKETS_MAX, PIPE
 from loggos.files.store import block_format
 from loggos.files.store.peers import BlockPeers
 from loggos.files.store.transfer_protocol import DISK_FULL, BlockRequest, BlockRequestError, BlockResponse, FrameType
+from loggos.node.membership.nodes import current_nodes
 
 
 class WritePipeline:
@@ -144,7 +145,8 @@ class PipelineFactory:
         now_s = context.env.loop.time()
         self._first_write_s = self._first_write_s or now_s
         if now_s - self._first_write_s < JOIN_WAIT_MS / 1000:
-            found += [node for node in context.config.voter_ids if node not in stores and node not in found]
+            voters = [info.node for info in current_nodes(context.config, context.members) if info.is_voter]
+            found += [node for node in voters if node not in stores and node not in found]
         return found
 
     async def begin(self, lease: int, piece: int, replication: int) -> WritePipeline:

@@ -38,6 +38,9 @@ class ReceiverOwner(ReplicaContext, Protocol):
     def log_level_change(self) -> bool:
         """Write a log line if the cluster's feature level has changed, and return whether it has."""
 
+    def snapshot_installed(self) -> None:
+        """Act on the members in the snapshot that has just replaced this node's state."""
+
 
 class IncomingSnapshot:
     """A snapshot that is being received."""
@@ -208,6 +211,7 @@ class SnapshotReceiver:
         origin = Ballot(meta.origin_applied)
         replica.engine.snapshot_installed(Slot(meta.slot), meta.decode_membership(), origin, incoming.sender)
         replica.engine.pause_apply(False)
+        replica.snapshot_installed()
         replica.metrics.count("snapshots_installed")
         replica.log("snapshot installed", slot=meta.slot, index=meta.index)
         replica.schedule()

@@ -154,7 +154,8 @@ class SnapshotSender:
     async def _wait_for_window(self, node: NodeId, transfer: _Transfer, number: int) -> bool:
         if not await self._wait_for_acks(transfer, number - SNAPSHOT_CHUNKS_AHEAD):
             return False
-        return await self._replica.mesh.links[node].drained()
+        link = self._replica.mesh.links.get(node)  # None if the peer has left the cluster
+        return link is not None and await link.drained()
 
     async def _wait_for_acks(self, transfer: _Transfer, wanted: int) -> bool:
         """Wait until the peer has acknowledged `wanted` chunks. Return False if the transfer breaks or stalls."""

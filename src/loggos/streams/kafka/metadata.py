@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from loggos.base.errors import NotReadyError
 from loggos.base.limits import FIRST_BROKER_WAIT_MS, KAFKA_PARTITIONS_PER_PAGE_MAX, LEADER_POLL_MS
+from loggos.node.membership.nodes import current_nodes
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.schema import UUID_BYTES
 from loggos.streams.broker import Broker
@@ -228,8 +229,8 @@ def _quorum(broker: Broker, topic: str, number: int) -> dict[str, Any]:
         failure = {"error_code": Code.UNKNOWN_TOPIC_OR_PARTITION, "error_message": f"ask for partition 0 of {METADATA_TOPIC}"}
         return {"partition_index": number, "leader_id": -1, "leader_epoch": -1, "high_watermark": -1, **failure}
 
-    def members(names: Iterable[str]) -> list[dict[str, int]]:
-        nodes = sorted(map(int, names))
+    def members(is_voter: bool) -> list[dict[str, int]]:
+        nodes = [info.node for info in current_nodes(config, broker.context.members) if info.is_voter == is_voter]
         return [{"replica_id": node, "log_end_offset": log.index if node == config.id else -1} for node in nodes]
 
     return {
@@ -238,8 +239,8 @@ def _quorum(broker: Broker, topic: str, number: int) -> dict[str, Any]:
         "leader_id": log.leader or -1,
         "leader_epoch": 0,
         "high_watermark": log.index,
-        "current_voters": members(config.voters),
-        "observers": members(config.learners),
+        "current_voters": members(is_voter=True),
+        "observers": members(is_voter=False),
     }
 
 

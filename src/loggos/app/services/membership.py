@@ -1,0 +1,58 @@
+"""Lets the admin API and the node's status list and change the members of the cluster (node/membership/)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from loggos.app.services.base import NodeService
+from loggos.base.errors import NotReadyError
+from loggos.node.member import ClusterMember
+from loggos.node.membership.manager import MembershipManager
+from loggos.node.membership.messages import MemberStatus
+from loggos.node.membership.record import MemberRecord
+
+
+class MembershipService(NodeService):
+    """The members of the cluster. Its methods work on any node, and are forwarded to the leader.
+
+    A change raises CommandRejectedError with the reason if it is refused. It raises NotReadyError if no leader has answered, and
+    may then be repeated.
+    """
+
+    def __init__(self, member: ClusterMember) -> None:
+        self._member = member
+
+    @property
+    def _manager(self) -> MembershipManager:
+        if self._member.membership is None:
+            raise NotReadyError("this node is still starting: try again, or ask another node")
+        return self._member.membership
+
+    def members(self) -> list[MemberStatus]:
+        """Return the members as this node sees them, ordered by id. Only the leader knows which have caught up."""
+        return self._manager.members()
+
+    async def describe(self) -> list[MemberStatus]:
+        """Return the members as the leader sees them, or as this node does if there is no leader."""
+        return await self._manager.describe()
+
+    async def add(self, address: str, *, wants_vote: bool = True, node: int = 0) -> MemberRecord:
+        """Add a learner with this peer address, and return the record that its machine needs before its first start.
+
+        `node` is its id, or 0 for a free one. A repeat returns the same member, as long as that is a learner and not connected.
+        """
+        return await self._manager.add(address, wants_vote=wants_vote, node=node)
+
+    async def replace(self, node: int, address: str) -> MemberRecord:
+        """Give the id and the role of a member that is down to the machine at `address`, and return that machine's record."""
+        return await self._manager.replace(node, address)
+
+    async def remove(self, node: int) -> None:
+        """Remove a member, unless the remaining voters would have no working majority. Its data is not moved first."""
+        await self._manager.remove(node)
+
+    def status(self) -> dict[str, Any]:
+        """Return the members, for the node's status."""
+        return {"members": msgspec.to_builtins(self.members())}

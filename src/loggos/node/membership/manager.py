@@ -1,0 +1,290 @@
+"""Changes the members of a running cluster. Any node takes requests, and repeats each to the leader until it is answered.
+
+The leader answers only between changes, from the members that it has applied. If a request needs a change, it proposes that and
+stays silent; a repeat then finds the change made. So an interrupted request is simply finished with the next leader.
+
+The entry of a change also carries a command for the state machines, so that services learn of it in the same slot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.errors import NotReadyError, OverloadedError
+from loggos.base.ids import NO_NODE, Incarnation, Index, NodeId
+from loggos.base.limits import (
+    MEMBERS_CHECK_MS,
+    MEMBERS_PATIENCE_MS,
+    MEMBERS_REQUEST_MS,
+    MEMBERS_REQUESTS_MAX,
+    UNPAIRED_VOTER_MS,
+)
+from loggos.base.state_machine import CommandRejectedError
+from loggos.node.batch import encode_batch, encode_run
+from loggos.node.config import NodeConfig, parse_address
+from loggos.node.membership.messages import Add, Change, MemberStatus, Remove, Replace, Reply, Request, decode
+from loggos.node.membership.nodes import MembershipDetails, configured_nodes, decode_details
+from loggos.node.membership.planner import Planner, TemporaryRefusalError
+from loggos.node.membership.record import MemberRecord
+from loggos.node.membership.roster import Roster
+from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, NodeInfo
+from loggos.node.replica import Replica
+from loggos.node.wire import FrameType, frame
+
+LEVEL: Final = 5  # the feature level that changes of members need
+_NEEDS_LEVEL: Final = "the members can change only after all nodes have run this release together: start or upgrade the others"
+
+
+class MembershipManager:
+    """Adds, replaces and removes nodes, promotes learners, and applies each change of members to this node's replica."""
+
+    def __init__(self, config: NodeConfig, replica: Replica, roster: Roster) -> None:
+        self._config = config
+        self._replica = replica
+        self._roster = roster
+        self._present = MembershipDetails(tuple(configured_nodes(config)))  # as of the entries that this node has applied
+        self._slot = 0  # the slot of that change
+        self._requests: dict[int, asyncio.Future[Reply]] = {}
+        self._number = 0  # of the latest request
+        self._unpaired_since_s: float | None = None  # since when this leader has been unable to finish a pair of promotions
+        replica.on_membership = self.follow_engine
+        replica.add_handler(FrameType.MEMBERSHIP, self._on_frame)
+        self.follow_engine()
+
+    # --- following the log ------------------------------------------------------------------------------------------------------
+
+    def follow_engine(self) -> None:
+        """Apply the consensus engine's members to the peer connections and to the replica's components, if they have changed."""
+        replica = self._replica
+        membership = replica.engine.membership
+        if membership.version == self._slot:
+            return
+        if not self._slot:
+            replica.env.loop.call_later(MEMBERS_CHECK_MS / 1000, self._tick)
+        self._slot = membership.version
+        self._present = decode_details(membership)
+        self._roster.update(self._slot, self._present.nodes)
+        replica.levels.set_nodes(NodeId(info.node) for info in self._present.nodes if info.node != replica.node)
+        replica.space.set_voters(membership.voters)
+        for stream in (replica.consistency.rolling, replica.consistency.full):
+            stream.digests.set_voters(membership.voters)
+        for node in replica.mesh.links:
+            hello = replica.mesh.hello_of(node)
+            if hello is not None and self._roster.is_member(hello):
+                replica.peer_hello(node, hello)
+        replica.schedule()  # proposals have waited for the change
+
+    def _tick(self) -> None:
+        replica = self._replica
+        if replica.stopped:
+            return
+        replica.env.loop.call_later(MEMBERS_CHECK_MS / 1000, self._tick)
+        if replica.mesh.hello.members_slot != self._slot and self.is_stored():
+            replica.mesh.update_hello(replace(replica.mesh.hello, members_slot=int(self._slot)))
+        self._roster.drop_departed()
+        if replica.leader != replica.node:
+            self._unpaired_since_s = None
+        elif self._may_change():
+            self._improve()
+
+    def is_stored(self) -> bool:
+        """Return whether this node would still know the present members to be chosen after a crash."""
+        return self._replica.stored_chosen >= self._slot
+
+    # --- the leader -------------------------------------------------------------------------------------------------------------
+
+    def is_connected(self, node: NodeId) -> bool:
+        """Return whether the member is this node, or is connected to it."""
+        return self._roster.is_connected(node)
+
+    def is_caught_up(self, node: NodeId) -> bool:
+        """Return whether the member is connected, answers this leader, and holds nearly the whole log."""
+        return self.is_connected(node) and self._replica.engine.is_caught_up(node)
+
+    def can_rely_on(self, voters: list[NodeId]) -> bool:
+        """Return whether a majority of these nodes is connected to this leader, and could vote at once."""
+        engine = self._replica.engine
+        return 2 * sum(self.is_connected(node) and engine.can_rely_on([node]) for node in voters) > len(voters)
+
+    def announced_address(self, node: NodeId) -> str:
+        """Return the address that a connected member reports as its own, or ""."""
+        if node == self._replica.node:
+            return self._roster.own_address
+        hello = self._replica.mesh.hello_of(node)
+        return hello.address if hello is not None and self.is_connected(node) else ""
+
+    def _may_change(self) -> bool:
+        """Return whether this node leads, has no change of members under way, and knows of none that it has not applied."""
+        replica = self._replica
+        is_current = replica.engine.membership.version == self._slot == self._roster.slot
+        return replica.leader == replica.node and replica.engine.can_change_members() and is_current
+
+    def make_planner(self) -> Planner:
+        """Create the component that decides the next list of members."""
+        return Planner(self._present, self._replica.engine.next_slot(), self)
+
+    def _improve(self) -> None:
+        """Propose at most one change that no operator needs to ask for: a moved node's address, a promotion, or its undoing."""
+        now_s = self._replica.env.clock.monotonic()
+        if not self._present.unpaired:
+            self._unpaired_since_s = None
+        elif self._unpaired_since_s is None:
+            self._unpaired_since_s = now_s
+        planner = self.make_planner()
+        plans = [planner.record_move(), planner.promote()]
+        if self._unpaired_since_s is not None and now_s - self._unpaired_since_s >= UNPAIRED_VOTER_MS / 1000:
+            plans.append(planner.undo_promotion())
+        for planned in plans:
+            if planned != self._present and self.can_rely_on(planned.voters) and self._propose(planned):
+                return
+
+    def _propose(self, planned: MembershipDetails) -> bool:
+        """Propose a list of members, together with the command that tells the services. Return whether it was proposed."""
+        replica = self._replica
+        if replica.writes_stopped:
+            return False
+        replica.schedule()
+        if replica.level < LEVEL:  # a node of an older release must stop at a batch that it can read, and say why
+            if not replica.engine.in_flight():
+                replica.engine.propose(encode_batch(replica.next_stamps(), ()))
+            return False
+        command = ChangeNodes(planned.nodes, tuple(info.node for info in self._present.nodes if planned.get(info.node) is None))
+        runs = [encode_run(MEMBERS, NO_NODE, 0, command.encoded())] if MEMBERS in replica.registry.machines else []
+        batch = encode_batch(replica.next_stamps(), runs)
+        return replica.engine.change_members(planned.voters, planned.learners, planned.encode(), batch)
+
+    def _answer(self, request: Request) -> Reply | None:
+        """Return this leader's reply to a request, or None if the request must be repeated, as after proposing its change."""
+        if not self._may_change():
+            return None
+        try:
+            planned = self._present if request.change is None else self.make_planner().plan(request.change)
+            if planned != self._present:
+                self._check_writable()
+                self._propose(planned)
+                return None
+        except CommandRejectedError as error:
+            return Reply(request.number, str(error), may_pass=isinstance(error, TemporaryRefusalError))
+        return Reply(request.number, "", int(self._slot), tuple(self.members()))
+
+    def _check_writable(self) -> None:
+        if self._replica.writes_stopped:
+            raise CommandRejectedError(self._replica.write_rejection_reason)
+        if not self._has_level():
+            raise TemporaryRefusalError(_NEEDS_LEVEL)
+
+    def _has_level(self) -> bool:
+        """Return whether all nodes are known to run a release that can change the members."""
+        return self._replica.levels.next(self._replica.level) >= LEVEL
+
+    def _on_frame(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        message = decode(body)
+        if isinstance(message, Reply):
+            self._on_reply(message)
+        elif (reply := self._answer(message)) is not None:
+            self._replica.mesh.post(node, frame(FrameType.MEMBERSHIP, msgspec.msgpack.encode(reply)))
+
+    # --- requests ---------------------------------------------------------------------------------------------------------------
+
+    def members(self) -> list[MemberStatus]:
+        """Return the members as this node sees them, ordered by id. Only the leader knows which have caught up."""
+        is_leader = self._replica.leader == self._replica.node
+        return [
+            MemberStatus(*msgspec.structs.astuple(info), self.is_connected(node), self.is_caught_up(node) if is_leader else None)
+            for node, info in self._roster.nodes.items()
+        ]
+
+    async def describe(self) -> list[MemberStatus]:
+        """Return the members as the leader sees them, or as this node does if the leader does not answer soon."""
+        if self._replica.leader == NO_NODE or not self._has_level():
+            return self.members()
+        try:
+            return list((await self._request(None, MEMBERS_PATIENCE_MS)).members)
+        except NotReadyError:
+            return self.members()
+
+    async def add(self, address: str, *, wants_vote: bool = True, node: int = 0) -> MemberRecord:
+        """Add a learner with this peer address, and return the record that its machine needs before its first start.
+
+        `node` is its id, or 0 for a free one. A repeat returns the same member, as long as that is a learner and not connected.
+        Raises CommandRejectedError if the change is refused, and NotReadyError if its outcome is unknown.
+        """
+        return self._record_for(address, await self._request(Add(address, wants_vote, node)))
+
+    async def replace(self, node: int, address: str) -> MemberRecord:
+        """Give the id and the role of a member that is down to the machine at `address`. Returns and raises like `add`."""
+        info = await self._find(node)
+        return self._record_for(address, await self._request(Replace(node, info.joined, address)))
+
+    async def remove(self, node: int) -> None:
+        """Remove a member, which may be the leader or this node, without waiting for its data to move. Raises like `add`."""
+        info = await self._find(node)
+        has_left = lambda: node == self._config.id and self._roster.is_stopping
+        await self._request(Remove(node, info.joined), is_done=has_left)
+
+    async def _find(self, node: int) -> NodeInfo:
+        """Return the member that has this id at present. Raises CommandRejectedError if there is none."""
+        applied: asyncio.Future[Index | None] = self._replica.env.loop.create_future()
+        self._replica.read_barrier(lambda index: None if applied.done() else applied.set_result(index))
+        if await applied is None:
+            raise NotReadyError("the cluster has no leader: start a majority of its voters")
+        info = self._roster.nodes.get(NodeId(node))
+        if info is None:
+            raise CommandRejectedError(f"node {node} is not a member: the members are {', '.join(map(str, self._roster.nodes))}")
+        return info
+
+    def _record_for(self, address: str, reply: Reply) -> MemberRecord:
+        nodes = tuple(member.info for member in reply.members)
+        info = next(info for info in nodes if parse_address(info.address) == parse_address(address))
+        return MemberRecord(self._replica.mesh.hello.cluster_id, info.node, info.joined, reply.members_slot, nodes)
+
+    async def _request(
+        self, change: Change | None, limit_ms: int = MEMBERS_REQUEST_MS, is_done: Callable[[], bool] = bool
+    ) -> Reply:
+        """Repeat a request to the leader until it is answered or `is_done()` holds. Raises like `add`."""
+        if len(self._requests) >= MEMBERS_REQUESTS_MAX:
+            raise OverloadedError(f"{MEMBERS_REQUESTS_MAX} requests about members are in progress on this node: try again later")
+        env = self._replica.env
+        began_s = env.clock.monotonic()
+        self._number = number = (self._number or env.entropy.below(1 << 48)) + 1  # unlike those before a restart
+        try:
+            while not is_done():
+                waited_ms = (env.clock.monotonic() - began_s) * 1000
+                if waited_ms >= limit_ms or self._replica.stopped:
+                    raise NotReadyError("no leader has confirmed the change, so it may or may not be made: repeat it")
+                reply = await self._ask(Request(number, change))
+                if reply is not None and not reply.refusal:
+                    self._roster.update(reply.members_slot, [member.info for member in reply.members])
+                    return reply
+                if reply is not None:
+                    if not reply.may_pass or waited_ms >= MEMBERS_PATIENCE_MS:
+                        raise CommandRejectedError(reply.refusal)
+                    await asyncio.sleep(MEMBERS_CHECK_MS / 1000)
+        finally:
+            self._requests.pop(number, None)
+        return Reply(number)
+
+    async def _ask(self, request: Request) -> Reply | None:
+        """Send a request to the leader once, and return a reply to it, or None if none arrives within a short time."""
+        replica = self._replica
+        replied = self._requests[request.number] = replica.env.loop.create_future()
+        if replica.leader == replica.node:
+            if (reply := self._answer(request)) is not None:
+                return reply
+        elif replica.leader != NO_NODE:
+            if not self._has_level():  # a leader of an older release would close the connection
+                return Reply(request.number, _NEEDS_LEVEL, may_pass=True)
+            replica.mesh.post(replica.leader, frame(FrameType.MEMBERSHIP, msgspec.msgpack.encode(request)))
+            replica.schedule()
+        await asyncio.wait([replied], timeout=MEMBERS_CHECK_MS / 1000)
+        return replied.result() if replied.done() else None
+
+    def _on_reply(self, reply: Reply) -> None:
+        replied = self._requests.get(reply.number)
+        if replied is not None and not replied.done():
+            replied.set_result(reply)

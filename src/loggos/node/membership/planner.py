@@ -1,0 +1,164 @@
+"""Decides the next list of members: for an operator's request, and for the changes that the leader makes by itself.
+
+Every node joins as a learner, so a mistyped join never costs the quorum. The leader promotes learners that want to vote once they
+have caught up: two in a row if the number of voters is odd, and one if it is even. The log marks the first of two, so that any
+later leader finishes the pair, or undoes it if the second learner stays away. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from loggos.base.errors import ConfigError
+from loggos.base.ids import NODE_ID_MAX, NodeId
+from loggos.base.limits import VOTERS_MAX
+from loggos.base.state_machine import CommandRejectedError
+from loggos.node.config import parse_address, parse_ip
+from loggos.node.membership.messages import Add, Change, Remove, Replace
+from loggos.node.membership.nodes import MembershipDetails
+from loggos.node.registrations.state_machine import NodeInfo
+
+
+class TemporaryRefusalError(CommandRejectedError):
+    """A change of members is refused because of the nodes' present condition."""
+
+
+class LeaderView(Protocol):
+    """What the leader knows about the condition of the members."""
+
+    def is_connected(self, node: NodeId) -> bool:
+        """Return whether the member is the leader, or is connected to it."""
+
+    def is_caught_up(self, node: NodeId) -> bool:
+        """Return whether the member is connected, answers the leader, and holds nearly the whole log."""
+
+    def can_rely_on(self, voters: list[NodeId]) -> bool:
+        """Return whether a majority of these nodes could vote at once."""
+
+    def announced_address(self, node: NodeId) -> str:
+        """Return the address that a connected member reports as its own, or ""."""
+
+
+class Planner:
+    """Computes the members that follow `present`, for a log entry in `slot`. Its methods return `present` if nothing changes."""
+
+    def __init__(self, present: MembershipDetails, slot: int, view: LeaderView) -> None:
+        self._present = present
+        self._slot = slot
+        self._view = view
+
+    def _with(self, info: NodeInfo) -> MembershipDetails:
+        """Return the present members with this one added, or in place of the one with its id."""
+        return replace(self._present, nodes=tuple(sorted([*self._others(info.node), info], key=lambda each: each.node)))
+
+    def _others(self, node: int) -> tuple[NodeInfo, ...]:
+        return tuple(info for info in self._present.nodes if info.node != node)
+
+    def _at(self, address: str) -> NodeInfo | None:
+        return next((info for info in self._present.nodes if parse_address(info.address) == parse_address(address)), None)
+
+    # --- requests ---------------------------------------------------------------------------------------------------------------
+
+    def plan(self, change: Change) -> MembershipDetails:
+        """Return the members after a requested change. Raises CommandRejectedError with the reason if it is refused."""
+        if isinstance(change, Remove):
+            return self._remove(change)
+        check_peer_address(change.address)
+        return self._add(change) if isinstance(change, Add) else self._replace(change)
+
+    def _add(self, change: Add) -> MembershipDetails:
+        holder = self._at(change.address)
+        if holder is not None:
+            is_same = change.node in (0, holder.node) and holder.wants_vote == change.wants_vote
+            if is_same and not holder.is_voter and not self._view.is_connected(NodeId(holder.node)):
+                return self._present
+            raise _address_in_use(holder)
+        node = change.node or self._free_id()
+        if not 0 < node <= NODE_ID_MAX:
+            raise CommandRejectedError(f"there can be no node {node}: ids are from 1 to {NODE_ID_MAX}")
+        if self._present.get(node) is not None:
+            raise CommandRejectedError(f"node {node} is already a member: use another id, or `loggos members replace {node}`")
+        return self._with(NodeInfo(node, self._slot, change.address, is_voter=False, wants_vote=change.wants_vote))
+
+    def _free_id(self) -> int:
+        """Return the first unused id after the highest one in use, continuing at 1 after the largest possible id."""
+        highest = self._present.nodes[-1].node
+        for node in (*range(highest + 1, NODE_ID_MAX + 1), *range(1, highest)):
+            if self._present.get(node) is None:
+                return node
+        raise CommandRejectedError(f"the cluster has {NODE_ID_MAX} members, which is the limit: remove one first")
+
+    def _replace(self, change: Replace) -> MembershipDetails:
+        info = self._present.get(change.node)
+        holder = self._at(change.address)
+        if info is not None and info.joined != change.joined and holder == info:
+            return self._present
+        if info is None or info.joined != change.joined:
+            raise CommandRejectedError(f"node {change.node} was removed or replaced meanwhile: see `loggos members ls`")
+        if holder not in (None, info):
+            raise _address_in_use(holder or info)
+        if self._view.is_connected(NodeId(info.node)):
+            raise TemporaryRefusalError(f"node {info.node} is running at {info.address}: check the id, or stop that node first")
+        return self._with(replace(info, joined=self._slot, address=change.address))
+
+    def _remove(self, change: Remove) -> MembershipDetails:
+        info = self._present.get(change.node)
+        if info is None or info.joined != change.joined:
+            return self._present
+        planned = MembershipDetails(self._others(info.node), 0 if info.is_voter else self._present.unpaired)
+        if not planned.voters:
+            raise CommandRejectedError(f"node {info.node} is the only voter: let two more nodes join before you remove it")
+        if not self._view.can_rely_on(planned.voters):
+            unready = [node for node in planned.voters if not self._view.can_rely_on([node])]
+            raise TemporaryRefusalError(
+                f"without node {info.node} the voters {_listed(planned.voters)} would have no working majority; away, behind or "
+                f"without data: {_listed(unready)}. Start, replace or remove those first"
+            )
+        return planned
+
+    # --- the leader's own changes -----------------------------------------------------------------------------------------------
+
+    def record_move(self) -> MembershipDetails:
+        """Return the members with the address of one node that announces another address than the log has."""
+        for info in self._present.nodes:
+            address = self._view.announced_address(NodeId(info.node))
+            if address and address != info.address and self._at(address) in (None, info):
+                return self._with(replace(info, address=address))
+        return self._present
+
+    def promote(self) -> MembershipDetails:
+        """Return the members with one more voter, if enough learners are ready to bring the voters to an odd number."""
+        voters = self._present.voters
+        waiting = [info for info in self._present.nodes if info.wants_vote and not info.is_voter]
+        ready = [info for info in waiting if self._view.is_caught_up(NodeId(info.node))]
+        needed = 2 if len(voters) % 2 else 1
+        if len(ready) < needed or len(voters) + needed > VOTERS_MAX:
+            return self._present
+        return replace(self._with(replace(ready[0], is_voter=True)), unpaired=ready[0].node if needed == 2 else 0)
+
+    def undo_promotion(self) -> MembershipDetails:
+        """Return the members in which the voter that was promoted as the first of two is a learner again."""
+        info = self._present.get(self._present.unpaired)
+        return self._present if info is None else replace(self._with(replace(info, is_voter=False)), unpaired=0)
+
+
+def check_peer_address(address: str) -> None:
+    """Raise CommandRejectedError unless `address` is a "host:port" that other nodes could dial."""
+    try:
+        ip = parse_ip(parse_address(address)[0])
+    except ConfigError as error:
+        raise CommandRejectedError(str(error)) from None
+    if ip is not None and ip.is_unspecified:
+        raise CommandRejectedError(f"the other nodes cannot reach {address}: give an address of that machine")
+
+
+def _address_in_use(holder: NodeInfo) -> CommandRejectedError:
+    hint = f"use another address, or `loggos members replace {holder.node}` if that node has lost its data and secrets"
+    return CommandRejectedError(f"{holder.address} is the address of node {holder.node}: {hint}")
+
+
+def _listed(nodes: Iterable[int]) -> str:
+    return ", ".join(str(node) for node in nodes)
