@@ -24,6 +24,7 @@ AUTH: Final = b"auth"
 SUPER: Final = b"super"
 DIGEST: Final = b"digest"
 IP: Final = b"ip"
+SASL: Final = b"sasl"  # its ids are the names of the cluster's users
 
 OPEN_ACL: Final[AclList] = (Acl(PERM_ALL, WORLD, ANYONE),)
 READ_ACL: Final[AclList] = (Acl(PERM_READ, WORLD, ANYONE),)
@@ -92,21 +93,23 @@ def _is_ip_id(identity: bytes) -> bool:
 
 
 _ID_CHECKS: Final = {DIGEST: _is_digest_id, IP: _is_ip_id}  # schemes that an ACL may name besides world and auth
-_AUTHENTICATED: Final = (DIGEST,)  # schemes that 'auth' expands to
+_AUTHENTICATED: Final = (DIGEST,)  # schemes that 'auth' expands to, besides sasl
 
 
-def resolve(acl: AclList, identities: Identities) -> AclList | None:
+def resolve(acl: AclList, identities: Identities, *, has_user: bool = False) -> AclList | None:
     """Return the ACL to store: duplicates are dropped, and the scheme 'auth' is replaced by the caller's authenticated ids.
 
     Returns None if the ACL is invalid: it is empty, has an unknown scheme or a malformed id, or uses 'auth' although the caller
-    has not authenticated.
+    has not authenticated. The scheme 'sasl' is known only if `has_user` says that the caller's session belongs to a user.
     """
     resolved: list[Acl] = []
+    authenticated = (*_AUTHENTICATED, SASL) if has_user else _AUTHENTICATED
     for entry in dict.fromkeys(acl):
-        if entry.scheme == WORLD and entry.id == ANYONE:
+        is_user = has_user and entry.scheme == SASL and entry.id
+        if is_user or (entry.scheme == WORLD and entry.id == ANYONE):
             resolved.append(entry)
         elif entry.scheme == AUTH:
-            expanded = [Acl(entry.perms, scheme, identity) for scheme, identity in identities if scheme in _AUTHENTICATED]
+            expanded = [Acl(entry.perms, scheme, identity) for scheme, identity in identities if scheme in authenticated]
             if not expanded:
                 return None
             resolved += expanded

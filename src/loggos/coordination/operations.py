@@ -27,6 +27,7 @@ from loggos.coordination.zookeeper import codec
 
 _LISTING_OVERHEAD_BYTES: Final = 128  # the reply header, count and Stat around a listing
 LARGE_PARENTS_LEVEL: Final = 4
+USERS_LEVEL: Final = 5  # from this feature level on, a session can have an owner
 # The limits on the total size of one znode's child names, each with its length prefix.
 LISTING_BYTES_MAX: Final = CHILDREN_BYTES_MAX - _LISTING_OVERHEAD_BYTES
 LISTING_BYTES_MAX_BEFORE_LEVEL_4: Final = CHILDREN_BYTES_MAX_BEFORE_LEVEL_4 - _LISTING_OVERHEAD_BYTES
@@ -191,13 +192,20 @@ class TreeOperations:
         return node
 
     def authenticate(self, context: ApplyContext, scheme: bytes, identity: bytes) -> None:
-        """Add an identity that the server has verified to the session. It lasts until the session reconnects."""
+        """Add an identity that the server has verified to the session. It lasts until the session reconnects.
+
+        The first user to sign in becomes the session's owner, and no other user can sign in to it afterwards.
+        """
         session, proved = context.session, (scheme, identity)
         if proved in session.identities:
             return
         if len(session.identities) > AUTH_IDS_PER_CONNECTION_MAX:
             what = f"a session has at most {AUTH_IDS_PER_CONNECTION_MAX} identities besides its IP address"
             raise OperationRejection(codec.AUTH_FAILED, f"{what}: use several sessions")
+        if scheme == access.SASL and context.stamps.level >= USERS_LEVEL:
+            if session.user not in (b"", identity):
+                raise OperationRejection(codec.AUTH_FAILED)
+            session.user = identity
         session.identities = (*session.identities, proved)
 
     def end_session(self, context: ApplyContext, session: Session) -> None:
@@ -243,7 +251,7 @@ class TreeOperations:
         """Validate a client's ACL and return the form to store, with the scheme 'auth' expanded. Rejects with InvalidACL."""
         if acl is OPEN_ACL:
             return acl
-        resolved = access.resolve(acl, session.identities)
+        resolved = access.resolve(acl, session.identities, has_user=bool(session.user))
         if resolved is None:
             raise OperationRejection(codec.INVALID_ACL)
         return self.acls.intern(resolved)

@@ -16,6 +16,7 @@ _RESERVED: Final = b"/zookeeper"
 QUOTA: Final = b"/zookeeper/quota"
 QUOTA_STATS: Final = b"/zookeeper_stats"  # QUOTA + path + QUOTA_STATS reports the usage of that path
 CONFIG: Final = b"/zookeeper/config"
+LISTENERS: Final = CONFIG + b"/listeners"  # generated when it is read, on a secured node: the addresses of its listeners
 RESERVED_PATHS: Final = (ROOT, _RESERVED, QUOTA, CONFIG)  # exist from the start; cannot be deleted
 
 # One or more segments: '/' and a name other than '.' or '..'. Matching takes linear time, because every '/' starts a segment.

@@ -81,6 +81,7 @@ class ServiceOptions:
     - `members`: returns the content of /zookeeper/config. `extra_stats`: returns further values for mntr.
     - `refuses_writes`: returns why writes that need space are being rejected, or "" if they are accepted.
     - `crash_loop`: returns why the node's data process (Kafka broker and block store) keeps exiting, or "" if it does not.
+    - `listeners`: the content of /zookeeper/config/listeners, or None to omit it. `is_enforced`: whether clients must sign in.
     """
 
     super_digest: bytes | None = None
@@ -103,6 +104,8 @@ class ServiceOptions:
     extra_stats: Callable[[], Mapping[str, object]] = dict
     refuses_writes: Callable[[], str] = str
     crash_loop: Callable[[], str] = str
+    listeners: bytes | None = None
+    is_enforced: Callable[[], bool] = bool
 
     @property
     def timeout_ms_min(self) -> int:
@@ -189,7 +192,7 @@ class CoordinationService:
         self.entropy = entropy
         self.node = node
         self.options = options or ServiceOptions()
-        self._spawner = spawner
+        self.spawner = spawner
         self.index = log.index
         self.counters = Counters()
         self.budget = self.make_budget()
@@ -230,7 +233,7 @@ class CoordinationService:
         self.index = self.log.index
         leader = self.log.leader
         self.leader_changed(leader, leader == self.node and leader != NO_NODE)
-        self._ticker = self._spawner.spawn(self._tick_forever(), "coordination ticks")
+        self._ticker = self.spawner.spawn(self._tick_forever(), "coordination ticks")
 
     def stop(self) -> None:
         """Stop the periodic work and disconnect every client. Their sessions stay alive, so they can reconnect elsewhere."""

@@ -17,7 +17,8 @@ class Session:
 
     `identities` are the (scheme, id) pairs that its connection has authenticated, starting with the client's IP address; a
     reconnect resets them. `ephemerals` are the paths of the znodes that it owns. `address` is the IP address in ASCII. `epoch`
-    lets a snapshot in progress recognise that it has already saved the session, or must skip it (see snapshot.py).
+    lets a snapshot in progress recognise that it has already saved the session, or must skip it (see snapshot.py). `user` is the
+    name of the first user who signed in to the session, or empty; a reconnect keeps it.
     """
 
     __slots__ = (
@@ -32,11 +33,13 @@ class Session:
         "password",
         "sequence",
         "timeout_ms",
+        "user",
     )
 
     def __init__(self, session: SessionId, password: bytes, epoch: int) -> None:
         self.id = session
         self.password = password
+        self.user = b""
         self.node = 0
         self.timeout_ms = 0
         self.address = b""

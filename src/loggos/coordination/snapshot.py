@@ -44,7 +44,7 @@ _END_KIND: Final = 3
 # ACL follow; the open ACL is omitted.
 _NODE: Final = struct.Struct(">BqqqqqqiiiHI")
 # kind, id, timeout, password, node, generation, sequence, last seen, address length, number of identities. The address and the
-# (scheme, id) pairs follow.
+# (scheme, id) pairs follow, and then the owner's name if the session has one.
 _SESSION: Final = struct.Struct(">Bqi16sBqqqBH")
 _NULL_DATA: Final = 0xFFFFFFFF  # the data length that stands for null, which differs from empty
 _END: Final = struct.Struct(">BQQ")  # kind, nodes, sessions
@@ -91,6 +91,8 @@ def encode_session(session: Session) -> bytes:
     ]
     for pair in session.identities:
         parts += [_LENGTH.pack(len(text)) + text for text in pair]
+    if session.user:
+        parts.append(_LENGTH.pack(len(session.user)) + session.user)
     return b"".join(parts)
 
 
@@ -365,6 +367,7 @@ def _restore_session(record: bytes, sessions: SessionTable) -> None:
     session.timeout_ms, session.node = timeout_ms, node
     session.generation, session.sequence, session.last_seen = counts
     session.identities = tuple([(reader.buffer(), reader.buffer()) for _ in range(identities)])
+    session.user = reader.buffer() if reader.remaining else b""
     sessions[session.id] = session
 
 

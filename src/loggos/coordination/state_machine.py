@@ -40,7 +40,6 @@ from loggos.coordination.zookeeper.codec import (
     OK,
     PERM_WRITE,
     REPLY_STAT,
-    RUNTIME_INCONSISTENCY,
     SESSION_EXPIRED,
     SESSION_MOVED,
     UNIMPLEMENTED,
@@ -421,10 +420,7 @@ class CoordinationStateMachine:
                 if not isinstance(rejection, OperationRejection):
                     raise
                 context.limit = rejection.limit or context.limit
-                after = len(operations) - position - 1
-                codes = [OK] * position + [rejection.code] + [RUNTIME_INCONSISTENCY] * after
-                header = codec.MULTI_HEADER.pack
-                return rejection.code, [header(codec.OP_ERROR, False, code) + codec.INT32.pack(code) for code in codes]
+                return rejection.code, codec.encode_failed_multi(len(operations), position, rejection.code)
         self.tree.undo = None
         return OK, bodies
 

@@ -13,6 +13,7 @@ from loggos.app.zookeeper_monitoring import extra_monitor_values, members_text
 from loggos.coordination import metrics
 from loggos.coordination.service import ZOOKEEPER_VERSION, CoordinationService, ServiceOptions
 from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.coordination.zookeeper.secured import SecuredServer
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
 from loggos.node.membership.roster import Roster
@@ -34,6 +35,7 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
         ("consolePort", str(config.ports.console)),
         *((name, config.address_of(port)) for name, port in client_ports(config.services).items()),
     )
+    listeners = "".join([f"{key}={value}\n" for key, value in configuration if key != "dataDir"])
     return ServiceOptions(
         super_digest=config.coordination.superuser_digest.encode() or None,
         tick_ms=config.coordination.tick_ms,
@@ -44,6 +46,7 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
         built_on=f"{__released__} 00:00 UTC",
         environment=(("loggos.version", __version__), ("host.name", config.host)),
         configuration=configuration,
+        listeners=listeners.encode() if config.security.is_enabled else None,
         standalone=len(config.peer_addresses()) == 1,
         observer=str(config.id) in config.learners,
     )
@@ -92,6 +95,7 @@ class CoordinationNodeService(NodeService):
             members=lambda: members_text(roster.nodes, context.client_addresses(), roster.slot),
             refuses_writes=lambda: replica.write_rejection_reason,
             crash_loop=context.crash_loop,
+            is_enforced=lambda: context.access.is_enforced,
         )
         node = context.config.node
         self.service = self._service_type(replica, self.machine, env.clock, env.entropy, env.spawner, node=node, options=options)
@@ -104,7 +108,10 @@ class CoordinationNodeService(NodeService):
         assert self.service is not None
         context = self._context
         config = self._context.config
-        self.listener = self._listener_type(self.service)
+        if context.access.is_enabled:
+            self.listener = SecuredServer(self.service, context.access, needs_tls=bool(config.security.secrets))
+        else:
+            self.listener = self._listener_type(self.service)
         server = await self.listener.listen(context.env.network, config.host, config.ports.zookeeper)
         self.port = server.port
         metrics.register_server(self.listener, context.metrics)

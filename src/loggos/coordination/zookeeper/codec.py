@@ -306,6 +306,12 @@ def encode_reply(xid: int, zxid: int, error: int, body: bytes = b"") -> bytes:
     return REPLY_HEAD.pack(REPLY_HEAD_BYTES + len(body), xid, zxid, error) + body
 
 
+def encode_failed_multi(count: int, position: int, error: int) -> list[bytes]:
+    """Encode the result of each of a multi's `count` operations, after the one at `position` has failed with `error`."""
+    codes = [OK] * position + [error] + [RUNTIME_INCONSISTENCY] * (count - position - 1)
+    return [MULTI_HEADER.pack(OP_ERROR, False, code) + INT32.pack(code) for code in codes]
+
+
 def encode_event(kind: int, path: bytes, zxid: int, state: int = STATE_SYNC_CONNECTED) -> bytes:
     """Encode a whole watch event frame."""
     return EVENT_HEAD.pack(28 + len(path), XID_EVENT, zxid, 0, kind, state, len(path)) + path

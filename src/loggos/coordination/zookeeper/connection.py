@@ -15,6 +15,7 @@ The behaviour follows NIOServerCnxn.java and CommitProcessor.java of Apache ZooK
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import cast
 
 from loggos.base.ids import Index, SessionId
@@ -28,20 +29,11 @@ from loggos.base.limits import (
     JUTE_FRAME_BYTES_MAX,
     REQUESTS_PER_COMMAND_MAX,
 )
+from loggos.coordination.acl import Identities
 from loggos.coordination.commands import Attached, Outcome, encode_single_request
-from loggos.coordination.zookeeper import reads, requests
+from loggos.coordination.zookeeper import codec, reads, requests
 from loggos.coordination.zookeeper.close_events import BAD_FRAME, DISCONNECTED, NO_EVENT, REFUSED, log_close
-from loggos.coordination.zookeeper.codec import (
-    BATCHED_WRITES,
-    INT32,
-    OP_CLOSE_SESSION,
-    OP_GET_ALL_CHILDREN_NUMBER,
-    OP_SYNC,
-    REQUEST_HEAD,
-    WRITE_OPS,
-    encode_event,
-    encode_request,
-)
+from loggos.coordination.zookeeper.codec import BATCHED_WRITES, INT32, REQUEST_HEAD, WRITE_OPS
 from loggos.coordination.zookeeper.connection_stats import ConnectionStats
 from loggos.coordination.zookeeper.handshake import NO_NONCE, Handshake
 from loggos.coordination.zookeeper.input import BLOCKED, BUDGET, LOG_FULL, OUTPUT, PIPELINE, InputBuffer
@@ -60,6 +52,9 @@ class ZooKeeperConnection(asyncio.Protocol):
         "close_reason", "counters", "established_ms", "generation", "handshake", "heartbeat_pending", "input", "output", "port",
         "sequence", "server", "service", "session", "state", "stats", "syncs", "timeout_ms",
     )  # fmt: skip
+    checks_writes = False  # whether each write goes through `_handle_request`, where a subclass checks the client's rights
+    local_identities: Identities | None = None
+    has_read_grant: Callable[[bytes], bool] | None = None
 
     def __init__(self, server: ConnectionManager) -> None:
         self.server = server
@@ -138,7 +133,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     def end_session(self, reply: bytes) -> None:
         """Propose a closeSession to the replicated log. Once it is applied, send `reply` and close the connection."""
         self.state = ENDING
-        self._add_writes(encode_request(0, OP_CLOSE_SESSION), 1)
+        self._add_writes(codec.encode_request(0, codec.OP_CLOSE_SESSION), 1)
         self._reply_overrides[self.sequence] = reply
 
     def _record_heartbeat(self) -> None:
@@ -218,7 +213,7 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def _parse_requests(self, data: bytes) -> None:
         """Process every complete request in `data`. For speed, consecutive writes are not decoded, but copied as one slice."""
-        head, accepted_writes = REQUEST_HEAD.unpack_from, self.service.accepted_writes
+        head, accepted_writes = REQUEST_HEAD.unpack_from, () if self.checks_writes else self.service.accepted_writes
         size = len(data)
         at = batch_at = count = 0
         opcode = xid = 0
@@ -305,9 +300,9 @@ class ZooKeeperConnection(asyncio.Protocol):
             self._block()
             return False
         self.stats.record_request(opcode)
-        if opcode == OP_SYNC:
+        if opcode == codec.OP_SYNC:
             self._sync(xid, frame)
-        elif opcode == OP_GET_ALL_CHILDREN_NUMBER:
+        elif opcode == codec.OP_GET_ALL_CHILDREN_NUMBER:
             self._queue_read(opcode, xid, frame)
             self.syncs += 1
             self._drain()
@@ -341,7 +336,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             if self.output.is_congested and self.state == LIVE:
                 return  # each reply may have megabytes, so wait until the client has read
             first = waiting[0]
-            if first.opcode == OP_GET_ALL_CHILDREN_NUMBER and first.reply is None:
+            if first.opcode == codec.OP_GET_ALL_CHILDREN_NUMBER and first.reply is None:
                 self._start_count(first)
                 continue
             waiting.pop(0)
@@ -373,7 +368,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         waiting.done = waiting.reply is not None
 
     def _sync(self, xid: int, frame: bytes) -> None:
-        waiting = self._queue_read(OP_SYNC, xid, frame, done=False)
+        waiting = self._queue_read(codec.OP_SYNC, xid, frame, done=False)
         self.syncs += 1
 
         def on_barrier(index: Index | None) -> None:
@@ -389,13 +384,13 @@ class ZooKeeperConnection(asyncio.Protocol):
 
     def _handle_special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
         """Handle auth, whose secret must not reach the log, and closeSession, after which no request is read."""
-        if opcode == OP_CLOSE_SESSION:
+        if opcode == codec.OP_CLOSE_SESSION:
             self._add_writes(frame, 1)
             self.state = ENDING
             return False
         self.counters.requests["auths"] += 1
-        proofs = requests.rewrite_auth(xid, frame, self.address, self.service.options.super_digest)
-        if not proofs:
+        identities = requests.proven_ids(frame, self.address, self.service.options.super_digest)
+        if not identities:
             self.stats.received += 1
             if self.outstanding:
                 self._queue_read(opcode, xid, frame)
@@ -403,11 +398,15 @@ class ZooKeeperConnection(asyncio.Protocol):
             else:
                 self._answer(opcode, xid, frame)
             return False
-        for number, proof in enumerate(proofs):
-            self._add_writes(proof, 1)
+        self._add_identities(xid, identities)
+        return True
+
+    def _add_identities(self, xid: int, identities: list[tuple[bytes, bytes]]) -> None:
+        """Propose to add the (scheme, id) pairs that one auth request has proven to the session. The client gets one reply."""
+        for number, identity in enumerate(identities):
+            self._add_writes(codec.encode_auth(xid, *identity), 1)
             if number:
                 self._reply_overrides[self.sequence] = b""
-        return True
 
     def _add_writes(self, chunk: bytes, count: int) -> None:
         """Add the `count` write requests in `chunk` to the batch that is proposed at the end of this event loop iteration."""
@@ -519,7 +518,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         """Queue a watch event. `index` is the zxid of the change, or -1 if the client missed it while disconnected."""
         if self.state in (LIVE, ENDING):
             self.counters.events_sent += 1
-            self.queue_event(encode_event(event, path, index))
+            self.queue_event(codec.encode_event(event, path, index))
 
     def queue_event(self, frame: bytes) -> None:
         """Queue a watch event behind all replies so far, so that it follows the reply to the read that set the watch."""

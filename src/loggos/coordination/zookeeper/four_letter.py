@@ -17,6 +17,7 @@ from loggos.coordination.zookeeper.interfaces import ConnectionView, ServerView
 # Every word that ZooKeeper knows. Any other four bytes are read as a frame length.
 _KNOWN_WORDS: Final = b"conf cons crst dirs dump envi gtmk hash isro lead mntr orst ruok srst srvr stat stmk wchc wchp wchs"
 KNOWN: Final = tuple(_KNOWN_WORDS.split())
+PUBLIC_WORDS: Final = ("ruok", "isro", "srvr")  # the only ones that are answered once security is enforced
 NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
 _UINT64: Final = 0xFFFFFFFFFFFFFFFF
 
@@ -64,7 +65,9 @@ def answer(server: ServerView, word: bytes) -> bytes:
     """Return the whole response to one of ZooKeeper's four-letter commands."""
     name = word.decode("ascii")
     handler = WORDS.get(name)
-    if handler is None or name not in server.service.options.words:
+    options = server.service.options
+    is_closed = options.is_enforced() and name not in PUBLIC_WORDS
+    if handler is None or name not in options.words or is_closed:
         return f"{name} is not executed because it is not in the whitelist.\n".encode()
     if handler in _NEED_SERVICE and not server.service.is_serving():
         return NOT_SERVING.encode()

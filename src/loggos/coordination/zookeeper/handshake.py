@@ -44,14 +44,14 @@ class Handshake:
     `nonce` is the number by which the service matches the client's connect request with its result from the replicated log.
     """
 
-    __slots__ = ("_connection", "_has_foreign_history", "_read_only", "_reader", "_service", "nonce")
+    __slots__ = ("_connection", "_must_end_session", "_read_only", "_reader", "_service", "nonce")
 
     def __init__(self, connection: ManagedConnection) -> None:
         self._connection = connection
         self._service = connection.service
         self._read_only: bool | None = None
         self._reader: ReadOnlySession | None = None
-        self._has_foreign_history = False  # the client has seen a zxid that this cluster never issued
+        self._must_end_session = False  # as when the client has seen a zxid that this cluster never issued
         self.nonce = NO_NONCE
 
     def receive(self, data: bytes) -> int:
@@ -82,7 +82,7 @@ class Handshake:
         connection = self._connection
         connection.stats.record_connect()
         if request.read_only and not self._service.is_serving() and not self.is_ahead(request.last_zxid_seen):
-            self._reader = ReadOnlySession(connection, request)
+            self._reader = self.start_read_only(request)
         elif not self._service.accepts_sessions():
             connection.close("this node has no leader and cannot accept sessions", event=REFUSED)
         elif self.is_ahead(request.last_zxid_seen):
@@ -90,6 +90,10 @@ class Handshake:
             self._catch_up(request)
         else:
             self._attach(request)
+
+    def start_read_only(self, request: ConnectRequest) -> ReadOnlySession:
+        """Answer the connect request in read-only mode, and return the object that serves the connection from then on."""
+        return ReadOnlySession(self._connection, request)
 
     def _catch_up(self, request: ConnectRequest) -> None:
         """Sync with the leader before answering a client that has seen a later zxid, because this node may merely be lagging."""
@@ -118,7 +122,7 @@ class Handshake:
             if not is_current:
                 connection.close(f"the client has seen zxid {seen}, but this node is at {known}", event=REFUSED)
                 return
-            self._has_foreign_history = True
+            self._must_end_session = True
             reason = f"the client has seen zxid {seen}, but the cluster is at {known}: it was wiped, restored or replaced"
             client = f"{connection.address}:{connection.port}"
             logger.info("client of another history", {"client": client, "session": f"{request.session:#x}", "why": reason})
@@ -153,7 +157,7 @@ class Handshake:
         connection.session = result.session
         connection.generation = result.generation
         connection.timeout_ms = result.timeout_ms
-        if self._has_foreign_history and not result.is_new:
+        if self._must_end_session and not result.is_new:
             connection.end_session(refusal)
             return
         connection.server.handshake_done(connection)

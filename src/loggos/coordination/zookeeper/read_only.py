@@ -1,7 +1,7 @@
 """ZooKeeper's read-only mode, for a client that asks for it at a node without a leader. Reads are served from the local state.
 
 - Nothing is proposed to the log. Writes and syncs are rejected. An auth request has no effect: only the identities that the log
-  has for the session count.
+  has for the session count. A sign-in on a secured node is the exception (secured.py).
 - The connection is closed once a leader is known, so that the client reconnects for a session that can write.
 
 The behaviour follows ReadOnlyZooKeeperServer.java and ReadOnlyRequestProcessor.java of Apache ZooKeeper 3.9.
@@ -76,7 +76,8 @@ class ReadOnlySession:
                 break
             connection.stats.received += 1
             connection.counters.packets_received += 1
-            connection.queue(self._answer(opcode, xid, data[at:end]))
+            if reply := self._answer(opcode, xid, data[at:end]):
+                connection.queue(reply)
             if connection.output.size_bytes > CLIENT_OUTPUT_PAUSE_BYTES:
                 connection.flush()
             at = end
@@ -84,6 +85,7 @@ class ReadOnlySession:
         return at
 
     def _answer(self, opcode: int, xid: int, frame: bytes) -> bytes:
+        """Return the reply to a request. An override returns no bytes if it sends the reply itself."""
         connection = self._connection
         index = connection.service.index
         if opcode in _REFUSED:

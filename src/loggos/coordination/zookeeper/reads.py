@@ -4,7 +4,7 @@ As in ZooKeeper, a read may be stale, but it never shows uncommitted state and n
 
 - A handler takes a whole request frame and returns a whole reply frame, or raises `ReadError`. It changes nothing except watches.
 - A watch is registered if the read succeeds. exists also registers one if the znode is missing.
-- READ permission is checked against the identities that the log has for the session, never against connection state.
+- READ permission is checked against the identities that the log has for the session, except in read-only mode.
 - The zxid of a reply is the index that this node has applied.
 
 The behaviour follows FinalRequestProcessor.java and DataTree.java of Apache ZooKeeper 3.9.
@@ -20,8 +20,8 @@ from typing import Final, Protocol
 from loggos.base.errors import ClientError, FrameError, OverloadedError
 from loggos.base.ids import SessionId
 from loggos.base.limits import MULTI_READ_BYTES_MAX, MULTI_READS_MAX
-from loggos.coordination.acl import DIGEST, OPEN_ACL, Identities, permits
-from loggos.coordination.paths import CONFIG, QUOTA, QUOTA_STATS, ROOT
+from loggos.coordination.acl import DIGEST, OPEN_ACL, READ_ACL, Identities, permits
+from loggos.coordination.paths import CONFIG, LISTENERS, QUOTA, QUOTA_STATS, ROOT
 from loggos.coordination.service import ClientConnection, CoordinationService
 from loggos.coordination.tree import Znode, encode_stat, listing_of_children
 from loggos.coordination.watches import (
@@ -89,9 +89,15 @@ class ReadError(ClientError):
 
 
 class ReadingClient(ClientConnection, Protocol):
-    """What a read handler needs from its connection."""
+    """What a read handler needs from its connection.
+
+    The last two are set only on a secured node. `local_identities` replace those of the session in read-only mode.
+    `has_read_grant(path)` checks the user's grants for one operation of a multiRead; other reads were checked beforehand.
+    """
 
     service: CoordinationService
+    local_identities: Identities | None
+    has_read_grant: Callable[[bytes], bool] | None
 
 
 logger = logging.getLogger(__name__)
@@ -104,6 +110,8 @@ Handler = Callable[[ReadingClient, int, bytes], bytes]
 
 def identities_of(client: ReadingClient) -> Identities:
     """Return the (scheme, id) pairs that the client's session has authenticated, or () if the session does not exist."""
+    if client.local_identities is not None:
+        return client.local_identities
     session = client.service.machine.sessions.get(SessionId(client.session))
     return session.identities if session is not None else ()
 
@@ -123,10 +131,17 @@ def _readable_node(client: ReadingClient, path: bytes) -> Znode:
     """Return the znode at `path`. Raises ReadError if it is missing or the client may not read it."""
     node = client.service.machine.tree.nodes.get(path)
     if node is None:
-        raise ReadError(NO_NODE)
+        return _generated_node(client, path)
     if not _may_read(client, node):
         raise ReadError(NO_AUTH)
     return node
+
+
+def _generated_node(client: ReadingClient, path: bytes) -> Znode:
+    """Return the znode that lists a secured node's listeners, which is not in the tree. Any other path raises NoNode."""
+    if path != LISTENERS or client.service.options.listeners is None:
+        raise ReadError(NO_NODE)
+    return Znode(client.service.options.listeners, READ_ACL, 0, 0, 0, 0)
 
 
 def _may_read(client: ReadingClient, node: Znode) -> bool:
@@ -181,7 +196,7 @@ def exists(client: ReadingClient, xid: int, frame: bytes) -> bytes:
     if watch:
         _watch(client, path, DATA)
     if node is None:
-        raise ReadError(NO_NODE)
+        node = _generated_node(client, path)
     if not node.data or node.data.startswith(_COUNT):  # only such znodes can have generated data
         node = _client_view(client, path, node)
     return REPLY_HEAD.pack(REPLY_HEAD_BYTES + _STAT_BYTES, xid, client.service.index, 0) + encode_stat(node)
@@ -273,6 +288,8 @@ def multi_read(client: ReadingClient, xid: int, frame: bytes) -> bytes:
 
 
 def _read_one(client: ReadingClient, opcode: int, path: bytes) -> bytes:
+    if client.has_read_grant is not None and not client.has_read_grant(path):
+        raise ReadError(NO_AUTH)
     node = _readable_node(client, path)
     head = MULTI_HEADER.pack(opcode, False, 0)
     if opcode == OP_GET_DATA:

@@ -31,10 +31,11 @@ from loggos.coordination.zookeeper.codec import (
     UNIMPLEMENTED,
     XID_PING,
     Reader,
-    encode_auth,
     encode_buffer,
     encode_reply,
 )
+
+BAD_AUTH_REQUEST: Final = "unknown authentication scheme, or malformed auth request"
 
 
 class RequestingClient(reads.ReadingClient, Protocol):
@@ -104,7 +105,7 @@ def refuse_sasl(client: RequestingClient, xid: int, frame: bytes) -> bytes:
 
 def auth_failed(client: RequestingClient, xid: int, frame: bytes) -> bytes:
     """Reject an auth request and close the connection."""
-    _refuse_authentication(client, "unknown authentication scheme, or malformed auth request")
+    _refuse_authentication(client, BAD_AUTH_REQUEST)
     return encode_reply(xid, 0, AUTH_FAILED)
 
 
@@ -138,13 +139,13 @@ def authenticated_ids(frame: bytes, address: str, super_digest: bytes | None) ->
     return [(DIGEST, identity)]
 
 
-def rewrite_auth(xid: int, frame: bytes, address: str, super_digest: bytes | None) -> list[bytes]:
-    """Verify an auth request, and return the requests to put on the replicated log: one per proven id, without the secret.
+def proven_ids(frame: bytes, address: str, super_digest: bytes | None) -> list[tuple[bytes, bytes]]:
+    """Verify an auth request, and return the (scheme, id) pairs to put on the replicated log in place of its secret.
 
     An empty list means that authentication failed.
     """
     try:
-        return [encode_auth(xid, *proved) for proved in authenticated_ids(frame, address, super_digest)]
+        return authenticated_ids(frame, address, super_digest)
     except FrameError:
         return []
 

@@ -1,0 +1,369 @@
+"""The ZooKeeper server of a secured node: clients sign in, and every request and watch event is checked against their grants.
+
+These subclasses take the place of the plain ones, so that a node without security does none of this work.
+
+- A sign-in is checked on this node. The log gets only the identity `sasl:NAME`, which makes that user the session's owner.
+- Until it signs in, a client may only ping, authenticate or close, and its pings do not keep the session alive. That holds once
+  security is enforced, and before that for a session that has an owner.
+- A connection keeps the rights that it had at sign-in, and is closed when they change.
+
+See docs/internals/safety-rules.md, rules 34 and 36 to 38.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.base.ids import SessionId
+from loggos.base.limits import AUTH_IDS_PER_CONNECTION_MAX, JUTE_FRAME_BYTES_MAX
+from loggos.coordination.acl import DIGEST, IP, SASL, SUPER, Identities
+from loggos.coordination.commands import NO_SESSION, Attached
+from loggos.coordination.path_rights import PathRights
+from loggos.coordination.service import CoordinationService
+from loggos.coordination.zookeeper import codec, requests
+from loggos.coordination.zookeeper.authorization import ANYONE, EACH_EVENT, RIGHTS, Refusal, check_request, may_see_event
+from loggos.coordination.zookeeper.close_events import AUTHENTICATION_FAILED, NO_EVENT, REFUSED
+from loggos.coordination.zookeeper.codec import ConnectRequest, encode_reply
+from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+from loggos.coordination.zookeeper.four_letter import operation_name
+from loggos.coordination.zookeeper.handshake import Handshake
+from loggos.coordination.zookeeper.interfaces import ManagedConnection
+from loggos.coordination.zookeeper.read_only import ReadOnlySession
+from loggos.coordination.zookeeper.reads import SINGLE_NODE_READS
+from loggos.coordination.zookeeper.server import ZooKeeperServer
+from loggos.coordination.zookeeper.sign_in import Credentials, UnclaimedSessions, read_credentials
+from loggos.coordination.zookeeper.states import CLOSED, ENDING, LIVE
+from loggos.security.access import SIGN_IN_DEADLINE_MS, AccessControl, Client, SignInError, TrackedConnection, client_of
+from loggos.security.grants import NO_RIGHTS, Operation, Principal
+from loggos.security.state_machine import NODE_USER
+
+PROTOCOL: Final = "zookeeper"
+# Not an opcode of the protocol. It marks a reply that is already decided, and only waits for the replies to earlier requests.
+_DECIDED: Final = 1 << 32
+
+
+class SecuredServer(ZooKeeperServer):
+    """Accepts the ZooKeeper clients of a secured node. `needs_tls` is false only in the simulator, which has no TLS."""
+
+    def __init__(self, service: CoordinationService, access: AccessControl, *, needs_tls: bool = True) -> None:
+        super().__init__(service)
+        self.access = access
+        self.needs_tls = needs_tls
+        self.unclaimed = UnclaimedSessions(service.options.timeout_ms_max / 1000)
+        self.sign_in_deadlines: dict[ManagedConnection, float] = {}
+
+    def factory(self) -> SecuredConnection:
+        return SecuredConnection(self)
+
+    def sweep(self, now_s: float) -> None:
+        super().sweep(now_s)
+        for connection in self._due(self.sign_in_deadlines, now_s):
+            assert isinstance(connection, SecuredConnection)
+            connection.sign_in_timed_out()
+
+
+class SecuredConnection(ZooKeeperConnection):
+    """A ZooKeeper client's connection to a secured node. `principal` is its user, or anonymous until it has signed in."""
+
+    def __init__(self, server: SecuredServer) -> None:
+        super().__init__(server)
+        self.secured = server
+        self.access = server.access
+        self.handshake = SecuredHandshake(self)
+        self.principal = NO_RIGHTS
+        self.client = Client(PROTOCOL, "")
+        self.ticket: int | None = None  # from `UnclaimedSessions`
+        self.checks_writes = True
+        self.has_read_grant = self._check_read
+        self._rights = PathRights(NO_RIGHTS)
+        self._tracked: TrackedConnection | None = None
+        # What arrived before the sign-in, and takes effect after it: the application's own identities, and setWatches requests.
+        self._early_identities: list[tuple[bytes, bytes]] = []
+        self._early_watches: list[tuple[int, int, bytes]] = []
+        self._early_bytes = 0
+
+    # --- the user ---------------------------------------------------------------------------------------------------------------
+
+    @property
+    def must_sign_in(self) -> bool:
+        """Whether the client may do nothing until it has signed in."""
+        return self.principal is NO_RIGHTS
+
+    @property
+    def owner(self) -> str:
+        """The user who first signed in to the connection's session, or "" if nobody has."""
+        session = self.service.machine.sessions.get(self.session)
+        return session.user.decode() if session is not None else ""
+
+    @property
+    def may_send_secrets(self) -> bool:
+        """Whether the connection is fit for a sign-in, because it is encrypted."""
+        return self.client.is_encrypted or not self.secured.needs_tls
+
+    def begin(self) -> None:
+        """Admit the client as anonymous, or start its deadline for signing in. Call it once the connection has a session."""
+        self.client = client_of(PROTOCOL, self.output.transport)
+        if self.access.is_enforced or self.owner:
+            self.secured.sign_in_deadlines[self] = self.service.clock.monotonic() + SIGN_IN_DEADLINE_MS / 1000
+        else:
+            self._become(self.access.anonymous)
+
+    def _become(self, principal: Principal) -> None:
+        self.principal = principal
+        self._rights = PathRights(principal)
+        # An anonymous client may sign in between two writes that arrive together, and lose rights by that.
+        may_lose_rights = principal.is_anonymous and self.may_send_secrets
+        self.checks_writes = may_lose_rights or not principal.is_unrestricted
+        self.access.untrack(self._tracked)
+        self._tracked = self.access.track(principal, self.client, lambda: self.close("the client's rights have changed"))
+
+    def user_identities(self) -> Identities:
+        """Return the (scheme, id) pairs that znode ACLs know the signed-in user by. An administrator bypasses ACLs."""
+        identity = (SASL, self.principal.name.encode())
+        return (identity, (SUPER, b"")) if self.principal.is_admin else (identity,)
+
+    def sign_in_timed_out(self) -> None:
+        """Disconnect a client that has not signed in. A session without an owner ends, so that reconnecting cannot prolong it."""
+        if self.state == LIVE and not self.owner:
+            self.end_session(b"")
+            self.flush_writes()
+        reason = f"the client did not sign in within {SIGN_IN_DEADLINE_MS // 1000} s: it must send the digest auth user:secret"
+        self.close(reason, event=REFUSED)
+
+    # --- signing in -------------------------------------------------------------------------------------------------------------
+
+    def sign_in_credentials(self, frame: bytes) -> Credentials | None:
+        """Return the credentials of an auth request that tries to sign in, or None for an application's own auth request."""
+        credentials = read_credentials(frame)
+        if credentials is None or not credentials.is_sign_in(self.access.users.users):
+            return None
+        # Without TLS, an application keeps its digest whatever that looks like, unless it is a user's real secret.
+        return credentials if self.may_send_secrets or self.access.verify(*credentials, self.client) else None
+
+    def sign_in(self, xid: int, credentials: Credentials) -> bool:
+        """Give the connection the user's rights and return True, or arrange for AuthFailed and return False."""
+        principal = self.access.verify(*credentials, self.client)
+        if principal is None:
+            self.state = ENDING
+            self.service.spawner.spawn(self._fail_slowly(xid, credentials), "zookeeper sign-in")
+            return False
+        reason = self._objection_to(principal)
+        if reason:
+            self.access.record_denial(principal, "sign in to session", f"{self.session:#x}", self.client)
+            self._refuse_auth(xid, reason)
+            return False
+        if self.principal.is_anonymous:
+            self.access.record_sign_in(principal, self.client)
+            self.secured.sign_in_deadlines.pop(self, None)
+            self.secured.unclaimed.give_back(self.ticket)
+            self._become(principal)
+        return True
+
+    def _objection_to(self, principal: Principal) -> str:
+        """Return why a user whose secret is right cannot sign in on this connection, or "" if nothing is against it."""
+        if not self.may_send_secrets:
+            return "the secret was sent without TLS: turn TLS on in the client, and run `loggos user rotate`"
+        if (self.principal.name or self.owner) not in ("", principal.name):
+            return "the session belongs to another user: open a separate session for each user"
+        return ""
+
+    async def _fail_slowly(self, xid: int, credentials: Credentials) -> None:
+        try:
+            await self.access.sign_in(*credentials, self.client)
+        except SignInError as error:
+            self._refuse_auth(xid, str(error))
+        else:
+            self.close("this node learned of the user's secret only after the sign-in, so the client must reconnect")
+
+    def _refuse_auth(self, xid: int, reason: str) -> None:
+        """Answer an auth request with AuthFailed after the earlier replies, and close the connection."""
+        if self.state == CLOSED:
+            return
+        self.state = ENDING
+        if self.outstanding:
+            self._queue_read(codec.OP_AUTH, xid, reason.encode())
+        else:
+            self._answer(codec.OP_AUTH, xid, reason.encode())
+
+    def _handle_special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
+        if opcode == codec.OP_CLOSE_SESSION:
+            if not (self.must_sign_in and self.owner):
+                return super()._handle_special_write(opcode, xid, frame)
+            self.queue(encode_reply(xid, self.service.index, codec.NO_AUTH))
+            self.close_after_flush("only the session's owner can close it", NO_EVENT)
+            return False
+        self.counters.requests["auths"] += 1
+        credentials = self.sign_in_credentials(frame)
+        if credentials is not None:
+            if not self.sign_in(xid, credentials):
+                return False
+            self._complete_sign_in(xid)
+            return True
+        identities = requests.proven_ids(frame, self.address, self.service.options.super_digest)
+        if not identities:
+            self._refuse_auth(xid, requests.BAD_AUTH_REQUEST)
+        elif not self.must_sign_in:
+            self._add_identities(xid, identities)
+        elif self.reserve_early(frame):
+            self._early_identities += identities
+            self.queue(encode_reply(xid, 0, codec.OK))
+        return self.state == LIVE
+
+    def _complete_sign_in(self, xid: int) -> None:
+        """Propose the user's identities and those that waited for the sign-in, and then restore the watches that waited."""
+        self._add_identities(xid, [*self.user_identities(), *self._early_identities])
+        for request in self._early_watches:
+            self._queue_read(*request)
+        self._early_identities.clear()
+        self._early_watches.clear()
+        self._early_bytes = 0
+        self._record_heartbeat()
+
+    def reserve_early(self, frame: bytes) -> bool:
+        """Count a request that is kept until the sign-in. If too much is kept, close the connection and return False."""
+        self._early_bytes += len(frame)
+        count = len(self._early_identities) + len(self._early_watches)
+        if self._early_bytes > JUTE_FRAME_BYTES_MAX or count >= AUTH_IDS_PER_CONNECTION_MAX:
+            self.close("the client sent too many requests before signing in", event=REFUSED)
+            return False
+        self.service.budget.update(self)
+        return True
+
+    def _record_heartbeat(self) -> None:
+        if not self.must_sign_in:
+            super()._record_heartbeat()
+
+    # --- requests and events ----------------------------------------------------------------------------------------------------
+
+    def refusal_of(self, opcode: int, frame: bytes) -> Refusal | None:
+        """Return why a request must not be carried out, and log a denial. Return None if the client's rights allow it."""
+        if self.principal.is_unrestricted:
+            return None
+        if self.must_sign_in:
+            if RIGHTS.get(opcode) == ANYONE:
+                return None
+            self.access.record_denial(self.principal, f"{operation_name(opcode)} before signing in", "", self.client)
+            return Refusal(codec.NO_AUTH)
+        refusal = check_request(self._rights, opcode, frame)
+        if refusal is not None and refusal.missing is not None:
+            self._record_denial(*refusal.missing)
+        return refusal
+
+    def _record_denial(self, operation: Operation, path: bytes) -> None:
+        self.access.record_denial(self.principal, f"{operation.name.lower()} znode", path.decode("utf-8", "replace"), self.client)
+
+    def _check_read(self, path: bytes) -> bool:
+        if self._rights.allows(Operation.READ, path):
+            return True
+        self._record_denial(Operation.READ, path)
+        return False
+
+    def _handle_single_request(self, data: bytes) -> bool:
+        if not self.principal.is_unrestricted:
+            opcode = codec.REQUEST_HEAD.unpack_from(data)[2]
+            is_candidate = opcode in SINGLE_NODE_READS or opcode in codec.BATCHED_WRITES
+            if self.must_sign_in or not is_candidate or check_request(self._rights, opcode, data) is not None:
+                return False  # `_handle_request` refuses it, if need be
+        return super()._handle_single_request(data)
+
+    def _handle_request(self, opcode: int, xid: int, frame: bytes) -> bool:
+        if self.must_sign_in and RIGHTS.get(opcode) == EACH_EVENT:
+            # Java sends setWatches after its credentials, but the protocol does not demand that, and no client sends it again.
+            if self.reserve_early(frame):
+                self._early_watches.append((opcode, xid, frame))
+            return self.state == LIVE
+        refusal = self.refusal_of(opcode, frame)
+        if refusal is not None:
+            return super()._handle_request(_DECIDED, xid, codec.INT32.pack(refusal.code) + refusal.body)
+        if opcode in self.service.accepted_writes and not self.syncs:
+            self._add_writes(frame, 1)
+            return True
+        return super()._handle_request(opcode, xid, frame)
+
+    def _answer(self, opcode: int, xid: int, frame: bytes) -> None:
+        """Queue the reply to a request that bypasses the log. For a refused request, `frame` holds the outcome or the reason."""
+        if opcode == _DECIDED:
+            self.output.add(encode_reply(xid, self.service.index, codec.INT32.unpack_from(frame)[0], frame[4:]))
+        elif opcode == codec.OP_AUTH:
+            self.counters.authentications_failed += 1
+            self.queue(encode_reply(xid, 0, codec.AUTH_FAILED))
+            self.close_after_flush(frame.decode(), AUTHENTICATION_FAILED)
+        else:
+            super()._answer(opcode, xid, frame)
+
+    def notify(self, event: int, path: bytes, index: int) -> None:
+        if may_see_event(self._rights, event, path):
+            super().notify(event, path, index)
+
+    def held_bytes(self) -> int:
+        return super().held_bytes() + self._early_bytes
+
+    def release(self, reason: str, event: str) -> None:
+        self.access.untrack(self._tracked)
+        self.secured.sign_in_deadlines.pop(self, None)
+        self._early_identities.clear()
+        self._early_watches.clear()
+        self._early_bytes = 0
+        super().release(reason, event)
+
+
+class SecuredHandshake(Handshake):
+    """Handles a connection to a secured node until it has a session, and limits what strangers can put on the log that way."""
+
+    _connection: SecuredConnection
+
+    def _attach(self, request: ConnectRequest) -> None:
+        connection = self._connection
+        if connection.access.is_enforced and not self._resumes_owned_session(request):
+            connection.ticket = connection.secured.unclaimed.take(connection.address, self._service.clock.monotonic())
+            if connection.ticket is None:
+                connection.close("too many clients have opened sessions without signing in", event=REFUSED)
+                return
+        super()._attach(request)
+
+    def _resumes_owned_session(self, request: ConnectRequest) -> bool:
+        """Return whether the client knows the password of a user's session, so that a flood of strangers must not lock it out."""
+        machine = self._service.machine
+        session = machine.sessions.get(SessionId(request.session))
+        return session is not None and bool(session.user) and machine.password_matches(session, request.password)
+
+    def attached(self, result: Attached) -> None:
+        connection = self._connection
+        if result.session:
+            connection.session = result.session
+            connection.begin()
+            owner = connection.owner
+            if owner not in ("", NODE_USER) and owner not in connection.access.users.users:
+                self._must_end_session = True  # or a removed user could keep its locks by reconnecting
+            elif owner and self._must_end_session:
+                # The client has not proven to be the owner. It is told that the session is over, but the session only times out.
+                result = result._replace(session=NO_SESSION)
+        super().attached(result)
+
+    def start_read_only(self, request: ConnectRequest) -> ReadOnlySession:
+        return SecuredReadOnlySession(self._connection, request)
+
+
+class SecuredReadOnlySession(ReadOnlySession):
+    """Serves a read-only connection to a secured node, which checks the sign-in against its own copy of the users."""
+
+    _connection: SecuredConnection
+
+    def __init__(self, connection: SecuredConnection, request: ConnectRequest) -> None:
+        super().__init__(connection, request)
+        connection.begin()
+
+    def _answer(self, opcode: int, xid: int, frame: bytes) -> bytes:
+        connection = self._connection
+        refusal = connection.refusal_of(opcode, frame)
+        if refusal is not None:
+            return encode_reply(xid, connection.service.index, refusal.code, refusal.body)
+        credentials = connection.sign_in_credentials(frame) if opcode == codec.OP_AUTH else None
+        if credentials is not None:
+            if not connection.sign_in(xid, credentials):
+                return b""
+            # Of the identities on the log, only the application's digests count: the user may have lost its role since.
+            session = connection.service.machine.sessions.get(connection.session)
+            digests = [identity for identity in session.identities if identity[0] == DIGEST] if session is not None else []
+            connection.local_identities = ((IP, connection.address.encode()), *connection.user_identities(), *digests)
+        return super()._answer(opcode, xid, frame)
