@@ -256,6 +256,21 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         elif records := self._encrypt(self.tls, buffers):
             self.socket.writelines(records)
 
+    def write_messages(self, messages: Iterable[Buffer]) -> None:
+        """Like `writelines`, but never put two of the messages into one TLS record."""
+        tls = self.tls
+        if tls is None or self.is_handshaking or self.socket.is_closing():
+            self.writelines(messages)
+            return
+        records = []
+        for message in messages:
+            if len(message) > RECORD_BYTES:
+                records += self._encrypt(tls, (message,))
+            else:
+                tls.write(message)
+                records.append(self._outgoing.read())
+        self.socket.write(b"".join(records))
+
     def _encrypt(self, tls: ssl.SSLObject, buffers: Iterable[Buffer]) -> list[bytes]:
         """Return the records for these buffers. Small buffers are joined, because each record has a fixed cost."""
         records = []

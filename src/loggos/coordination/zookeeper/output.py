@@ -74,3 +74,25 @@ class OutputQueue:
     def clear_backlog(self) -> None:
         """Record that the client has caught up with reading its output."""
         self.has_backlog = self.is_congested = False
+
+
+class TlsOutputQueue(OutputQueue):
+    """An output queue that puts each frame into a TLS record of its own, if the transport can do that.
+
+    kazoo 2.11 reads one frame each time that its socket is readable. It would not notice a second frame in a record that OpenSSL
+    has already taken from the socket, until further data arrived.
+    """
+
+    __slots__ = ()
+
+    def send(self) -> None:
+        write_messages = getattr(self.transport, "write_messages", None)
+        if write_messages is None or len(self.frames) == 1:
+            super().send()
+            return
+        frames, self.frames = self.frames, []
+        self.size_bytes = 0
+        self.sent += len(frames)
+        self._counters.packets_sent += len(frames)
+        self._counters.bytes_sent += sum(map(len, frames))
+        write_messages(frames)

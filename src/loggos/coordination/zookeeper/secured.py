@@ -28,6 +28,7 @@ from loggos.coordination.zookeeper.connection import ZooKeeperConnection
 from loggos.coordination.zookeeper.four_letter import operation_name
 from loggos.coordination.zookeeper.handshake import Handshake
 from loggos.coordination.zookeeper.interfaces import ManagedConnection
+from loggos.coordination.zookeeper.output import TlsOutputQueue
 from loggos.coordination.zookeeper.read_only import ReadOnlySession
 from loggos.coordination.zookeeper.reads import SINGLE_NODE_READS
 from loggos.coordination.zookeeper.server import ZooKeeperServer
@@ -69,6 +70,7 @@ class SecuredConnection(ZooKeeperConnection):
         super().__init__(server)
         self.secured = server
         self.access = server.access
+        self.output = TlsOutputQueue(self.counters)
         self.handshake = SecuredHandshake(self)
         self.principal = NO_RIGHTS
         self.client = Client(PROTOCOL, "")

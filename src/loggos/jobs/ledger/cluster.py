@@ -1,6 +1,9 @@
 """Stores the progress logs (ledgers) of jobs on a cluster. Each entry is a znode, /loggos/jobs/ID/POSITION.
 
 Apache ZooKeeper works as well. The entries are persistent znodes, so a running job survives a restart of the whole cluster.
+
+On a secured cluster, a job's znodes have an ACL that admits only the user who started it. A kill is an entry like any other, so
+only that user and administrators can kill the job.
 """
 
 from __future__ import annotations
@@ -9,30 +12,55 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import ConnectionLoss, KazooException, NodeExistsError, NoNodeError, SessionExpiredError
+from kazoo.exceptions import (
+    AuthFailedError,
+    ConnectionLoss,
+    KazooException,
+    NoAuthError,
+    NodeExistsError,
+    NoNodeError,
+    SessionExpiredError,
+)
 from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.security import ACL, make_acl
 
 from loggos.jobs.limits import CLUSTER_TIMEOUT_S, POLL_INTERVAL_S
 from loggos.jobs.records import JobError
+from loggos.security.kazoo_tls import kazoo_options
+from loggos.security.profile import Profile, find_profile
 
 ROOT: Final = "/loggos/jobs"
+_LISTENERS: Final = "/zookeeper/config/listeners"
 _QUIET: Final = logging.Logger(__name__, logging.CRITICAL)
 _READ_BATCH_MAX: Final = 500  # reads in flight
 
 
-class ClusterBackend:
-    """Stores the progress logs of jobs as znodes. Requests are retried for CLUSTER_TIMEOUT_S, and then raise JobError."""
+class LedgerAccessError(JobError):
+    """The user has no grant for the znodes of jobs, or the job belongs to another user."""
 
-    def __init__(self, cluster: str, connect_s: float = 10) -> None:
+
+class ClusterBackend:
+    """A LedgerBackend on znodes. Requests are retried for CLUSTER_TIMEOUT_S, and then raise JobError.
+
+    With a `profile`, or one that $LOGGOS_PROFILE names, it uses TLS and signs in.
+    """
+
+    def __init__(self, cluster: str, connect_s: float = 10, profile: Profile | Path | str | None = None) -> None:
         self.cluster = cluster
         self._running: tuple[str, object] | None = None  # the job, and the session of its ephemeral znode
+        self._profile = find_profile(profile)
+        self._acl: tuple[str, list[ACL]] | None = None  # the job that was last written to, and the ACL of its znode
+        options = kazoo_options(self._profile) if self._profile else {}
         try:
-            self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET)
+            self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET, **options)
             self._client.start(connect_s)
         except (KazooTimeoutError, ValueError):
+            if options and (error := options["handler"].last_error):
+                raise JobError(f"TLS with the cluster at {cluster} failed: {error}: check that the profile is its own") from None
             raise JobError(
                 f"cannot connect to a cluster at {cluster}: start one with `loggos up`, or name yours with --cluster"
             ) from None
@@ -47,6 +75,11 @@ class ClusterBackend:
             except (NodeExistsError, NoNodeError):
                 raise
             except KazooException as error:
+                if self._profile and isinstance(error, AuthFailedError):
+                    raise JobError(f"the cluster refused the secret of {self._profile.user}: check the profile") from None
+                if self._profile and isinstance(error, NoAuthError):
+                    why = f"the job belongs to another user, or the grant on the znodes under {ROOT} is missing"
+                    raise LedgerAccessError(f"{self._profile.user} may not use {given[0]}: {why}: ask an administrator") from None
                 raise JobError(
                     f"the cluster rejected a request for {given[0]} ({type(error).__name__}): check its ACL and disks"
                 ) from None
@@ -60,7 +93,29 @@ class ClusterBackend:
 
     def jobs(self) -> list[str]:
         """Return the ids of the jobs whose progress is stored on this cluster."""
-        return self._children(ROOT)
+        """Return the ids of the stored jobs. On a secured cluster, those of other users are left out."""
+        return [job for job in self._children(ROOT) if self._profile is None or self._may_read(job)]
+
+    def _may_read(self, job: str) -> bool:
+        with suppress(LedgerAccessError, NoNodeError):
+            self._call(self._client.get_acls_async, f"{ROOT}/{job}")
+            return True
+        return False
+
+    def _create(self, job: str, name: str, data: bytes, *, may_add_job: bool, **options: bool) -> None:
+        """Create a child of the job's znode. Raises NoNodeError if that znode is missing, unless `may_add_job` is set."""
+        path = f"{ROOT}/{job}/{name}"
+        if self._profile is None:
+            self._call(self._client.create_async, path, data, makepath=may_add_job, **options)
+            return
+        if may_add_job:
+            self._call(self._client.ensure_path_async, ROOT)  # all users share it, so it must not get the owner's ACL
+            with suppress(NodeExistsError):
+                self._call(self._client.create_async, f"{ROOT}/{job}", acl=[make_acl("sasl", self._profile.user, all=True)])
+        # An entry takes the job's ACL, so that the owner can read what an administrator appends.
+        if may_add_job or self._acl is None or self._acl[0] != job:
+            self._acl = job, self._call(self._client.get_acls_async, f"{ROOT}/{job}")[0]
+        self._call(self._client.create_async, path, data, acl=self._acl[1], **options)
 
     def read(self, job: str, first: int) -> list[bytes]:
         """Return the encoded entries of a job's progress log from position `first` on, with pipelined znode reads."""
@@ -84,7 +139,7 @@ class ClusterBackend:
         """
         path = f"{ROOT}/{job}/{position}"
         try:
-            self._call(self._client.create_async, path, data, makepath=not position)
+            self._create(job, str(position), data, may_add_job=not position)
         except NodeExistsError:  # An earlier try whose response was lost may have created it.
             return bool(self._call(self._client.get_async, path)[0] == data)
         except NoNodeError:
@@ -93,7 +148,7 @@ class ClusterBackend:
 
     def mark_running(self, job: str) -> None:
         """Create an ephemeral znode that shows that this process is running the job."""
-        self._call(self._client.create_async, f"{ROOT}/{job}/by-", ephemeral=True, sequence=True, makepath=True)
+        self._create(job, "by-", b"", may_add_job=True, ephemeral=True, sequence=True)
         self._running = job, self._client.client_id
 
     def has_coordinator(self, job: str) -> bool:
@@ -109,7 +164,8 @@ class ClusterBackend:
 
     def kafka_address(self) -> str:
         """Return the address of the cluster's Kafka listener. Raises JobError if it has none."""
-        for line in self._client.command(b"conf").splitlines():
+        text = self._call(self._client.get_async, _LISTENERS)[0].decode() if self._profile else self._client.command(b"conf")
+        for line in text.splitlines():
             if line.startswith("kafka="):
                 return str(line.removeprefix("kafka="))
         raise JobError(f"the cluster at {self.cluster} serves no topics: name brokers, as in kafka://HOST:9092/NAME")

@@ -1,0 +1,286 @@
+"""Signing in to a secured node by digest auth: before it, during it, and when the user changes afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import pytest
+
+from loggos.base.ids import NO_NODE, Index, Stamps
+from loggos.coordination import commands
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.coordination.zookeeper import codec, four_letter
+from loggos.coordination.zookeeper.codec import AUTH_FAILED, NO_AUTH, Acl
+from loggos.coordination.zookeeper.requests import digest_id
+from loggos.coordination.zookeeper.sign_in import UnclaimedSessions
+from loggos.security.credentials import Credential, hash_secret
+from loggos.security.state_machine import ChangeGrants, Enforce, RemoveUser, RotateSecret, SetRoles
+from tests.coordination.raw_client import Event, Reply, in_loop, settle
+from tests.coordination.secured_kit import SecuredCell, grant, secret_of, set_watches_body
+
+OWN = Acl(31, b"auth", b"")
+
+
+async def delayed_codes(cell, client):
+    """Wait until the slowed sign-ins are answered, and return the client's error codes."""
+    await asyncio.gather(*cell.spawner.tasks)
+    await settle()
+    return [reply.error for reply in client.received()]
+
+
+@in_loop
+async def test_neither_a_secret_nor_its_digest_reaches_the_log():
+    cell = SecuredCell()
+    alice = await cell.signed_in("alice")
+    assert cell.machine().sessions[alice.session].identities == ((b"ip", b"10.0.0.1"), (b"sasl", b"alice"))
+    log = b"".join(command for _, command, _ in cell.entries)
+    assert secret_of("alice") not in log and digest_id(b"alice:" + secret_of("alice")) not in log
+
+
+@pytest.mark.parametrize("is_enforced", [True, False])
+@pytest.mark.parametrize(("user", "secret"), [("alice", b"mistyped"), ("nobody", secret_of("alice"))])
+def test_wrong_credentials_fail_after_a_delay_and_never_leave_an_anonymous_client(user, secret, is_enforced, caplog):
+    async def check():
+        cell = SecuredCell(is_enforced=is_enforced)
+        client = await cell.client().connect()
+        assert await client.do(client.sign_in(user, secret), client.sign_in("alice"), client.create(b"/alice")) == []
+        assert await delayed_codes(cell, client) == [AUTH_FAILED] and client.closed
+        assert len(cell.entries) == 1 and cell.access.failed_sign_ins == 1
+
+    caplog.set_level(logging.INFO)
+    asyncio.run(check())
+    assert "audit sign-in failed" in caplog.messages
+    assert secret.decode() not in "".join(f"{record.msg} {record.args}" for record in caplog.records)
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_an_applications_own_digest_works_before_or_after_the_sign_in(step):
+    async def check():
+        cell = SecuredCell()
+        client = await cell.client().connect()
+        for frame in [client.auth(b"digest", b"app:password"), client.sign_in("alice")][::step]:
+            assert await client.codes(frame) == [0], "kazoo waits for each reply"
+        assert await client.codes(client.create_with(b"/alice", OWN)) == [0]
+        assert cell.machine().tree.nodes[b"/alice"].acl == (
+            Acl(31, b"sasl", b"alice"),
+            Acl(31, b"digest", digest_id(b"app:password")),
+        )
+
+    asyncio.run(check())
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_watches_are_restored_whether_they_come_before_or_after_the_credentials(step):
+    async def check():
+        cell = SecuredCell()
+        first = await cell.signed_in("alice")
+        await first.do(first.create_with(b"/alice", OWN))
+        again = cell.client(resumes=first)
+        watches = again.request(codec.OP_SET_WATCHES2, set_watches_body(data=[b"/alice"], recursive=[b"/alice"]), xid=-8)
+        again.send(again.hello() + b"".join([again.sign_in("alice"), watches][::step]))
+        await settle()
+        assert [codec.INT32.unpack_from(frame)[0] for frame in again.frames()[1:]] == [-4, -1, -8]
+        assert [type(each) for each in await again.do(again.set(b"/alice"))] == [Event, Reply]
+
+    asyncio.run(check())
+
+
+@in_loop
+async def test_what_waits_for_a_sign_in_is_bounded_and_stays_out_of_the_log():
+    cell = SecuredCell()
+    client = await cell.client().connect()
+    await client.do(*[client.auth(b"digest", b"app:%d" % number) for number in range(100)])
+    assert client.closed and len(cell.entries) == 1 and not cell.services[1].budget.total_bytes
+
+
+@in_loop
+async def test_a_client_that_does_not_sign_in_loses_connection_and_session_at_the_deadline():
+    cell = SecuredCell()
+    stranger = await cell.client().connect(timeout_ms=40_000)
+    alice = await cell.client().connect(timeout_ms=40_000)
+    cell.advance(9, step_s=0.25)
+    assert await stranger.codes(stranger.ping()) == [0] and await alice.codes(alice.sign_in("alice")) == [0]
+    cell.advance(1.5, step_s=0.25)
+    await settle()
+    assert stranger.closed and "did not sign in" in stranger.connection.close_reason and not alice.closed
+    assert list(cell.machine().sessions) == [alice.session]
+
+
+@in_loop
+async def test_strangers_open_a_bounded_number_of_sessions_and_lock_no_session_out():
+    cell = SecuredCell()
+    cell.doors[1].unclaimed = UnclaimedSessions(40, total_max=5, address_max=3)
+    users = [await cell.signed_in("alice") for _ in range(4)]
+    entries = len(cell.entries)
+    for address, expected in (("10.0.0.1", 3), ("10.0.0.2", 5)):
+        for _ in range(10):
+            stranger = cell.client(address=address)
+            stranger.send(stranger.hello())
+            await settle()
+            stranger.lose()
+        assert len(cell.entries) == entries + expected
+    assert (await cell.signed_in("alice", resumes=users[0])).session == users[0].session
+    cell.clock.now_s += 41
+    await cell.signed_in("bob")
+
+
+@pytest.mark.parametrize("is_enforced", [True, False])
+def test_the_password_of_a_session_does_not_hand_it_to_another_user(is_enforced):
+    async def check():
+        cell = SecuredCell(2, is_enforced=is_enforced)
+        alice = await cell.signed_in("alice")
+        await alice.do(alice.create(b"/alice", flags=1))
+        for user in ("bob", "root"):
+            thief = await cell.client(2, resumes=alice).connect()
+            assert await thief.codes(thief.sign_in(user), thief.end()) == [AUTH_FAILED] and thief.closed
+        thief = await cell.client(2, resumes=alice).connect()
+        assert await thief.codes(thief.delete(b"/alice"), thief.end()) == [NO_AUTH, NO_AUTH]
+        assert (await cell.client(2, resumes=alice).connect(last_zxid=1 << 50)).session == 0
+        assert (await cell.signed_in("alice", resumes=alice)).session == cell.machine().tree.nodes[b"/alice"].owner
+
+    asyncio.run(check())
+
+
+@in_loop
+async def test_one_connection_has_one_user():
+    alice = await SecuredCell().signed_in("alice")
+    assert await alice.codes(alice.sign_in("alice"), alice.create(b"/alice"), alice.sign_in("root")) == [0, 0, AUTH_FAILED]
+    assert alice.closed
+
+
+@in_loop
+async def test_a_snapshot_keeps_the_owner_of_a_session():
+    cell = SecuredCell()
+    alice = await cell.signed_in("alice")
+    copy = CoordinationStateMachine()
+    copy.restore(cell.machine().snapshot())
+    assert copy.sessions[alice.session].user == b"alice" and copy.digest() == cell.machine().digest()
+
+
+@pytest.mark.parametrize(("level", "codes", "owner"), [(4, [0, 0], b""), (5, [0, AUTH_FAILED], b"alice")])
+def test_sessions_have_owners_from_level_5_on(level, codes, owner):
+    machine, stamps = CoordinationStateMachine(), Stamps(0, 0, level)
+    session = machine.apply(Index(1), stamps, commands.encode_attach(0, 1, 0, 4_000, bytes(16), ""), False).session
+    frames = [codec.encode_auth(-4, b"sasl", name) for name in (b"alice", b"bob")]
+    assert machine.apply(Index(2), stamps, commands.encode_requests(session, 1, 1, frames), False).codes == codes
+    assert machine.sessions[session].user == owner
+
+
+@in_loop
+async def test_changed_rights_close_the_connection_and_the_session_and_its_acls_survive():
+    cell = SecuredCell()
+    alice, bob = await cell.signed_in("alice"), await cell.signed_in("bob")
+    await alice.do(alice.create_with(b"/alice", OWN))
+    cell.change(ChangeGrants(add=(grant("alice", "/more"),)))
+    assert alice.closed and not bob.closed
+    alice = await cell.signed_in("alice", resumes=alice)
+    cell.change(RotateSecret("alice", Credential(hash_secret(secret_of("rotated"))), keep_old=False))
+    assert alice.closed
+    alice = await cell.client(resumes=alice).connect()
+    assert (
+        await alice.codes(alice.sign_in("alice", secret_of("rotated")), alice.get(b"/alice"), alice.create(b"/more")) == [0] * 3
+    )
+
+
+@in_loop
+async def test_a_removed_user_loses_its_connection_and_cannot_keep_its_locks():
+    """Kafka's KIP-368: connections outlived the credentials that they were opened with."""
+    cell = SecuredCell()
+    alice = await cell.signed_in("alice")
+    await alice.do(alice.create(b"/alice", flags=1))
+    cell.change(RemoveUser("alice"))
+    assert alice.closed and not cell.access.connections
+    assert (await cell.client(resumes=alice).connect()).session == 0
+    assert b"/alice" not in cell.machine().tree.nodes
+
+
+@in_loop
+async def test_a_storm_of_sign_ins_delays_no_heartbeat():
+    """etcd #5840: password hashing ran where heartbeats were handled. Here a failed sign-in only waits, outside the log."""
+    cell = SecuredCell()
+    alice = await cell.signed_in("alice")
+    guessers = [cell.client(address="10.0.0.66") for _ in range(200)]
+    for guesser in guessers:
+        guesser.send(guesser.hello())
+    await settle()
+    entries = len(cell.entries)
+    for guesser in guessers:
+        guesser.send(guesser.sign_in("alice", b"guess"))
+    alice.send(alice.ping())
+    assert [reply.xid for reply in alice.received()] == [codec.XID_PING]
+    assert await alice.codes(alice.create(b"/alice")) == [0]
+    assert cell.access.failed_sign_ins == 200 and not guessers[-1].closed and len(cell.entries) == entries + 1
+
+
+@in_loop
+async def test_in_mixed_mode_anonymous_clients_work_and_are_tracked_until_security_is_enforced():
+    cell = SecuredCell(is_enforced=False)
+    alice = await cell.signed_in("alice")
+    plain, encrypted = await cell.client(tls=False).connect(), await cell.client().connect()
+    assert await plain.codes(plain.auth(b"digest", b"alice:her old password"), plain.create_with(b"/a", OWN)) == [0, 0]
+    assert await plain.codes(plain.create_with(b"/b", Acl(31, b"sasl", b"alice"))) == [codec.INVALID_ACL]
+    assert await encrypted.codes(encrypted.auth(b"digest", b"app:x"), encrypted.create(b"/b"), encrypted.get(b"/a")) == [
+        0,
+        0,
+        NO_AUTH,
+    ]
+    tracked = [(each.principal.name, each.client.is_encrypted) for each in cell.access.connections]
+    assert tracked == [("alice", True), ("", False), ("", True)]
+    cell.change(Enforce())
+    assert plain.closed and encrypted.closed and not alice.closed
+
+
+@in_loop
+async def test_in_mixed_mode_grants_apply_from_the_sign_in_on():
+    client = await SecuredCell(is_enforced=False).client().connect()
+    assert await client.codes(client.create(b"/a"), client.sign_in("alice"), client.create(b"/b")) == [0, 0, NO_AUTH]
+
+
+@in_loop
+async def test_a_secret_on_a_plain_connection_is_refused():
+    cell = SecuredCell(is_enforced=False)
+    client = await cell.client(tls=False).connect()
+    assert await client.codes(client.sign_in("alice")) == [AUTH_FAILED]
+    assert "without TLS" in client.connection.close_reason and len(cell.entries) == 1
+
+
+@in_loop
+async def test_read_only_mode_checks_the_sign_in_locally():
+    cell = SecuredCell()
+    cell.add_user("former", grant("former", "/"), roles=("admin",))
+    alice, former = await cell.signed_in("alice"), await cell.signed_in("former")
+    await alice.do(alice.create_with(b"/alice", OWN))
+    cell.change(SetRoles("former", ()))
+    cell.lead(NO_NODE)
+    cell.advance(60, step_s=5)
+    entries = len(cell.entries)
+    for resumed in (None, alice):
+        reader = await cell.client(resumes=resumed).connect(read_only=True)
+        requests = [
+            reader.get(b"/alice"),
+            reader.sign_in("alice"),
+            reader.get(b"/alice"),
+            reader.children(b"/"),
+            reader.set(b"/alice"),
+        ]
+        assert await reader.codes(*requests) == [NO_AUTH, 0, 0, NO_AUTH, codec.NOT_READ_ONLY]
+    reader = await cell.client(resumes=former).connect(read_only=True)
+    assert await reader.codes(reader.sign_in("former"), reader.get(b"/alice")) == [0, NO_AUTH]
+    for user, secret in (("alice", b"wrong"), ("bob", None)):
+        reader = await cell.client(resumes=alice).connect(read_only=True)
+        reader.send(reader.sign_in(user, secret) + reader.get(b"/alice"))
+        assert await delayed_codes(cell, reader) == [AUTH_FAILED] and reader.closed
+    assert len(cell.entries) == entries
+
+
+@pytest.mark.parametrize("is_enforced", [True, False])
+def test_only_three_four_letter_words_stay_open_once_enforced(is_enforced):
+    async def answered():
+        cell = SecuredCell(is_enforced=is_enforced)
+        clients = {word: cell.client() for word in four_letter.WORDS}
+        for word, client in clients.items():
+            client.send(word.encode())
+        return {word for word, client in clients.items() if b"whitelist" not in client.take()}
+
+    assert asyncio.run(answered()) == ({"ruok", "isro", "srvr"} if is_enforced else set(four_letter.WORDS))
