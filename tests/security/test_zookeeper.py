@@ -80,6 +80,9 @@ def test_a_removed_user_loses_its_connection_and_its_ephemeral_znodes(secured):
 def test_the_recipes_need_only_a_grant_on_their_own_prefix(secured, chroot):
     prefix = f"/zk-recipes-{chroot}/team/own"
     user = user_of(secured, f"zk-recipes-{chroot}", prefix)
+    if chroot:
+        with stock_kazoo(secured, f"{user.user}:{user.secret}") as client:
+            client.ensure_path(prefix)
     options = kazoo_options(user)
     hosts, base = user.cluster[0] + (prefix if chroot else ""), "" if chroot else prefix
     with loggos.connect(hosts, timeout=30, auth=options["auth_data"], handler=options["handler"]) as cluster:

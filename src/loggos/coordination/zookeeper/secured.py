@@ -137,7 +137,7 @@ class SecuredConnection(ZooKeeperConnection):
     def sign_in_credentials(self, frame: bytes) -> Credentials | None:
         """Return the credentials of an auth request that tries to sign in, or None for an application's own auth request."""
         credentials = read_credentials(frame)
-        if credentials is None or not credentials.is_sign_in(self.access.users.users):
+        if credentials is None or not credentials.is_sign_in(self.access.users):
             return None
         # Without TLS, an application keeps its digest whatever that looks like, unless it is a user's real secret.
         return credentials if self.may_send_secrets or self.access.verify(*credentials, self.client) else None

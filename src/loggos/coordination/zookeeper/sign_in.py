@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections import Counter, OrderedDict
-from collections.abc import Container
 from typing import Final, NamedTuple
 
 from loggos.base.errors import FrameError
@@ -16,7 +15,7 @@ from loggos.coordination.acl import DIGEST
 from loggos.coordination.zookeeper.codec import Reader
 from loggos.coordination.zookeeper.reads import BODY_AT
 from loggos.security.credentials import SECRET_BYTES
-from loggos.security.state_machine import NODE_USER
+from loggos.security.state_machine import NODE_USER, UsersStateMachine
 
 # Sessions that one node has opened within the longest session timeout, and whose client has not signed in.
 UNCLAIMED_SESSIONS_MAX: Final = 8_192
@@ -33,12 +32,12 @@ class Credentials(NamedTuple):
     def __repr__(self) -> str:
         return "Credentials(...)"
 
-    def is_sign_in(self, users: Container[str]) -> bool:
+    def is_sign_in(self, users: UsersStateMachine) -> bool:
         """Return whether they are meant for the cluster, because they name one of `users` or look like a generated secret.
 
         The second case keeps a removed or misspelt user from passing as an anonymous application.
         """
-        return self.user in users or self.user == NODE_USER or _GENERATED_SECRET.fullmatch(self.secret) is not None
+        return self.user in users.users or self.user == NODE_USER or _GENERATED_SECRET.fullmatch(self.secret) is not None
 
 
 def read_credentials(frame: bytes) -> Credentials | None:
@@ -86,7 +85,7 @@ class UnclaimedSessions:
 
     def give_back(self, ticket: int | None) -> None:
         """Stop counting a connect request. None and a ticket that has run out are ignored."""
-        if ticket in self._tickets:
+        if ticket is not None and ticket in self._tickets:
             address, _ = self._tickets.pop(ticket)
             self._by_address[address] -= 1
             if not self._by_address[address]:
