@@ -89,7 +89,7 @@ def test_the_recipes_need_only_a_grant_on_their_own_prefix(secured, chroot):
         with cluster.lock(f"{base}/locks/a") as held:
             held.create(f"{base}/guarded", b"1")
             held.check()
-        with cluster.read_lock(f"{base}/locks/b"), cluster.semaphore(f"{base}/semaphore", 2):
+        with cluster.read_lock(f"{base}/locks/b"), cluster.semaphore(f"{base}/semaphore", leases=2):
             assert cluster.election(f"{base}/election").run(lambda leadership: leadership.token) > 0
         assert cluster.counter(f"{base}/counter").add(2) == 2
         queue = cluster.queue(f"{base}/queue")
@@ -99,7 +99,7 @@ def test_the_recipes_need_only_a_grant_on_their_own_prefix(secured, chroot):
         config = cluster.config(f"{base}/config")
         config.update(limit=1)
         assert config["limit"] == 1
-        with cluster.members(f"{base}/members").join({}), cluster.double_barrier(f"{base}/meeting", 1):
+        with cluster.members(f"{base}/members").join({}), cluster.double_barrier(f"{base}/meeting", parties=1):
             pass
         assert cluster.lease(f"{base}/lease", 10).take()
     assert not [line for line in secured.log().splitlines() if "audit denied" in line and user.user in line]
