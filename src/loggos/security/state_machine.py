@@ -87,11 +87,16 @@ class ChangeGrants(Command, frozen=True, tag=6):
 
 
 class AlterScram(Command, frozen=True, tag=7):
-    """Sets and deletes a user's verifiers by SASL mechanism, for Kafka's AlterUserScramCredentials. It creates a missing user."""
+    """Sets and deletes a user's verifiers by SASL mechanism, for Kafka's AlterUserScramCredentials. It creates a missing user.
+
+    Every secret that has such a verifier is removed as a whole, so that a changed password does not leave the old one valid for
+    other ways of signing in. `is_delegated` means that no administrator asks, which limits the command to Kafka-only users.
+    """
 
     name: str
     upsert: tuple[ScramVerifier, ...] = ()
     delete: tuple[str, ...] = ()
+    is_delegated: bool = False
 
 
 class Enforce(Command, frozen=True, tag=8):
@@ -139,6 +144,12 @@ class UsersStateMachine(TableStateMachine):
         subjects = (user_subject(name), user_subject(WILDCARD), *map(role_subject, user.roles))
         grants = tuple(grant for subject in subjects for grant in self._by_subject.of(subject) if grant.host in ("", host))
         return Principal(name, user.roles, grants, credential)
+
+    def is_kafka_only(self, name: str) -> bool:
+        """Return whether a user, existing or not, has no role, no generated secret, and no grant on znodes or files."""
+        user = self.users.get(name) or User(name)
+        has_path_grants = any(grant.resource in PATH_TYPES for grant in self._by_subject.of(user_subject(name)))
+        return not (user.roles or has_path_grants or any(credential.sha256 for credential in user.credentials))
 
     def _add_user(self, command: AddUser, index: Index, stamps: Stamps) -> int:
         if command.name in self.users:
@@ -194,6 +205,8 @@ class UsersStateMachine(TableStateMachine):
         return len(removed) + len(added)
 
     def _alter_scram(self, command: AlterScram, index: Index, stamps: Stamps) -> int:
+        if command.is_delegated and not self.is_kafka_only(command.name):
+            raise CommandRejectedError(f"only an administrator may change the secrets of user {command.name}")
         user = self.users.get(command.name)
         if user is None:
             self._check_may_add(command.name)
@@ -202,14 +215,7 @@ class UsersStateMachine(TableStateMachine):
         if not present.issuperset(command.delete):
             raise CommandRejectedError(f"user {command.name} has no such SCRAM credential")
         changed = {*command.delete, *(verifier.mechanism for verifier in command.upsert)}
-        credentials = []
-        for credential in user.credentials:
-            kept = tuple(verifier for verifier in credential.scram if verifier.mechanism not in changed)
-            if kept == credential.scram:
-                credentials.append(credential)
-            elif kept:
-                # The same secret must stop working with PLAIN too, or a changed password would leave the old one valid.
-                credentials.append(replace(credential, sha256=b"", scram=kept))
+        credentials = [each for each in user.credentials if changed.isdisjoint(one.mechanism for one in each.scram)]
         if command.upsert:
             credentials.append(_dated(Credential(scram=command.upsert), index, stamps))
         self._put_credentials(user, tuple(credentials))

@@ -169,7 +169,12 @@ class StreamsNodeService(DataService):
             await broker.store.truncate_damaged()
             raise
         context.shutdown.push_async_callback(broker.store.close)
-        listener = KafkaServer(broker, connections_max=context.connections_max)
+        if context.access.is_enabled:
+            from loggos.streams.kafka.secure_server import SecureKafkaServer
+
+            listener: KafkaServer = SecureKafkaServer(broker, context.access, connections_max=context.connections_max)
+        else:
+            listener = KafkaServer(broker, connections_max=context.connections_max)
         context.metrics.add(METRICS, BrokerMetrics(broker, listener).refreshed)
         host = context.config.host
         network = context.env.network

@@ -281,7 +281,8 @@ class GroupCoordinator(BaseLogListener):
     def _consumer_group(self, name: str) -> ConsumerGroup | None:
         """Return the consumer-protocol group with this name, or None if it has classic members."""
         propose = lambda command: self._propose(name, command)
-        make = lambda: ConsumerGroup(name, self.tables, propose, self.now_ms(), self._topics, self._patterns)
+        is_secured = self._context.config.security.is_enabled
+        make = lambda: ConsumerGroup(name, self.tables, propose, self.now_ms(), self._topics, self._patterns, is_secured)
         return self._get_or_create(ConsumerGroup, name, make)
 
     def _get_or_create(self, kind: type[G], name: str, make: Callable[[], G]) -> G | None:

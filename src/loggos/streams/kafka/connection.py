@@ -19,7 +19,7 @@ import asyncio
 import struct
 from collections import deque
 from collections.abc import Callable, Container, Sequence
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from loggos.base.errors import FrameError
 from loggos.base.interfaces import Buffer
@@ -33,11 +33,16 @@ from loggos.base.limits import (
 )
 from loggos.streams.kafka.memory_budget import MemoryBudget
 
+if TYPE_CHECKING:
+    from loggos.streams.kafka.callers import Caller
+
 _SIZE: Final = struct.Struct(">i")
 _HEAD: Final = struct.Struct(">hhih")  # API key, version, correlation id, length of the client id
 _KEY: Final = struct.Struct(">h")
 _RESPONSE_HEADER: Final = struct.Struct(">ii")
 HEAD_BYTES: Final = _HEAD.size
+FRAME_BYTES: Final = range(HEAD_BYTES, KAFKA_FRAME_BYTES_MAX + 1)
+ANONYMOUS: Final = "ANONYMOUS"  # Kafka's name for an unauthenticated user
 
 
 class RawRequest:
@@ -80,7 +85,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
     - `number` is higher for later connections to the same broker.
     - `held` is the memory in bytes that `budget` has counted for this connection.
     - `pipelined` has the API keys whose requests may overlap.
+    - `user` is the name by which quotas are found. `caller` has the client's rights, and is None unless the broker is secured.
     """
+
+    user: str = ANONYMOUS
+    caller: Caller | None = None
+    _frame_bytes = FRAME_BYTES  # a secured connection changes these two while its client signs in
+    _parse = RawRequest
 
     def __init__(
         self,
@@ -174,8 +185,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         at = 0
         while len(data) - at >= _SIZE.size and not self._is_blocked():
             size = _SIZE.unpack_from(data, at)[0]
-            if not HEAD_BYTES <= size <= KAFKA_FRAME_BYTES_MAX:
-                raise FrameError(f"a request of {size} bytes; the limit is {KAFKA_FRAME_BYTES_MAX}")
+            if size not in self._frame_bytes:
+                raise FrameError(f"a request of {size} bytes; the limit is {self._frame_bytes[-1]}")
             first = at + _SIZE.size
             last = at + _SIZE.size + size
             if last > len(data):
@@ -184,7 +195,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._is_draining = True
                 break
             frame = data[first:last]
-            request = RawRequest(self, frame if is_own and last - at == len(data) else memoryview(bytearray(frame)))
+            request = self._parse(self, frame if is_own and last - at == len(data) else memoryview(bytearray(frame)))
             at = last
             self._taken += 1
             if self._taken == KAFKA_REQUESTS_PER_TURN_MAX:

@@ -24,6 +24,7 @@ async def consumer_group_heartbeat(broker: Broker, request: Request) -> Response
     if error != Code.NONE:
         return {"error_code": error, "error_message": reason}
     owned = message.topic_partitions
+    caller = request.connection.caller
     heartbeat = ConsumerHeartbeat(
         message.member_id or broker.context.env.entropy.token(ID_BYTES).hex(),
         message.member_epoch,
@@ -36,6 +37,7 @@ async def consumer_group_heartbeat(broker: Broker, request: Request) -> Response
         message.server_assignor,
         None if owned is None else tuple([TopicPartitions(one.topic_id, tuple(one.partitions)) for one in owned]),
         message.subscribed_topic_regex,
+        None if caller is None else caller.rights,
     )
     result = await broker.groups.heartbeat(message.group_id, heartbeat)
     assignment = None if result.assignment is None else {"topic_partitions": _partitions_by_id(result.assignment)}

@@ -20,7 +20,7 @@ from loggos.streams.topics.rules import topic_name_error
 
 _NO_ID: Final = bytes(UUID_BYTES)
 _NOT_REQUESTED: Final = -(1 << 31)
-_NULL_NAMES_FROM: Final = 12  # the first Metadata version in which a topic's name may be null
+NULL_NAMES_FROM: Final = 12  # the first Metadata version in which a topic's name may be null
 _BROKERS: Final = 1  # DescribeCluster's endpoint type for brokers
 METADATA_TOPIC: Final = "__cluster_metadata"  # the name by which Kafka's tools ask for the metadata log
 
@@ -102,7 +102,7 @@ def _by_id(broker: Broker, request: Request, topic_id: bytes) -> dict[str, Any]:
     topic = broker.topics.topics.get(topic_id)
     if topic is not None:
         return _topic(broker, topic)
-    no_name = None if request.version >= _NULL_NAMES_FROM else ""
+    no_name = None if request.version >= NULL_NAMES_FROM else ""
     return {"error_code": Code.UNKNOWN_TOPIC_ID, "topic_id": topic_id, "name": no_name}
 
 
@@ -111,11 +111,26 @@ async def _by_name(broker: Broker, request: Request, name: str) -> dict[str, Any
     error = Code.INVALID_TOPIC_EXCEPTION if topic_name_error(name) else Code.UNKNOWN_TOPIC_OR_PARTITION
     if topic is None and request.message.allow_auto_topic_creation and broker.context.section.create_topics:
         try:
-            await broker.create_topic(TopicSpec(name))
+            await _create_automatically(broker, request, name)
         except KafkaError as failure:
             error = failure.code
         topic = broker.topics.named(name)
     return _topic(broker, topic) if topic is not None else {"error_code": error, "name": name, "topic_id": _NO_ID}
+
+
+async def _create_automatically(broker: Broker, request: Request, name: str) -> None:
+    """Create a topic that this broker does not know. Raises KafkaError if that fails, or the client may not create it.
+
+    The right is checked here, not in authorization.py, because the topic may have been deleted while the request waited.
+    """
+    caller = request.connection.caller
+    if caller is not None and not caller.principal.is_unrestricted:
+        await caller.access.catch_up()  # the topic may just have been created, and the error below is final for a client
+        if broker.topics.named(name) is not None:
+            return
+        if not caller.may_create_topic(name):
+            raise KafkaError(Code.TOPIC_AUTHORIZATION_FAILED, f"the user may not create topic {name}")
+    await broker.create_topic(TopicSpec(name))
 
 
 def _topic(broker: Broker, topic: Topic) -> dict[str, Any]:

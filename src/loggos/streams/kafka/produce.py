@@ -81,9 +81,9 @@ class PendingProduce(DeferredResponse):
         elif is_transactional(data.records):
             name = message.transactional_id or ""
             append = partial(self._append_transactional, topic, partition, data.records, on_done)
-            broker.transactions.produce(
-                partition, data.records, append, on_done, name, self._request.version >= IMPLICIT_ADD_FROM
-            )
+            adds_partition = self._request.version >= IMPLICIT_ADD_FROM
+            is_secured = self._request.connection.caller is not None
+            broker.transactions.produce(partition, data.records, append, on_done, name, adds_partition, checks_name=is_secured)
         else:
             partition.produce(data.records, message.acks, on_done)
 

@@ -1,6 +1,7 @@
 """Handles the SASL, ACL and SCRAM requests as a broker without authentication and authorization does.
 
-ACL requests fail with SECURITY_DISABLED, there are no SCRAM users, and no SASL mechanism is enabled.
+ACL requests fail with SECURITY_DISABLED, there are no SCRAM users, and no SASL mechanism is enabled. A secured broker uses
+sasl.py, acls.py and scram_admin.py instead.
 """
 
 from __future__ import annotations

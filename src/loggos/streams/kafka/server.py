@@ -112,11 +112,14 @@ class KafkaServer:
 
         At the connection limit, close the one that has been idle longest.
         """
-        connection = KafkaConnection(self.dispatch, self._on_closed, next(self._numbers), self.budget, self._pipelined)
+        connection = self._make_connection(next(self._numbers))
         self.connections[connection] = None
         if len(self.connections) > self._connections_max:
             self._evict_idlest()
         return connection
+
+    def _make_connection(self, number: int) -> KafkaConnection:
+        return KafkaConnection(self.dispatch, self._on_closed, number, self.budget, self._pipelined)
 
     def _evict_idlest(self) -> None:
         oldest, _ = self.connections.popitem(last=False)

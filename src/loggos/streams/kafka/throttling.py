@@ -14,7 +14,6 @@ from loggos.streams.kafka.connection import RawRequest
 from loggos.streams.quotas.rules import ClientIdentity, Quotas, QuotaType
 from loggos.streams.quotas.throttle import QuotaThrottle
 
-ANONYMOUS: Final = "ANONYMOUS"  # Kafka's name for an unauthenticated user
 MUTATIONS: Final = "changes"  # a response key that is not sent: the number of partitions created or deleted
 
 
@@ -47,7 +46,7 @@ class RequestThrottler:
 
     def _charge(self, request: RawRequest, limit: QuotaType, amount: float) -> int:
         connection = request.connection
-        client = ClientIdentity(ANONYMOUS, request.client, connection.host)
+        client = ClientIdentity(connection.user, request.client, connection.host)
         wait_ms = self._throttle.charge(limit, client, amount, self._clock.monotonic())
         if wait_ms:
             connection.throttle(wait_ms)

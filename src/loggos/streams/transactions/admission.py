@@ -58,7 +58,7 @@ class TransactionVerifier:
         self._tables = tables
         self._barrier = barrier
         self._join = join
-        self._waiting: dict[tuple[PartitionKey, ProducerIdentity], Waiting] = {}
+        self._waiting: dict[tuple[PartitionKey, ProducerIdentity, str], Waiting] = {}  # by partition, producer and owner
 
     def produce(
         self,
@@ -68,11 +68,14 @@ class TransactionVerifier:
         on_done: AppendCallback,
         name: str,
         adds_partition: bool,
+        *,
+        checks_name: bool = False,
     ) -> None:
         """Call `append` once the partition is known to be in the batch's open transaction, or else call `on_done` with the error.
 
         `name` is the transactional id. `adds_partition` means that the client does not send AddPartitionsToTxn (KIP-890), so the
-        broker adds the partition itself.
+        broker adds the partition itself. With `checks_name`, the batch's producer must be that of `name`, so that a client with a
+        right to one transactional id cannot write into the transactions of another.
         """
         if not name:
             reason = "the request has a transactional batch, but no transactional id"
@@ -80,21 +83,28 @@ class TransactionVerifier:
             return
         identity = ProducerIdentity(*_PRODUCER.unpack_from(records, _PRODUCER_AT))
         key = partition.row.key
-        waiting = self._waiting.get((key, identity))
+        owner = name if checks_name else ""
+        waiting = self._waiting.get((key, identity, owner))
         if waiting is not None:
             waiting.append((append, on_done))
-        elif partition.leader_state is None or self._tables.may_write(*key, identity):
+        elif partition.leader_state is None or self._may_write(key, identity, owner):
             append()
         else:
-            self._waiting[key, identity] = deque([(append, on_done)])
-            self._env.spawner.spawn(self._verify_later(partition, identity, name, adds_partition), "admit-transaction")
+            self._waiting[key, identity, owner] = deque([(append, on_done)])
+            self._env.spawner.spawn(self._verify_later(partition, identity, name, adds_partition, owner), "admit-transaction")
 
-    async def _verify_later(self, partition: LocalReplica, identity: ProducerIdentity, name: str, adds_partition: bool) -> None:
+    def _may_write(self, key: PartitionKey, identity: ProducerIdentity, owner: str) -> bool:
+        """Return whether the partition is in the producer's open transaction, whose id must be `owner` unless that is empty."""
+        return self._tables.may_write(*key, identity) and (not owner or self._tables.error(owner, identity) == Code.NONE)
+
+    async def _verify_later(
+        self, partition: LocalReplica, identity: ProducerIdentity, name: str, adds_partition: bool, owner: str
+    ) -> None:
         key = partition.row.key
         error = await (self._join(name, identity, key) if adds_partition else self._barrier())
-        if error == Code.NONE and not self._tables.may_write(*key, identity):
+        if error == Code.NONE and not self._may_write(key, identity, owner):
             error = self._tables.error(name, identity) or Code.TRANSACTION_ABORTABLE
-        for append, on_done in self._waiting.pop((key, identity)):
+        for append, on_done in self._waiting.pop((key, identity, owner)):
             if error == Code.NONE:
                 append()
             else:

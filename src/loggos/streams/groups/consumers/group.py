@@ -18,6 +18,8 @@ from msgspec.structs import replace
 from loggos.base.limits import COMMAND_BYTES_MAX, CONSUMER_SESSION_MS, GROUP_LATE_MS
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code
+from loggos.security.grants import Operation, ResourceType
+from loggos.security.indexed_rights import IndexedRights
 from loggos.streams.groups.base_group import NEVER_MS, BaseGroup
 from loggos.streams.groups.consumers.assignors import ASSIGNORS
 from loggos.streams.groups.consumers.patterns import PatternCache
@@ -37,7 +39,7 @@ class ConsumerHeartbeat(NamedTuple):
 
     A field that is None (or -1 for `rebalance_ms`) is unchanged since the last heartbeat. `topics` are the subscribed topic
     names, and `pattern` is a regular expression for further ones, or "" for none. `owned` are the partitions that the member
-    reads.
+    reads. `rights` are those of its user, or None unless the broker is secured.
     """
 
     member: str
@@ -51,6 +53,7 @@ class ConsumerHeartbeat(NamedTuple):
     assignor: str | None = None
     owned: tuple[TopicPartitions, ...] | None = None
     pattern: str | None = None
+    rights: IndexedRights | None = None
 
     @property
     def is_full(self) -> bool:
@@ -70,15 +73,28 @@ class HeartbeatResult(NamedTuple):
 
 
 class ConsumerGroup(BaseGroup):
-    """The coordinator's state of one group that uses the consumer protocol (KIP-848)."""
+    """The coordinator's state of one group that uses the consumer protocol (KIP-848).
+
+    If `is_secured`, a member's pattern matches only the topics that its user may describe. The coordinator learns those rights
+    from each heartbeat, so after it has changed, a member gets no further topic before its next one.
+    """
 
     def __init__(
-        self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int, topics: Topics, patterns: PatternCache
+        self,
+        name: str,
+        tables: Groups,
+        propose: Callable[[Command], None],
+        now_ms: int,
+        topics: Topics,
+        patterns: PatternCache,
+        is_secured: bool = False,
     ) -> None:
         super().__init__(name, tables, propose, now_ms)
         self._topics = topics
         self._patterns = patterns
         self._rows = tables.consumers
+        self._is_secured = is_secured
+        self._rights: dict[str, IndexedRights] = {}  # by member id
         self._session_deadlines: dict[str, int] = {}  # by member id
         self._revoke_deadlines: dict[str, int] = {}  # for members that must revoke partitions
         self._answer: Callable[[HeartbeatResult], None] | None = None  # of the heartbeat that waits for a command
@@ -115,6 +131,7 @@ class ConsumerGroup(BaseGroup):
     def _load_members(self) -> None:
         self._session_deadlines = {}
         self._revoke_deadlines = {}
+        self._rights = {}  # the next heartbeats then check the stored assignments against them
         for member in self._rows.members_in(self.name):
             self._renew_session(member.id)
 
@@ -204,11 +221,20 @@ class ConsumerGroup(BaseGroup):
         wanted = replace(row or new, topics=topics, pattern=pattern, assignor=heartbeat.assignor or (row or new).assignor)
         if heartbeat.epoch == JOIN_EPOCH:
             wanted = replace(wanted, is_away=False)
-        if wanted == row:
+        sees_other_topics = heartbeat.rights is not None and self._record_rights(wanted, heartbeat.rights)
+        if wanted == row and not sees_other_topics:
             self._reconcile(heartbeat)
         else:
             reason = f"{_describe_member(wanted)} {'joined' if row is None or row.is_away else 'changed its subscription'}"
             self._bump_epoch(reason, (wanted,), (), lambda: self._reconcile(heartbeat))
+
+    def _record_rights(self, row: ConsumerMember, rights: IndexedRights) -> bool:
+        """Remember the rights of a member's user, and return whether that changes the topics that it subscribes to."""
+        if self._rights.get(row.id) is rights:
+            return False
+        before = self._subscribed_topics(row)
+        self._rights[row.id] = rights
+        return self._subscribed_topics(row) != before
 
     def _reconcile(self, heartbeat: ConsumerHeartbeat) -> None:
         """Move the member one step towards its target assignment, and respond."""
@@ -257,8 +283,12 @@ class ConsumerGroup(BaseGroup):
         if not row.pattern:
             return named
         matching = self._patterns.topics_of(row.pattern)
-        if matching is None:  # this broker cannot evaluate the pattern, so the member keeps its topics
-            matching = {share.topic for share in row.target if share.topic in self._topics.topics}
+        rights = self._rights.get(row.id)
+        topics = self._topics.topics
+        if matching is None or (self._is_secured and rights is None):  # it cannot be evaluated, so the member keeps its topics
+            matching = {share.topic for share in row.target if share.topic in topics}
+        if rights is not None:
+            matching = {each for each in matching if rights.allows(Operation.DESCRIBE, ResourceType.TOPIC, topics[each].name)}
         return named | matching
 
     def _check_topics(self) -> None:
@@ -279,6 +309,7 @@ class ConsumerGroup(BaseGroup):
     def _clear_deadlines(self, member: str) -> None:
         self._session_deadlines.pop(member, None)
         self._revoke_deadlines.pop(member, None)
+        self._rights.pop(member, None)
 
     def _expire_deadlines(self) -> None:
         if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was paused, which is not the members' fault

@@ -1,0 +1,112 @@
+"""Builds the responses to requests, and to single items of requests, that are refused for lack of a right.
+
+Each function takes what was asked and the error fields. Clients look for the error in a different place in each API, often in
+every partition. Fields that are left out get their defaults from the schema.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from loggos.streams.kafka.review import Fields, Refusal
+
+_NO_OFFSET: Final = {"committed_offset": -1, "metadata": ""}
+
+
+def with_fields(**fields: Any) -> Refusal:
+    """Return the refusal that consists of the error and these constant fields."""
+    return lambda asked, error: error | fields
+
+
+def under_name(field: str) -> Refusal:
+    """Return the refusal of an item that is a name. It repeats the name in `field`."""
+    return lambda name, error: {field: name, **error}
+
+
+def for_each(items: str, results: str, refusal: Refusal) -> Refusal:
+    """Return the refusal of a whole request that has the error at its top, and in a result for each item of its list `items`."""
+    return lambda message, error: {results: [refusal(item, error) for item in getattr(message, items) or ()], **error}
+
+
+def _numbered(numbers: Iterable[int], fields: Fields, key: str = "partition_index") -> list[Fields]:
+    return [{key: number, **fields} for number in numbers]
+
+
+def topic(entry: Any, error: Fields) -> Fields:
+    """Refuse a topic as a whole."""
+    return {"name": entry.name, **error}
+
+
+def partitions(entry: Any, error: Fields) -> Fields:
+    """Refuse each partition of a topic, in the layout that most APIs share."""
+    return {"name": entry.name, "partitions": _numbered([one.partition_index for one in entry.partitions], error)}
+
+
+def partition_indexes(entry: Any, error: Fields) -> Fields:
+    """Refuse each partition of a topic whose partitions are a list of numbers, as in OffsetFetch and DescribeProducers."""
+    return {"name": entry.name, "partitions": _numbered(entry.partition_indexes, error | _NO_OFFSET)}
+
+
+def produced_topic(entry: Any, error: Fields) -> Fields:
+    """Refuse a topic of a Produce request."""
+    results = _numbered([data.index for data in entry.partition_data], error | {"base_offset": -1}, "index")
+    return {"name": entry.name, "topic_id": entry.topic_id, "partition_responses": results}
+
+
+def fetched_topic(entry: Any, error: Fields) -> Fields:
+    """Refuse a topic of a Fetch request."""
+    results = _numbered([one.partition for one in entry.partitions], error | {"high_watermark": -1, "records": ()})
+    return {"topic": entry.topic, "topic_id": entry.topic_id, "partitions": results}
+
+
+def deleted_records(entry: Any, error: Fields) -> Fields:
+    """Refuse a topic of a DeleteRecords request."""
+    return partitions(entry, error | {"low_watermark": -1})
+
+
+def leader_epochs(entry: Any, error: Fields) -> Fields:
+    """Refuse a topic of an OffsetForLeaderEpoch request."""
+    return {"topic": entry.topic, "partitions": _numbered([one.partition for one in entry.partitions], error, "partition")}
+
+
+def elections(entry: Any, error: Fields) -> Fields:
+    """Refuse a topic of an ElectLeaders request."""
+    return {"topic": entry.topic, "partition_result": _numbered(entry.partitions, error, "partition_id")}
+
+
+def transaction_topic(entry: Any, error: Fields) -> Fields:
+    """Refuse a topic of an AddPartitionsToTxn request."""
+    results = _numbered(entry.partitions, {"partition_error_code": error["error_code"]})
+    return {"name": entry.name, "results_by_partition": results}
+
+
+def coordinator(key: str, error: Fields) -> Fields:
+    """Refuse a group or transactional id of a FindCoordinator request."""
+    return {"key": key, "node_id": -1, "port": -1, **error}
+
+
+def group(entry: Any, error: Fields) -> Fields:
+    """Refuse a group of an OffsetFetch request."""
+    return {"group_id": entry.group_id, **error}
+
+
+def config_resource(entry: Any, error: Fields) -> Fields:
+    """Refuse a resource of a request that reads or changes settings."""
+    return {"resource_type": entry.resource_type, "resource_name": entry.resource_name, **error}
+
+
+def quota(entry: Any, error: Fields) -> Fields:
+    """Refuse an entry of an AlterClientQuotas request."""
+    return {"entity": [{"entity_type": each.entity_type, "entity_name": each.entity_name} for each in entry.entity], **error}
+
+
+def user(entry: Any, error: Fields) -> Fields:
+    """Refuse a user of a DescribeUserScramCredentials request."""
+    return {"user": entry.name, **error}
+
+
+def altered_users(message: Any, error: Fields) -> Fields:
+    """Refuse an AlterUserScramCredentials request, with one result for each user."""
+    names = dict.fromkeys([entry.name for entry in (*message.deletions, *message.upsertions)])
+    return {"results": [{"user": name, **error} for name in names]}

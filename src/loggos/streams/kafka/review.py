@@ -1,0 +1,211 @@
+"""The building blocks of the authorization rules in authorization.py.
+
+A rule is a sequence of steps that review a request before its handler runs. A step may refuse the whole request, remove the items
+that the client has no right to, or amend the response. So a handler never sees what is denied, and a refusal cannot depend on
+whether the resource exists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from loggos.protocols.kafka.errors import Code
+from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
+from loggos.streams.broker import Broker
+from loggos.streams.kafka.apis import Request, Response
+from loggos.streams.kafka.callers import Caller
+
+Fields = dict[str, Any]
+Refusal = Callable[[Any, Fields], Fields]  # (a request or one of its items, the error fields) → the response to it
+_ERROR_CODES: Final = {
+    ResourceType.TOPIC: Code.TOPIC_AUTHORIZATION_FAILED,
+    ResourceType.GROUP: Code.GROUP_AUTHORIZATION_FAILED,
+    ResourceType.CLUSTER: Code.CLUSTER_AUTHORIZATION_FAILED,
+    ResourceType.TRANSACTIONAL_ID: Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}
+
+
+class StaleMetadataError(Exception):
+    """A request names a topic id that this broker does not know. Review it again after catching up with the metadata log."""
+
+
+class Review:
+    """One request while its authorization rule is applied. `is_current` means that the broker has just caught up with the log."""
+
+    __slots__ = ("_amendments", "broker", "caller", "is_answered", "is_current", "request", "response")
+
+    def __init__(self, broker: Broker, caller: Caller, request: Request, *, is_current: bool = False) -> None:
+        self.broker = broker
+        self.caller = caller
+        self.request = request
+        self.is_current = is_current
+        self.is_answered = False  # if so, the handler is not called
+        self.response: Response = None
+        self._amendments: list[Callable[[Mapping[str, Any]], Fields]] = []
+
+    def apply(self, steps: Iterable[Step]) -> Review:
+        """Run the steps until one of them answers the request, and return this review."""
+        self.caller.begin_request()
+        for step in steps:
+            step(self)
+            if self.is_answered:
+                break
+        return self
+
+    def error(self, operation: Operation, resource: ResourceType, name: str = CLUSTER_NAME) -> Fields | None:
+        """Return None if the client may perform the operation. Otherwise log the denial, and return a response's error fields."""
+        return None if self.caller.check(operation, resource, name) else denial(operation, resource)
+
+    def answer(self, response: Response) -> None:
+        """Respond without calling the handler."""
+        self.is_answered = True
+        self.response = response
+
+    def change_request(self, **fields: Any) -> None:
+        """Replace fields of the message that the handler receives."""
+        message = self.request.message
+        is_named_tuple = isinstance(message, tuple)
+        self.request = self.request._replace(message=message._replace(**fields) if is_named_tuple else replace(message, **fields))
+
+    def remove_refused(self, items: str, results: str, refuse: Callable[[Any], Fields | None]) -> bool:
+        """Remove the items for which `refuse` returns a result from the request's list `items`. Return whether there were any.
+
+        Their results are appended to the response's list `results`.
+        """
+        kept = []
+        refused = []
+        for item in getattr(self.request.message, items) or ():
+            result = refuse(item)
+            if result is None:
+                kept.append(item)
+            else:
+                refused.append(result)
+        if refused:
+            self.change_request(**{items: kept})
+            self.amend(lambda response: {results: [*response.get(results, ()), *refused]})
+        return bool(refused)
+
+    def split(self, items: str, results: str, refuse: Callable[[Any], Fields | None]) -> None:
+        """Do what `remove_refused` does, and skip the handler if no item is left, since an empty list often means "all"."""
+        if self.remove_refused(items, results, refuse) and not getattr(self.request.message, items):
+            self.answer({})
+
+    def amend(self, changed_fields: Callable[[Mapping[str, Any]], Fields]) -> None:
+        """Replace fields of the response. The function sees the response as amended by all later steps."""
+        self._amendments.append(changed_fields)
+
+    def amend_each(self, results: str, change: Callable[[Fields], Fields]) -> None:
+        """Replace each result in the response's list `results`."""
+        self.amend(lambda response: {results: [change(result) for result in response.get(results, ())]})
+
+    @property
+    def has_amendments(self) -> bool:
+        """Whether `amended` changes a response."""
+        return bool(self._amendments)
+
+    def amended(self, response: Response) -> Response:
+        """Return the response that the client gets in place of this one."""
+        if response is not None:
+            for changed_fields in reversed(self._amendments):
+                response = {**response, **changed_fields(response)}
+        return response
+
+
+Step = Callable[[Review], None]
+
+
+def denial(operation: Operation, resource: ResourceType) -> Fields:
+    """Return the error code and message for a missing right. They never name the resource, which may be secret."""
+    right = f"the right {operation.name} on this {resource.name.replace('_', ' ')}".lower()
+    return {"error_code": _ERROR_CODES[resource], "error_message": f"the user lacks {right}: ask for `loggos grant`"}
+
+
+def error_only(asked: Any, error: Fields) -> Fields:
+    """Return the refusal that consists of the error alone."""
+    return error
+
+
+@dataclass(frozen=True, slots=True)
+class Require:
+    """Refuses the whole request unless the operation is allowed on the resource that the field `name` names, or the cluster."""
+
+    operation: Operation
+    resource: ResourceType
+    name: str = ""
+    refusal: Refusal = error_only
+
+    def __call__(self, review: Review) -> None:
+        message = review.request.message
+        name = CLUSTER_NAME if self.resource is ResourceType.CLUSTER else getattr(message, self.name)
+        if error := review.error(self.operation, self.resource, name):
+            review.answer(self.refusal(message, error))
+
+
+@dataclass(frozen=True, slots=True)
+class RequireEach:
+    """Refuses those items of the request's list `items` on which the operation is not allowed, and lets the others through.
+
+    `name` is the item's field that names its resource, or "" if the item is the name. `results` is the response's list. The right
+    `unless_cluster` on the cluster allows all items.
+    """
+
+    operation: Operation
+    resource: ResourceType
+    items: str
+    name: str
+    results: str
+    refusal: Refusal
+    unless_cluster: Operation | None = None
+
+    def __call__(self, review: Review) -> None:
+        def refuse(item: Any) -> Fields | None:
+            error = review.error(self.operation, self.resource, getattr(item, self.name) if self.name else item)
+            return error and self.refusal(item, error)
+
+        if self.unless_cluster is None or not review.caller.allows(self.unless_cluster, ResourceType.CLUSTER):
+            review.split(self.items, self.results, refuse)
+
+
+@dataclass(frozen=True, slots=True)
+class ListDescribable:
+    """Removes the resources that the client may not describe from the response's list `results`, whose field `name` names them.
+
+    The right `unless_cluster` on the cluster shows all.
+    """
+
+    resource: ResourceType
+    results: str
+    name: str
+    unless_cluster: Operation | None = None
+
+    def __call__(self, review: Review) -> None:
+        is_shown = lambda result: review.caller.allows(Operation.DESCRIBE, self.resource, result[self.name])
+        if self.unless_cluster is None or not review.caller.allows(self.unless_cluster, ResourceType.CLUSTER):
+            review.amend(lambda response: {self.results: list(filter(is_shown, response.get(self.results, ())))})
+
+
+@dataclass(frozen=True, slots=True)
+class ReportOperations:
+    """Reduces the authorized operations (KIP-430) in `field` of each result in the list `results` to the client's own."""
+
+    resource: ResourceType
+    results: str
+    name: str
+    field: str
+
+    def __call__(self, review: Review) -> None:
+        def change(result: Fields) -> Fields:
+            if result.get(self.field, 0) <= 0:  # not requested
+                return result
+            return result | {self.field: allowed_bits(review.caller, self.resource, result[self.name], result[self.field])}
+
+        review.amend_each(self.results, change)
+
+
+def allowed_bits(caller: Caller, resource: ResourceType, name: str, bits: int) -> int:
+    """Return those bits of an authorized-operations field whose operations the client may perform on the resource."""
+    return sum([1 << operation for operation in Operation if bits >> operation & 1 and caller.allows(operation, resource, name)])

@@ -1,0 +1,185 @@
+"""A client's connection to a secured broker, from its first byte until the client is admitted.
+
+    ApiVersions ─ SaslHandshake ─ SaslAuthenticate, once or twice ─▶ signed in
+         └─ any other request ─▶ anonymous until security is enforced, and disconnected once it is
+
+Until then, requests must be small and there is a deadline. Both limits spare a client that may still turn out to be anonymous.
+A client that has begun to sign in never becomes anonymous (safety rule 34).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from collections.abc import Callable, Container, Sequence
+from typing import TYPE_CHECKING, Final
+
+from loggos.base.interfaces import Buffer
+from loggos.base.limits import KAFKA_SIGN_IN_BYTES_MAX
+from loggos.protocols.kafka.schema import messages
+from loggos.security.access import SIGN_IN_DEADLINE_MS, AccessControl, Client, TrackedConnection, client_of
+from loggos.security.grants import Principal
+from loggos.streams.kafka.callers import Caller
+from loggos.streams.kafka.connection import FRAME_BYTES, HEAD_BYTES, KafkaConnection, RawRequest
+from loggos.streams.kafka.memory_budget import MemoryBudget
+
+if TYPE_CHECKING:
+    from loggos.streams.kafka.sasl import Mechanism
+
+logger = logging.getLogger(__name__)
+
+
+def _keys(*names: str) -> frozenset[int]:
+    return frozenset([messages()[name, "request"].key for name in names])
+
+
+_SIZE: Final = struct.Struct(">i")
+_SASL_AUTHENTICATE: Final = messages()["SaslAuthenticate", "request"].key
+_BEFORE_SIGN_IN: Final = _keys("ApiVersions", "SaslHandshake", "SaslAuthenticate")
+_CHANGING_RIGHTS: Final = _keys("CreateAcls", "DeleteAcls", "AlterUserScramCredentials")
+_SIGN_IN_FRAME_BYTES: Final = range(HEAD_BYTES, KAFKA_SIGN_IN_BYTES_MAX + 1)
+_TOKEN_BYTES: Final = range(4, KAFKA_SIGN_IN_BYTES_MAX + 1)  # no mechanism has a shorter message
+
+
+class RawToken(RawRequest):
+    """A SASL message that follows SaslHandshake version 0. It has a length but no header, and so has its response."""
+
+    __slots__ = ()
+
+    def __init__(self, connection: KafkaConnection, frame: memoryview) -> None:
+        self.key = _SASL_AUTHENTICATE
+        self.version = self.correlation = 0
+        self.client = ""
+        self.connection = connection
+        self.size = len(frame)
+        self.body = frame
+        self.chunks = None
+        self.began_s = 0.0
+
+    def respond(self, chunks: Sequence[Buffer]) -> None:
+        """Provide the server's SASL message, or no chunks to send nothing. Call this exactly once."""
+        size = sum(map(len, chunks))
+        self.chunks = [_SIZE.pack(size), *chunks] if chunks else ()
+        self.size += size
+        self.connection.on_response(size)
+
+
+class SecureConnection(KafkaConnection):
+    """A connection to a secured broker. `caller` is None until its client is admitted.
+
+    `signing_in` holds the server's connections that are not admitted yet, oldest first. `mechanism` is the SASL exchange in
+    progress.
+    """
+
+    sign_in_deadline_ms = SIGN_IN_DEADLINE_MS
+
+    def __init__(
+        self,
+        access: AccessControl,
+        signing_in: dict[SecureConnection, None],
+        on_request: Callable[[RawRequest], None],
+        on_closed: Callable[[KafkaConnection], None],
+        number: int,
+        budget: MemoryBudget,
+        pipelined: Container[int],
+    ) -> None:
+        super().__init__(on_request, on_closed, number, budget, pipelined)
+        self.access = access
+        self.mechanism: Mechanism | None = None
+        self._signing_in = signing_in
+        self._tracked: TrackedConnection | None = None
+        self._is_finishing = False  # it closes once the pending responses are sent
+        if access.is_enforced:
+            self._frame_bytes = _SIGN_IN_FRAME_BYTES
+
+    @property
+    def client(self) -> Client:
+        """The client's address, and whether it uses TLS."""
+        return client_of("kafka", self._transport)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start the deadline for signing in."""
+        super().connection_made(transport)
+        self._signing_in[self] = None
+        self._start_deadline()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        """Stop watching the client's rights and its deadline."""
+        self._stop_deadline()
+        self.access.untrack(self._tracked)
+        super().connection_lost(error)
+
+    def _start_deadline(self) -> None:
+        self._deadline = asyncio.get_running_loop().call_later(self.sign_in_deadline_ms / 1000, self._on_deadline)
+
+    def _stop_deadline(self) -> None:
+        self._deadline.cancel()
+        self._signing_in.pop(self, None)
+
+    def _on_deadline(self) -> None:
+        if self._may_be_anonymous():
+            self._start_deadline()  # security may be enforced by then
+        else:
+            self.log_refusal(f"it did not sign in within {self.sign_in_deadline_ms} ms")
+            self.evict()
+
+    def _may_be_anonymous(self) -> bool:
+        return self.mechanism is None and not self.access.is_enforced
+
+    def log_refusal(self, reason: str) -> None:
+        """Log why the client is not admitted."""
+        logger.warning("connection refused", {"client": self.host, "port": self.local_address[1], "why": reason})
+
+    # --- admission --------------------------------------------------------------------------------------------------------------
+
+    def accepts(self, key: int) -> bool:
+        """Return whether a client that is not admitted yet may use this API. If it may do so anonymously, admit it."""
+        if key in _BEFORE_SIGN_IN:
+            return True
+        if self._may_be_anonymous():
+            self.admit(self.access.anonymous)
+            return True
+        self.log_refusal("it did not sign in: set security.protocol=SASL_SSL, with a user and its secret")
+        return False
+
+    def begin_sasl(self, mechanism: Mechanism, *, uses_raw_tokens: bool) -> None:
+        """Expect the messages of this SASL mechanism next: as frames of their own, or else in SaslAuthenticate requests."""
+        self.mechanism = mechanism
+        self._frame_bytes = _TOKEN_BYTES if uses_raw_tokens else _SIGN_IN_FRAME_BYTES
+        self._parse = RawToken if uses_raw_tokens else RawRequest
+
+    def admit(self, principal: Principal) -> None:
+        """Serve the client with these rights, until they change."""
+        if self._transport.is_closing():
+            return
+        self._stop_deadline()
+        self.mechanism = None
+        self._frame_bytes = FRAME_BYTES
+        self._parse = RawRequest
+        self.caller = Caller(self.access, principal, self.client)
+        self.user = principal.name or self.user
+        self._tracked = self.access.track(principal, self.caller.client, self._on_rights_changed)
+
+    # --- closing ----------------------------------------------------------------------------------------------------------------
+
+    def _on_rights_changed(self) -> None:
+        """Close the connection. A client that is changing rights, perhaps its own, first gets the response."""
+        if self._in_progress and self._last_key in _CHANGING_RIGHTS:
+            self.finish()
+        else:
+            self.evict()
+
+    def finish(self) -> None:
+        """Take no further request, and close the connection after the response to the one in progress."""
+        self._is_finishing = True
+
+    def _is_blocked(self) -> bool:
+        return self._is_finishing or super()._is_blocked()
+
+    def resume(self) -> None:
+        """Process the buffered input, or close the connection if its last response is sent."""
+        if self._is_finishing and not self._waiting:
+            self.close()
+        else:
+            super().resume()
