@@ -39,7 +39,10 @@ class ConfigError(LoggosError):
 
 
 class InputError(LoggosError):
-    """An input file, series or value is not usable. The message names the location, and what to fix or measure next."""
+    """Input that the user supplied, such as a job's input file or a series of measurements, is not usable.
+
+    The message says where the problem is, and what to fix or measure next.
+    """
 
 
 class PeerError(LoggosError):

@@ -83,7 +83,11 @@ def signature(kind: EventType) -> str:
 
 
 def signatures(kinds: Iterable[EventType]) -> tuple[str, ...]:
-    """Return the `signature` (tag and fields as text) of each of these event types, sorted."""
+    """Return a sorted text description (tag and fields) of each event class in `kinds`.
+
+    State machines notify each other with these events. Two processes compare the descriptions to check that they encode them
+    alike.
+    """
     return tuple(sorted(signature(kind) for kind in kinds))
 
 

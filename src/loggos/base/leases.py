@@ -51,9 +51,9 @@ class LeaseClock:
         return self._log.cluster_ms - self._stalled_ms
 
     def tick(self, monotonic_ms: int) -> None:
-        """Record a periodic tick.
+        """Detect pauses of this process, so that they do not make leases expire. Call it periodically with the monotonic time.
 
-        A gap of more than LOOP_STALL_MS since the previous one is a pause, and does not count against leases.
+        A gap of more than LOOP_STALL_MS since the previous call counts as a pause.
         """
         if self._last_tick_ms is not None and monotonic_ms - self._last_tick_ms > LOOP_STALL_MS:
             self._stalled_ms += monotonic_ms - self._last_tick_ms - HEARTBEAT_MS

@@ -96,11 +96,14 @@ class TableOutcomeCodec:
         self._decoder = msgspec.msgpack.Decoder(Outcome)
 
     def encode(self, outcome: Outcome, replies: bool) -> bytes:
-        """Encode a command's outcome as MessagePack. `replies` is ignored, because these outcomes carry no client replies."""
+        """Encode the result of a state machine command as MessagePack, for another process of the same node.
+
+        `replies` asks to include the responses for clients. It is ignored, because a table-based state machine produces none.
+        """
         return _ENCODER.encode(outcome)
 
     def decode(self, data: bytes) -> Outcome:
-        """Decode an outcome that `encode` produced."""
+        """Decode the result of a state machine command from the MessagePack that another process of the same node sent."""
         return self._decoder.decode(data)
 
 
@@ -144,7 +147,10 @@ class TableStateMachine:
         self._emitted.append(event)
 
     def events(self, outcome: Outcome, kinds: Collection[EventType]) -> list[Event]:
-        """Return the events of the given types that the last applied command emitted."""
+        """Return the notifications for other state machines that the last applied command emitted, if their type is in `kinds`.
+
+        `outcome`, the result of that command, is not used.
+        """
         return [event for event in self._emitted if type(event) in kinds]
 
     # --- snapshots and digests --------------------------------------------------------------------------------------------------

@@ -42,16 +42,16 @@ class ChunkFeed(Iterator[bytes]):
 
     @property
     def is_full(self) -> bool:
-        """Whether a chunk is waiting to be consumed."""
+        """Whether a chunk of bytes was passed to `put` that the code reading from this iterator has not taken yet."""
         return self._chunk is not None
 
     def put(self, chunk: bytes) -> None:
-        """Supply the next chunk. The previous one must have been consumed."""
+        """Supply the next chunk of bytes that this iterator will yield. Its reader must have taken the previous chunk."""
         assert self._chunk is None
         self._chunk = chunk
 
     def end(self) -> None:
-        """Signal that no more chunks follow."""
+        """Mark the end of the input, so that this iterator stops after the chunks of bytes that were already supplied."""
         self._has_ended = True
 
     def __next__(self) -> bytes:

@@ -46,9 +46,9 @@ _VALUES: Final = (inspect.IntType, inspect.BoolType, inspect.StrType, inspect.By
 
 
 class _Page(Generic[Key, Row]):
-    """One copy-on-write page of a table's rows.
+    """A group of a table's rows that is copied as a unit, so that iterations in progress keep a consistent view.
 
-    `walks` is the number of point-in-time iterations (`Table.walk`) that had started when `rows` was created. If more have
+    `walks` is the number of such iterations (`Table.walk`) that had started when the dict `rows` was created. If more have
     started since, one of them refers to `rows`, which must then be copied before it changes.
     """
 
@@ -88,7 +88,7 @@ class SecondaryIndex(Generic[Group, Key]):
             self._keys.setdefault(self.by(new), {})[key] = None
 
     def adopt(self, other: SecondaryIndex[Group, Key]) -> None:
-        """Take over the contents of `other`, which must not be used afterwards."""
+        """Replace the contents of this secondary index with those of the index `other`, which must not be used afterwards."""
         self._keys = other._keys
 
 
@@ -191,7 +191,10 @@ class Table(Generic[Key, Row]):
         return self._pages[-1]
 
     def _merge(self, number: int) -> None:
-        """Merge the nearly empty page `number` with its neighbours if they are small too, so that deletions free their pages."""
+        """Free memory after rows were deleted, by dropping or merging one of the pages in which the table stores its rows.
+
+        The page at position `number` is dropped if it is empty, and merged with a neighbour if both are small.
+        """
         if not self._pages[number].rows:
             del self._pages[number]
             return

@@ -83,20 +83,27 @@ class ChangeSender(BaseLogListener):
         return unwrap_result(await self.send(change, waits_forever=False))
 
     async def prepare(self, change: Command) -> int:
-        """Send a preparatory change, such as a block allocation, through the replicated log, and return its result.
+        """Commit a metadata change that only prepares a client's write, such as a block allocation, and return its result.
 
-        Raises FilesError if the change is rejected or times out. It has no effect that the client can see, so the error for an
-        unknown outcome allows a retry.
+        Raises FilesError if the replicated log rejects the change or it times out. The client cannot see the effect of such a
+        change, so after a timeout the error says that a retry is safe.
         """
         result = await self.send(change, waits_forever=False)
         return unwrap_result(_NOT_SENT if result is _UNKNOWN else result)
 
     def batch_done(self, index: Index) -> None:
-        """After log entries were applied, report the known results of the changes in flight, and send the next changes."""
+        """Resolve the futures of the file system changes, such as renames, that this node proposed and that have been applied.
+
+        Then propose the next queued changes to the replicated log. The log calls this each time that it has applied an entry,
+        whose position is `index`.
+        """
         self._advance()
 
     def restored(self) -> None:
-        """After the state was restored from a snapshot, check whether it includes the results of the changes in flight."""
+        """Resolve the futures of this node's proposed file system changes, such as renames, that a restored snapshot includes.
+
+        The replicated log calls this when a snapshot has replaced the local file system metadata.
+        """
         self._loop.call_soon(self._advance)
 
     def _advance(self) -> None:
@@ -146,9 +153,10 @@ class ChangeSender(BaseLogListener):
             self._is_proposed = False
 
     def _tick(self) -> None:
-        """Fail the changes that have timed out, and propose those in flight again if needed.
+        """Fail the file system changes, such as renames, that have waited too long to be committed to the replicated log.
 
-        Runs periodically while any change is pending.
+        If the proposal of the current batch of changes may have been lost, propose it again. This runs periodically while any
+        change is pending.
         """
         self._advance()
         now_s = self._loop.time()

@@ -97,7 +97,10 @@ def load(name: str) -> Program:
 
 
 async def run_program(program: Program, arguments: bytes, directory: str) -> int:
-    """Run the child's main coroutine until it returns or SIGTERM cancels it. Then close the disk, and return exit code 0."""
+    """Run `program(env, arguments)` as this child process's main coroutine, until it returns or SIGTERM cancels it.
+
+    `env` gives it the clock, the network and the data directory `directory`, which is closed afterwards. Returns exit code 0.
+    """
     env = open_environment(directory)
     task = env.spawner.spawn(program(env, arguments), "program")
     env.loop.add_signal_handler(signal.SIGTERM, task.cancel)
@@ -123,7 +126,10 @@ def open_environment(directory: str) -> HostEnvironment:
 
 
 def kill_previous(directory: str) -> None:
-    """Kill any earlier child that is still running on the directory. Its lock is released shortly afterwards."""
+    """Kill any child process left over from an earlier run of this node that still uses the data directory `directory`.
+
+    The operating system releases that process's lock on the directory shortly afterwards.
+    """
     holders = lock_holders(directory)
     for process in psutil.process_iter(["cmdline"]):
         is_child = (process.info["cmdline"] or [])[-2:] == ["loggos.host.child", directory]
@@ -160,7 +166,7 @@ def _has_open(pid: int, directory: str) -> bool:
 
 
 def fail(task: str, error: BaseException) -> None:
-    """Report a failed task to the parent, and exit at once."""
+    """Exit this child process at once because an asyncio task raised `error`, after sending the error to the parent process."""
     report_to_parent(f"{type(error).__name__}: {error}")
     os._exit(EXIT_FAILED)
 

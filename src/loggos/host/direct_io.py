@@ -44,7 +44,7 @@ class DirectBuffer(threading.local):
         self._memory: mmap.mmap | None = None
 
     def view(self, size_bytes: int) -> memoryview:
-        """Return a view of the first `size_bytes` of this thread's buffer."""
+        """Return a view of the first `size_bytes` of the calling thread's page-aligned buffer for direct I/O (O_DIRECT)."""
         if self._memory is None:
             self._memory = mmap.mmap(-1, DIRECT_BULK_BYTES, flags=mmap.MAP_PRIVATE)  # page-aligned
         return memoryview(self._memory)[:size_bytes]

@@ -232,7 +232,7 @@ class HostFile:
             self._drop(offset + size_bytes)
 
     def _drop(self, end: int) -> None:
-        """Evict the durable data of a rarely read file from the page cache, so that its pages are reused for the next writes.
+        """Evict a rarely read file's synced data up to the offset `end` from the page cache, so later writes reuse the pages.
 
         Allocating a fresh page costs several times as much as copying into it. The last page stays, because it is written again.
         """
@@ -297,7 +297,7 @@ class HostDisk:
         self._is_closed = False
 
     def close(self) -> None:
-        """Finish the pending writes, stop the I/O threads and unlock the directory. Unlike `finish`, this blocks the event loop.
+        """Finish the pending writes, stop the I/O threads and unlock the data directory, blocking the calling thread.
 
         Writes that the disk does not confirm in time are abandoned, and the directory then stays locked until the process exits.
         """

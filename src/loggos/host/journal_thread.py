@@ -114,7 +114,7 @@ class JournalThread:
                 return
 
     def _take(self) -> tuple[list[Write], bool]:
-        """Wait for a write, and return all queued writes and whether the thread must stop after them."""
+        """Block the disk writer thread until a write is queued. Return all queued writes, and whether it must exit after them."""
         queue = self._queue
         item = queue.get()
         batch: list[Write] = []
@@ -133,7 +133,10 @@ class JournalThread:
             return  # the loop is closed, so nothing is waiting
 
     def _write_files(self, batch: list[Write]) -> list[Outcome]:
-        """Write and sync each file of the batch on its own thread, and return each write's error or None, in order."""
+        """Carry out the queued writes in `batch`, using one thread and one sync for each file that they go to.
+
+        Return each write's error, or None for success, in the order of `batch`.
+        """
         files: dict[WritableFile, list[Write]] = {}
         for write in batch:
             files.setdefault(write.file, []).append(write)

@@ -106,7 +106,10 @@ class HostNetwork:
 
 
 def _lengthen_backlog(descriptor: int) -> None:
-    """Raise the listen backlog separately, because asyncio uses `backlog` also as the number of accepts per iteration."""
+    """Enlarge the accept queue of the listening socket `descriptor`, by calling `listen` on it again.
+
+    Passing a large `backlog` to asyncio would also make it accept that many connections in each event loop iteration.
+    """
     with socket.socket(fileno=os.dup(descriptor)) as duplicate:
         duplicate.listen(_BACKLOG)
 

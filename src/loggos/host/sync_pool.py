@@ -15,7 +15,10 @@ Outcome = TypeVar("Outcome")
 
 
 class SyncPool(Generic[File, Outcome]):
-    """Calls `sync` for each file on one of `threads` threads. Only one caller may use it at a time."""
+    """A pool of `threads` threads that sync several files to disk in parallel, by calling the function `sync` on each.
+
+    Only one caller may use the pool at a time.
+    """
 
     def __init__(self, sync: Callable[[File], Outcome], threads: int) -> None:
         self._sync = sync

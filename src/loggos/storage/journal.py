@@ -42,7 +42,7 @@ _SEAL_RESERVE_BYTES: Final = records.next_sector(records.SEAL_BATCH_BYTES)
 
 
 class _Done:
-    """An awaitable that is already complete, for calls that need no write."""
+    """An awaitable that completes at once. The write-ahead log returns it when a request to persist has nothing to write."""
 
     __slots__ = ()
 
@@ -177,7 +177,10 @@ class Journal:
             self._is_persisting = False
 
     async def _persist_locked(self, entries: Sequence[Entry]) -> None:
-        """Write the entries when `persist` cannot start at once: another write holds the lock, or the current segment is full."""
+        """Append `entries` to the write-ahead log durably, waiting for its write lock first.
+
+        This is the slow path of `persist`, for when another write is in progress or the current segment file is full.
+        """
         try:
             await self._write_locked(entries)
         finally:
@@ -201,7 +204,10 @@ class Journal:
             self._release_write_lock()
 
     async def _write(self, entries: Sequence[Entry]) -> None:
-        """Write the entries as one batch, in the next segment if the current one is full. The caller holds the write lock."""
+        """Append `entries` to the write-ahead log in one synced write, starting the next segment file if this one is full.
+
+        The caller must hold the write lock.
+        """
         self._raise_if_failed()
         if not entries and not self._is_hard_state_pending:
             return  # the batch that this one waited for has saved the hard state
@@ -235,7 +241,10 @@ class Journal:
         return items
 
     def _opening_hard_state(self) -> HardState:
-        """Return the promised ballot and chosen slot to repeat at the start of a segment, so that older ones can be removed."""
+        """Return the promised Paxos ballot and the last committed slot, to write at the start of a write-ahead log segment.
+
+        Every segment repeats them, so that older segments can be deleted.
+        """
         return self._hard_state
 
     def _begin(self, items: Sequence[records.Item], entries: Sequence[Entry]) -> Awaitable[None]:
@@ -287,9 +296,10 @@ class Journal:
             self._observe_sync(self._clock() - started)
 
     async def _try_write(self, write: Awaitable[None]) -> bool:
-        """Await a write. If the disk was full, pause and return False, so that the caller writes the batch again.
+        """Wait for a write to the write-ahead log, and return True once it is durable.
 
-        Raises OutOfSpaceError instead while the journal is starting or closing.
+        If the disk was full, sleep briefly and return False, so that the caller retries. While the log is being opened or closed,
+        OutOfSpaceError is raised instead.
         """
         try:
             await self._await_durable(write)
@@ -391,9 +401,10 @@ class Journal:
         return segment, file
 
     async def _grow(self, segment: Segment, file: File, size_bytes: int) -> None:
-        """Enlarge the preallocated next segment to `size_bytes`. Raises OutOfSpaceError if the disk is full.
+        """Enlarge the write-ahead log's preallocated next segment file to `size_bytes`, by appending zeros.
 
-        The segment is then removed, unless the previous segment already names it as its successor.
+        If the disk is full, OutOfSpaceError is raised and the file is removed, unless the current segment already ends with a
+        record that names it as its successor.
         """
         try:
             await files.fill_with_zeros(file, segment.size_bytes, size_bytes)

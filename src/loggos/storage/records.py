@@ -106,12 +106,15 @@ def entry_item(entry: Entry) -> Item:
 
 
 def owner_entry(identity: bytes) -> Entry:
-    """Return a log entry for the unused slot 0 that carries a backup copy of the node's `identity.json`."""
+    """Return a pseudo log entry that stores a backup of the data directory's `identity.json` in the write-ahead log.
+
+    `identity` is the encoded cluster and node that own the directory. The entry has log position 0, which real entries never use.
+    """
     return Entry(OWNER_SLOT, NO_BALLOT, NO_BALLOT, EntryKind.NOOP, identity)
 
 
 def seal_item(next_segment: int, next_bytes: int) -> Item:
-    """Return the SEAL record that ends a segment and names its successor."""
+    """Return the record that ends a segment file of the write-ahead log, with the next segment's number and size in bytes."""
     return Item(SEAL, _SEAL_BODY.pack(next_segment, next_bytes))
 
 

@@ -103,16 +103,19 @@ class JournalRecovery:
         }
 
     def limit_memory(self, covered: Slot, kept_bytes_max: int) -> None:
-        """Limit the entries that `scan` keeps in memory. Call this before the scan.
+        """Limit how many bytes of log entries the recovery of the write-ahead log keeps in memory. Call this before `scan`.
 
-        Slots up to `covered` are in a snapshot and are skipped. Of the later chosen entries, the newest `kept_bytes_max` bytes
-        stay.
+        Entries up to the log position `covered` are in a snapshot and are skipped. Of the later committed entries, the newest
+        `kept_bytes_max` bytes are kept, and the older ones must be read from disk again.
         """
         self.found.deferred_upto = covered
         self._kept_bytes_max = kept_bytes_max
 
     def prepare_replay(self, covered: Slot, last: Slot) -> None:
-        """Make `scan_deferred` yield the entries of slots `covered` + 1 to `last`, which an earlier scan left on disk."""
+        """Prepare a second pass over the write-ahead log, for the entries that did not fit in memory during the first.
+
+        `scan_deferred` then yields the entries after the log position `covered`, up to and including `last`.
+        """
         self.limit_memory(covered, 0)
         self._last_slot = last
 
@@ -123,7 +126,10 @@ class JournalRecovery:
         return self.found
 
     async def scan_deferred(self) -> AsyncGenerator[list[Entry], None]:
-        """Read and verify all segments, and yield, in slot order, lists of the chosen entries that exceed the memory limit."""
+        """Read and verify the whole write-ahead log, and yield the committed entries that do not fit in the memory limit.
+
+        They are yielded in lists, in log order. The newer entries stay in memory.
+        """
         numbers = self._segment_numbers(await self.disk.list(self.directory))
         for number in numbers:
             path = segment_path(self.directory, number)
@@ -132,7 +138,10 @@ class JournalRecovery:
         self._check_ends(numbers)
 
     def _defer_oldest(self) -> list[Entry]:
-        """Remove the oldest chosen entries from the scan result until the rest fits in the memory limit, and return them."""
+        """Keep the recovery of the write-ahead log within its memory limit, by dropping the oldest committed entries read.
+
+        Returns the dropped entries, in log order.
+        """
         found = self.found
         deferred = []
         while self._kept_bytes > self._kept_bytes_max and found.deferred_upto < found.hard_state.chosen:
@@ -159,7 +168,10 @@ class JournalRecovery:
         return numbers
 
     def _read_segment(self, number: int, path: str, data: files.Contents) -> Generator[list[Entry], None, None]:
-        """Read one segment and check the bytes after its last batch. Yield the old entries that exceed the memory limit."""
+        """Recover one segment file of the write-ahead log from its contents `data`, and check the bytes after its last write.
+
+        Yields lists of the oldest committed entries whenever the entries read so far exceed the memory limit.
+        """
         if self._ended:
             self.check_no_later_batch(number, path, data, 0, None)
             self._add_blank(number, data)
@@ -188,9 +200,9 @@ class JournalRecovery:
         self._blanks.append((Segment(number, len(data)), is_ready))
 
     def _take_batches(self, segment: Segment, path: str, data: files.Contents) -> Generator[list[Entry], None, int]:
-        """Add a segment's complete batches to the scan result, and return the file offset at which they end.
+        """Recover the complete writes in `data`, a segment file of the write-ahead log, and return the offset where they end.
 
-        On the way, yield the old entries that exceed the memory limit.
+        Meanwhile, yields lists of the oldest committed entries whenever the entries read so far exceed the memory limit.
         """
         end = released = 0
         view = memoryview(data)
@@ -215,7 +227,10 @@ class JournalRecovery:
         return end
 
     def _complete_batch(self, number: int, view: memoryview, start: int) -> list[records.Header]:
-        """Return the record headers of the batch at offset `start` of segment `number`; [] if it is torn or out of sequence."""
+        """Return the record headers of the batch (one synced write) at offset `start` of a write-ahead log segment.
+
+        `view` holds the contents of the segment `number`. Returns an empty list if the batch is torn or out of sequence.
+        """
         first = records.parse_header(view, start)
         follows_removed_segments = self._is_oldest() and number > 1  # then the first batch may have any number
         if first is None or (first.batch != self.found.next_batch and not follows_removed_segments):

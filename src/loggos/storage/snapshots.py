@@ -70,7 +70,10 @@ class SnapshotWriter:
         self._is_open = True
 
     async def add(self, chunk: Buffer) -> None:
-        """Append one chunk. Raises OutOfSpaceError, and then the partial snapshot is removed."""
+        """Append one chunk of encoded state to the snapshot file.
+
+        If the disk is full, the partial snapshot is removed and OutOfSpaceError is raised.
+        """
         body_crc = crc32c(chunk)
         self._crc = crc32c(_CRC.pack(body_crc), self._crc)
         await self._write(CHUNK, body_crc, chunk)
@@ -128,7 +131,7 @@ class SnapshotReader:
         self._disk = disk
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the chunks in order, verifying each again."""
+        """Yield the chunks of encoded state in the snapshot file in order, verifying the checksum of each."""
         file = await _open_snapshot(self._disk, self.slot)
         try:
             async for header, body in _frames(file, self.slot):
@@ -263,7 +266,7 @@ class SnapshotStore:
             await file.close()
 
     def oldest_slot(self) -> Slot | None:
-        """Return the slot of the oldest retained snapshot, up to which the journal may be truncated.
+        """Return the log position of the oldest retained snapshot, up to which the write-ahead log may be truncated.
 
         Returns None while there are fewer intact snapshots than the store retains (2 by default).
         """
@@ -274,7 +277,10 @@ class SnapshotStore:
         return [slot for slot in self._slots if slot not in self.damaged]
 
     async def publish(self, path: str, slot: Slot) -> None:
-        """Durably rename a synced temporary file to the snapshot of `slot`, and delete surplus older snapshots."""
+        """Durably rename the synced temporary file `path` to the snapshot of the log position `slot`.
+
+        Older snapshots beyond the number to retain are then deleted.
+        """
         await self._rename(path, slot)
         await self._sync_directory()
         self._verified.pop(slot, None)

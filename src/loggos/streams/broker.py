@@ -155,7 +155,7 @@ class Broker(BaseLogListener):
     # --- following the metadata log ---------------------------------------------------------------------------------------------
 
     def has_waiters(self) -> bool:
-        """Return True: a broker always wants to learn of committed metadata without delay."""
+        """Return True, so that the metadata log delivers committed entries to the broker without delay."""
         return True
 
     def batch_done(self, index: Index) -> None:
@@ -341,7 +341,10 @@ class Broker(BaseLogListener):
             partition.on_follower_ack(replica, end)
 
     def _throttle_delay_s(self, node: int, remote: RemoteReplica, size: int) -> float:
-        """Charge `size` bytes to the replication throttle, and return how many seconds to wait before sending more."""
+        """Return the seconds to wait after sending `size` bytes of the partition `remote` to a follower on broker `node`.
+
+        The bytes count against the replication throttle, unless that follower is in the ISR.
+        """
         partition = self.partitions.get(remote.partition_id.key)
         if partition is None or node in partition.row.in_sync:
             return 0.0

@@ -144,7 +144,7 @@ class BlockManager:
         return 0
 
     def trim(self, change: TrimReplicas, origin: ChangeOrigin) -> int:
-        """Drop the block's excess replicas, if it still has any."""
+        """Remove the surplus replicas of the block that `change` names from the block metadata, if it still has any."""
         block = self._block(change.block)
         if excess := placement.excess_replicas(block, self.stores):
             holders = _without(block.holders, *excess)

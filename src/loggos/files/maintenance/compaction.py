@@ -41,10 +41,10 @@ logger = logging.getLogger(__name__)
 
 
 class _ExtentRun(NamedTuple):
-    """Consecutive extents (block ranges) of one file that are to be rewritten elsewhere.
+    """Consecutive extents (byte ranges of blocks) of one file, whose data compaction is about to copy to another block.
 
-    `name` and `leaf` (a page of directory entries) identify the file. `old` holds the extents, and `first` is the index of the
-    first.
+    The file is identified by its `name` and by `leaf`, the key of the page of directory entries that holds it. `old` holds the
+    encoded extents, and `first` is the position of the first of them in the file's list of extents.
     """
 
     leaf: int

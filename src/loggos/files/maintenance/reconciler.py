@@ -69,12 +69,18 @@ class BlockReconciler(BaseLogListener):
         files.context.log.subscribe(FILES, self)
 
     def batch_done(self, index: Index) -> None:
-        """After log entries were applied, trigger a join as a data node if this process has a new cluster registration."""
+        """Make this node announce itself as a data node again if its process has registered with the cluster in a new epoch.
+
+        The replicated log calls this each time that it has applied an entry, whose position is `index`.
+        """
         if self._files.sender.epoch not in (0, self._epoch):
             self._must_join.set()
 
     def restored(self) -> None:
-        """After the state was restored from a snapshot, recheck all blocks, and join as a data node again if necessary."""
+        """Compare all local block replicas with the metadata again, because a snapshot has replaced that metadata.
+
+        If necessary, this node also announces itself as a data node again.
+        """
         self._stores_changed[self._node] = None  # forces a pass over all blocks
         self._must_join.set()
 
@@ -123,7 +129,10 @@ class BlockReconciler(BaseLogListener):
             await asyncio.sleep(RECONCILE_INTERVAL_MS / 1000)
 
     def _blocks_to_check(self) -> Iterable[int]:
-        """Return the blocks that have changed or are due for a retry, or all blocks if the state of a data node has changed."""
+        """Return the ids of the blocks for which this node may have to fetch or delete a replica.
+
+        These are the blocks that have changed or are due for a retry, or all blocks if the state of a data node has changed.
+        """
         now_s = self._loop.time()
         timeout_s = self._files.context.section.gone_after_s
         self._down_since_s = {each.node: self._down_since_s.get(each.node, now_s) for each in self._stores if not each.is_live}

@@ -83,7 +83,11 @@ def inherit(parent: Directory, mode: int, unmasked: int | None, is_directory: bo
 
 
 def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) -> StoredAcl:
-    """Return the inode's mode and ACL after the edit. Raises FilesError if the result is not a valid ACL."""
+    """Return the permission bits and ACL that the inode `node` has after an ACL operation such as SETACL.
+
+    `edit` is the operation, and `texts` are its entries, such as "user:bob:rw-". Raises FilesError, which names `path`, if the
+    result is not a valid ACL.
+    """
     access, default = _full_acl(node)
     given_access, given_default = _parse(texts)
     if len(given_access) + len(given_default) < len(texts):
@@ -102,9 +106,10 @@ def apply_edit(node: Inode, path: str, edit: AclEdit, texts: tuple[str, ...]) ->
 
 
 def _edit_scope(old: AclEntries, edit: AclEdit, given: AclEntries, base: AclEntries, path: str) -> AclEntries:
-    """Apply an ACL edit to either the access or the default entries. `base` supplies required entries that are missing.
+    """Return an inode's access ACL or default ACL `old` after the operation `edit` sets, adds or removes the entries `given`.
 
-    If no mask is given, it becomes the union of the permissions of the groups and the named users.
+    `base` supplies the owner, group and other entries if they are missing. If no mask is given, it becomes the union of the
+    permissions of the groups and the named users. `path` is for error messages.
     """
     removes = edit is AclEdit.REMOVE
     if not given or (removes and not any(principal in old for principal in given)):

@@ -26,7 +26,7 @@ def _describe_inode(node: Inode, path: str) -> str:
 
 
 def check_access(by: Caller, node: Inode, path: str, wanted: int) -> None:
-    """Check that the caller has the permission bits `wanted` on the inode."""
+    """Raise FilesError unless the user `by` has the rwx permission bits `wanted` on `node`, the inode at `path`."""
     if not by.is_super and not acls.allows(node, by, wanted):
         raise FilesError(
             ErrorKind.ACCESS_DENIED,
@@ -35,7 +35,7 @@ def check_access(by: Caller, node: Inode, path: str, wanted: int) -> None:
 
 
 def check_owner(by: Caller, node: Inode, path: str) -> None:
-    """Check that the caller owns the inode or is the superuser."""
+    """Raise FilesError unless the user `by` owns `node`, the inode at `path`, or is the superuser."""
     if not by.is_super and by.user != node.owner:
         raise FilesError(ErrorKind.ACCESS_DENIED, f"Permission denied. user={by.user} is not the owner of inode={path}")
 
@@ -136,7 +136,10 @@ def check_child_limit(resolved: ResolvedPath) -> None:
 
 
 def check_quotas(resolved: ResolvedPath, names: int, space: int, first: int = 0) -> None:
-    """Check that the ancestors from depth `first` down have quota for `names` more inodes and `space` more bytes."""
+    """Raise FilesError if `names` more inodes or `space` more bytes at the path `resolved` would exceed a directory's quota.
+
+    Only the ancestor directories at depth `first` or deeper are checked, where the root has depth 0.
+    """
     for depth, each in enumerate(resolved.directories[first:], first):
         if each.name_quota is not None and names > 0 and (count := each.files + each.folders + 1 + names) > each.name_quota:
             what = f"The NameSpace quota (directories and files) of directory {resolved.path_at(depth)} is exceeded"

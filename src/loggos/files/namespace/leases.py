@@ -53,7 +53,7 @@ class LeaseManager:
         return next((self.all[number] for number in self._by_file.of(file.id)), None)
 
     def check_not_leased(self, file: File, path: str, action: str) -> None:
-        """Raise FilesError if the file is being written."""
+        """Raise FilesError if an upload holds the write lease on `file`. `action` and `path` are for the error message."""
         if (lease := self.lease_on(file)) is not None:
             reason = f"this file lease is currently owned by an upload through node {lease.node}: wait for its end"
             raise FilesError(ErrorKind.BEING_WRITTEN, f"Failed to {action} {path} because {reason}")
@@ -65,7 +65,11 @@ class LeaseManager:
         return self.all[lease_id]
 
     def grant(self, node: int, file: int = 0, path: str = "", made_file: bool = False, token: int = 0) -> int:
-        """Create a lease and return its id."""
+        """Create a write lease for the cluster node `node` on the inode id `file` at `path`, and return the lease's id.
+
+        Without a file, the lease only keeps newly written blocks from being deleted. `made_file` means that the upload created
+        the file. `token` is the fencing token of a lock that the lease depends on, or 0.
+        """
         number = self._ids.next()
         self.all.put(WriteLease(number, node, file, path, made_file, token))
         return number
@@ -87,7 +91,10 @@ class LeaseManager:
             self.abandon(lease, now_ms)
 
     def path_changed(self, old: str, new: str | None) -> None:
-        """Update the leases at or below a renamed path. If `new` is None, the path was deleted and they end."""
+        """Update the paths in the write leases on files at or below `old`, after it was renamed to `new`.
+
+        If `new` is None, `old` was deleted, and those leases end.
+        """
         for lease in [lease for lease in self.all if paths.is_within(lease.path, old)]:
             if new is None:
                 self.end(lease)

@@ -57,7 +57,10 @@ class SnapshotDiff:
         self._new = {new.id: _SeenInode("/", 0, new)}
 
     def compare(self) -> Iterator[None]:
-        """Collect the inodes that may differ, yielding after each directory entry. Raises FilesError if there are too many."""
+        """Walk two snapshots of a directory and collect the inodes that may differ. Raises FilesError if there are too many.
+
+        This generator yields after each directory entry, so that other tasks can run.
+        """
         waiting: list[tuple[str, Directory | None, Directory | None]] = [("/", *self._tops)]
         while waiting:
             path, old, new = waiting.pop()

@@ -127,7 +127,10 @@ class SnapshotManager:
                 raise FilesError(ErrorKind.SNAPSHOT, f"The directory {path} cannot be deleted since {reason}")
 
     def path_changed(self, old: str, new: str | None) -> None:
-        """Update the snapshottable directories at or below a renamed path. If `new` is None, the path was deleted."""
+        """Update the stored paths of the snapshottable directories at or below `old`, after it was renamed to `new`.
+
+        If `new` is None, `old` was deleted, and those directories are forgotten.
+        """
         for snapshottable in self._within(old):
             if new is None:
                 self.snapshottable.drop(snapshottable.folder)

@@ -173,7 +173,7 @@ class InodeTree:
     # --- changing --------------------------------------------------------------------------------------------------------------
 
     def put(self, resolved: ResolvedPath, node: Inode | None, now_ms: int | None = None) -> None:
-        """Store an inode at a path whose parent exists, or remove the entry if `node` is None.
+        """Store the inode `node` at the path `resolved`, whose parent must exist, or remove that path if `node` is None.
 
         If `now_ms` is given, it becomes the parent's modification time. Afterwards the caller must update the reference counts:
         `share` for the added inode, and then `release` for the replaced one.
@@ -188,7 +188,10 @@ class InodeTree:
         self._add_usage((*directories[:-1], parent), new[0] - old[0], new[1] - old[1], new[2] - old[2], new[3] - old[3])
 
     def put_siblings(self, resolved: ResolvedPath, files: Iterable[tuple[bytes, File]], now_ms: int) -> None:
-        """Add several files to the parent of `resolved`. Their names must be free, and no snapshot may share the path."""
+        """Add several files, given as (encoded name, inode), to the directory that contains the path `resolved`.
+
+        The names must not exist yet, and the directory must not be shared with a copy-on-write snapshot.
+        """
         parent = resolved.directories[-1]
         count = 0
         length = 0
@@ -208,7 +211,7 @@ class InodeTree:
             self.directories.put(replace(each, files=sums[0], folders=sums[1], length=sums[2], space=sums[3]))
 
     def update(self, resolved: ResolvedPath, **attributes: object) -> None:
-        """Set attributes of the inode at the path."""
+        """Set the inode fields that the keyword arguments name, such as the owner, on the file or directory at `resolved`."""
         if isinstance(resolved.node, File):
             self.put(resolved, replace(resolved.node, **attributes))
         else:
@@ -288,7 +291,10 @@ class InodeTree:
         return copy
 
     def _unshare_path(self, names: Sequence[str]) -> list[Directory]:
-        """Before a change, copy the directories on a path that a snapshot shares. Return the directories from the root down."""
+        """Copy each directory on a path that is still shared with a snapshot, so that it can be changed (copy-on-write).
+
+        `names` are the components of the path. Returns the path's directories from the root down.
+        """
         directories = [self.root]
         for prefix in map(name_prefix, names):
             parent, leaf = self._unshare_leaf(directories[-1], bisect_right(directories[-1].bounds, prefix))

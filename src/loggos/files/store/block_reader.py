@@ -118,7 +118,7 @@ class BlockReader:
         return _trim(cast("list[memoryview]", found), first, start, end) if all(found) else None
 
     async def read_for_copy(self, block: Block) -> AsyncIterator[list[Buffer]]:
-        """Yield the whole block in its on-disk format."""
+        """Yield a whole block packet by packet, with checksums as stored on disk, for storing as another replica."""
         for first, count in self.packets(block, 0, block.length):
             found = await self.read(block, first, count, bypasses_cache=True)
             yield [block_format.encode(block.id, block.piece, first, found, self._peers.allocate_buffer)]
@@ -165,7 +165,10 @@ class BlockReader:
         return found
 
     def verify(self, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
-        """Verify `count` checksum chunks of a block in `stored`, and return the data of each, or None for a corrupt one."""
+        """Verify `count` checksum chunks of a block, from the chunk number `first` on, in the bytes `stored` read from a replica.
+
+        Return the data of each chunk, or None for a corrupt one.
+        """
         return block_format.verify(block.id, block.piece, first, count, stored)
 
     def report_corrupt(self, block: int, node: int) -> asyncio.Future[ChangeResult]:

@@ -55,17 +55,23 @@ class BlockPeers:
         self._timer: asyncio.TimerHandle | None = None
 
     def is_excluded(self, node: int) -> bool:
-        """Return whether the node has failed a request recently."""
+        """Return whether the data node `node` should be avoided for now, because a block read or write on it failed recently."""
         return node in self._excluded_until_s and self._loop.time() < self._excluded_until_s[node]
 
     def request(self, node: int, request: BlockRequest) -> asyncio.Future[BlockResponse]:
-        """Send a request and return a future for its response. An error is returned as the result, and is not raised."""
+        """Send a block request, such as a read or write, to the data node `node`, and return a future for its response.
+
+        If the request fails, the future's result is the error, which is not raised.
+        """
         future: asyncio.Future[BlockResponse] = self._loop.create_future()
         self.call(node, request, lambda answer: resolve_future(future, answer))
         return future
 
     def call(self, node: int, request: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
-        """Send a request. `callback` is called exactly once with the response or the error."""
+        """Send a block request, such as a read or write, to the data node `node`, which may be this node.
+
+        `callback` is called exactly once with the response or the error.
+        """
         self._count += 1
         self._in_flight[self._count] = node, self._loop.time(), callback
         # A closure would form a reference cycle, which would keep the response's bytes alive.
@@ -106,7 +112,10 @@ class BlockPeers:
         return link
 
     def _tick(self) -> None:
-        """Fail the requests that have timed out or whose node is down. Runs periodically while requests are in flight."""
+        """Fail the block reads and writes that have timed out or whose data node is down.
+
+        Runs periodically while any is pending.
+        """
         late_s = self._loop.time() - REPLICA_TIMEOUT_MS / 1000
         for number, (node, since_s, _) in list(self._in_flight.items()):
             if node == self.own_id and since_s < late_s:

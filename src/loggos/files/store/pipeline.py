@@ -50,9 +50,10 @@ class WritePipeline:
         self._progress = asyncio.Event()
 
     async def write(self, chunks: Sequence[Buffer], size: int, bypasses_cache: bool = False) -> int:
-        """Send `size` bytes to all replicas, and return their offset in the block. They are durable after `flush`.
+        """Append the buffers `chunks`, `size` bytes in all, to every replica of a block, and return their offset in the block.
 
-        The data starts at the next boundary of a checksum chunk.
+        The data starts at the next boundary of a checksum chunk, and is durable after `flush`. With `bypasses_cache`, the data
+        nodes need not keep it in their page cache.
         """
         await self.flush(PIPELINE_PACKETS - 1)
         first = block_format.count(self.length, self._piece)
@@ -89,15 +90,15 @@ class WritePipeline:
         self.is_intact = False
 
     async def flush(self, in_flight_max: int = 0) -> None:
-        """Wait until at most `in_flight_max` requests are unanswered."""
+        """Wait until the data nodes that store a block's replicas have answered all but `in_flight_max` of the writes to it."""
         while self._in_flight > in_flight_max:
             self._progress.clear()
             await self._progress.wait()
 
     def commit(self, is_last: bool) -> CommitBlock:
-        """Return the change for the replicated log that records the block's durable length and replicas. Call `flush` first.
+        """Return the metadata command that records how many bytes of the block being written are durable, and on which nodes.
 
-        `is_last` also closes the block to further writes.
+        Call `flush` first. With `is_last`, the command also closes the block to further writes.
         """
         return CommitBlock(self.block, self.length, tuple(self.holders), is_last)
 
@@ -125,9 +126,10 @@ class PipelineFactory:
         return max(min(MIN_REPLICATION, replication, node_count), 1)
 
     def _joining(self) -> list[int]:
-        """Return the nodes that are starting and will soon accept replicas.
+        """Return the ids of the data nodes that are starting up and will soon accept block replicas.
 
-        Shortly after this process's first write, that includes every voting cluster member that has never joined as a data node.
+        For a short time after this process's first block write, every voting member of the cluster that has never been a data
+        node counts too, because the whole cluster may be starting.
         """
         context = self._context
         stores = self._stores

@@ -143,7 +143,10 @@ class PeerClient(_Endpoint):
         self.write(early)
 
     def call(self, request: BlockRequest, callback: Callable[[BlockResponse], None]) -> None:
-        """Send a request. `callback` receives the response or the error."""
+        """Send a block request, such as a read or write, to the connected data node.
+
+        `callback` receives the response or error.
+        """
         self._count += 1
         self._calls[self._count] = callback
         flags = _BYPASS_CACHE * request.bypasses_cache | _RESERVE * request.uses_reserve

@@ -46,7 +46,7 @@ def json(value: object, status: int = 200) -> HttpResponse:
 
 
 def boolean(value: object) -> HttpResponse:
-    """Return WebHDFS's boolean response."""
+    """Return the HTTP response `{"boolean": true}` or `{"boolean": false}`, as WebHDFS sends for operations such as DELETE."""
     return json({"boolean": bool(value)})
 
 
@@ -62,7 +62,7 @@ def invalid_parameter(name: str, reason: str) -> FilesError:
 
 
 def outside_domain(name: str, value: str, domain: str) -> FilesError:
-    """Return Hadoop's error for a parameter that does not match its pattern."""
+    """Return Hadoop's error for the query parameter `name`, whose `value` does not match the regular expression `domain`."""
     return invalid_parameter(name, f'Invalid value: "{value}" does not belong to the domain {domain}')
 
 

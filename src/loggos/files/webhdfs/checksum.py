@@ -42,9 +42,10 @@ class FileChecksum:
             self._chunks += len(taken)
 
     def to_json(self) -> dict[str, object]:
-        """Finish the checksum and return its JSON object.
+        """Finish computing the file's checksum, and return it as WebHDFS's FileChecksum JSON object.
 
-        Hadoop hashes and sends whole buffers, which start at 32 bytes and double in size. The zero padding reproduces that.
+        Hadoop takes the MD5 of a whole buffer of block digests, including its unused end. That buffer starts at 32 bytes and
+        doubles in size, so the digests are padded with zeros to match.
         """
         self._take([crc32c(self._rest)] if self._rest else [])
         digests = b"".join([block.digest() for block in self._blocks])

@@ -287,7 +287,10 @@ class HttpConnection(asyncio.Protocol):
         return part
 
     def peek(self, size: int) -> bytes:
-        """Return up to `size` of the next received bytes without consuming them. Only the oldest receive buffer is used."""
+        """Return up to `size` of the next bytes received from the HTTP client, without consuming them.
+
+        The result may be shorter than what has arrived, because it comes from a single socket read.
+        """
         return self._received[0][self._at : self._at + size] if self._received else b""
 
     def read_until(self, end: bytes) -> bytes | None:

@@ -83,7 +83,10 @@ class Count:
 
 
 class Finding(NamedTuple):
-    """The result of the linearizability search for one key. `longest` is the largest number of calls that it could order."""
+    """The result of checking the operations on one key for linearizability.
+
+    `calls` is their number, and `longest` is the most that the search could put into a legal order, in `steps` search steps.
+    """
 
     key: str
     verdict: Verdict

@@ -56,13 +56,16 @@ class ChangeIndex:
                 self._by_path.setdefault(path, []).append(change)
 
     def first(self, path: str, kinds: tuple[str, ...], after: int) -> WatchChange | None:
-        """Return the first change of one of these kinds to `path` after a zxid, or None."""
+        """Return the first change to the znode `path` after the zxid `after` whose watch event type is in `kinds`, or None."""
         changes = self._by_path.get(path, [])
         start = bisect_right(changes, after, key=lambda change: change.zxid)
         return next((change for change in changes[start:] if change.kind in kinds), None)
 
     def every(self, path: str, recursive: bool, after: int) -> list[WatchChange]:
-        """Return the changes after a zxid that a persistent or recursive watch must report, in order."""
+        """Return, in order, the znode changes after the zxid `after` that a persistent watch on `path` must report.
+
+        With `recursive`, the watch covers the whole subtree.
+        """
         if not recursive:
             return [change for change in self._by_path.get(path, []) if change.zxid > after]
         below = path.rstrip("/") + "/"
@@ -87,7 +90,7 @@ class PersistentWatch:
         return self.due[self.delivered] if self.delivered < len(self.due) else None
 
     def covers(self, event: WatchEvent) -> bool:
-        """Return whether an event matches this watch."""
+        """Return whether this persistent ZooKeeper watch can have triggered `event`, judging by the event's path and type."""
         if not self.recursive:
             return event.path == self.path
         return event.kind in DATA_KINDS and (event.path == self.path or event.path.startswith(self.path.rstrip("/") + "/"))
@@ -104,11 +107,14 @@ class ConnectionWatches:
         self.persistent: list[PersistentWatch] = []
 
     def report(self, rule: str, message: str) -> None:
-        """Record a violation on this connection."""
+        """Record that the ZooKeeper watch guarantee `rule` was violated on this client connection, as `message` describes."""
         self.violations.append(Violation(rule, f"connection {self.name[1]} of session {self.name[0]}: {message}"))
 
     def replied(self, operation: Operation) -> None:
-        """Check that a reply did not overtake a watch event, and then add or remove the watch that its request asked for."""
+        """Check that the reply to a ZooKeeper `operation` did not arrive before the watch event for a change that it reflects.
+
+        Then start or stop tracking the watch that the operation set or removed, if any.
+        """
         reply = operation.reply
         if reply is None or operation.outcome is not Outcome.KNOWN:
             return
@@ -126,7 +132,10 @@ class ConnectionWatches:
             self.one_shot.setdefault((request.path, kinds), reply.zxid)
 
     def registers(self, operation: Operation) -> bool:
-        """Return whether a read sets its watch. It does on success, and `exists` also does if the znode is missing."""
+        """Return whether a ZooKeeper read that asked for a watch has set one, given its reply.
+
+        A successful read has, and so has an `exists` on a missing znode.
+        """
         assert operation.reply is not None
         return operation.reply.code == OK or (operation.request.kind == "exists" and operation.reply.code == NO_NODE)
 
@@ -156,11 +165,14 @@ class ConnectionWatches:
                 self.report("watch-wrong", f"received {event.kind} {event.path} at zxid {event.zxid}, expected {wanted}")
 
     def matches(self, event: WatchEvent, change: WatchChange) -> bool:
-        """Return whether an event reports this change."""
+        """Return whether a watch `event` that a client received has the type, path and zxid (if any) of the znode `change`."""
         return event.kind == change.kind and event.path == change.path and event.zxid in (0, change.zxid)
 
     def _take(self, event: WatchEvent) -> list[WatchChange | None]:
-        """Return the change that each watch matching `event` had to report next, and remove the one-shot watches among them."""
+        """Mark the ZooKeeper watches that `event` matches as fired, and return the znode change that each should have reported.
+
+        The result has None for a watch whose znode had no further change. One-shot watches are removed.
+        """
         expected: list[WatchChange | None] = []
         for kinds in (DATA_KINDS, CHILD_KINDS):
             key = (event.path, kinds)
@@ -173,7 +185,10 @@ class ConnectionWatches:
         return expected
 
     def _forget(self, change: WatchChange) -> None:
-        """Stop expecting the watch event for `change`, which was already reported as late, so that it is reported only once."""
+        """Stop expecting a client to receive the watch event for the znode `change`.
+
+        The checker has already recorded a violation because that event is late, and must not record it again.
+        """
         for key, index in list(self.one_shot.items()):
             if self.changes.first(*key, index) == change:
                 del self.one_shot[key]

@@ -197,7 +197,10 @@ class WitnessChecker:
         self.bounds = RealTimeBounds(self.pairs)
 
     def run(self) -> list[Violation]:
-        """Check all rules, and return at most VIOLATIONS_MAX violations."""
+        """Check the recorded replies of all ZooKeeper clients against the replicated log, and return the consistency violations.
+
+        At most VIOLATIONS_MAX are returned.
+        """
         self.check_log_order()
         self.check_log_results()
         self.check_real_time()
@@ -212,7 +215,7 @@ class WitnessChecker:
         return self.violations[:VIOLATIONS_MAX]
 
     def report(self, rule: str, message: str) -> None:
-        """Record a violation."""
+        """Record that the clients' history violates the consistency guarantee named `rule`, as `message` describes."""
         self.violations.append(Violation(rule, message))
 
     def _index_log(self) -> None:
@@ -381,7 +384,10 @@ class WitnessChecker:
             self.check_write_reply(operation, operation.reply, entry, result)
 
     def check_write_reply(self, operation: Operation, reply: Reply, entry: Applied, result: Result) -> None:
-        """Check that a write's reply has the code, path and Stat that the log implies."""
+        """Check that the `reply` to a client's ZooKeeper write `operation` has the expected error code, path and Stat.
+
+        `entry` is the write in the replicated log, and `result` is what a reference model of the znode tree returns for it.
+        """
         if operation.request.kind == "multi":
             self._check_multi_reply(operation, reply, entry, result)
         elif reply.code != entry.code:
@@ -401,7 +407,11 @@ class WitnessChecker:
             self.report("acknowledged", f"{_describe(operation)} showed {shown}, the log at {index} gives {node.stat}")
 
     def _check_multi_reply(self, operation: Operation, reply: Reply, entry: Applied, result: Result) -> None:
-        """Check the codes of a multi's operations. The header of a failed multi has code 0, so it is not compared."""
+        """Check that the `reply` to a ZooKeeper multi has the per-operation error codes of `result`, from the reference model.
+
+        `entry` is the multi in the replicated log. The reply header's code is not compared, because it is 0 even if the multi
+        fails.
+        """
         if entry.code not in MODELLED_CODES:
             return
         if reply.codes and reply.codes != result.codes:
@@ -431,7 +441,11 @@ class WitnessChecker:
         return seen
 
     def read_ceiling(self, operation: Operation, reply: Reply) -> int:
-        """Return the highest log index whose state a read may show, given its reply's time and zxid and its session's end."""
+        """Return the newest log index (zxid) whose state the ZooKeeper read `operation` could correctly have returned.
+
+        A read cannot see a write that was sent after its `reply` arrived, is beyond the reply's zxid, or follows its session's
+        end.
+        """
         assert operation.returned_at is not None
         high = self.bounds.ceiling(operation.returned_at, self.timeline.last)
         if reply.zxid > 0 and self.rules.zxids_are_positions:

@@ -53,7 +53,7 @@ class DiskFaults:
     is_hung: bool = False
 
     def reset(self) -> None:
-        """Clear all faults. Data that was damaged stays damaged."""
+        """Turn off all faults that are injected into this simulated disk. Data that they have damaged stays damaged."""
         for name, value in vars(DiskFaults()).items():
             setattr(self, name, value)
 

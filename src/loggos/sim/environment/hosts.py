@@ -141,7 +141,7 @@ class SimChild:
         self._how = ""
 
     def begin(self, program: Program, arguments: bytes) -> None:
-        """Run the program after a random startup delay."""
+        """Start `program(env, arguments)` as the main task of this simulated child process, after a random startup delay."""
         self._trace_event("started")
         self._task = self._process_env.spawner.spawn(self._run(program, arguments), self.incarnation.process)
         self._task.add_done_callback(self._on_program_done, context=self._host.env.context)
@@ -168,7 +168,10 @@ class SimChild:
         self.end("killed")
 
     def orphan(self) -> None:
-        """Exit shortly, because the parent has died. A paused child exits only after it resumes."""
+        """Make this simulated child process exit after a short delay, because its parent has died.
+
+        A paused child exits only after it is resumed.
+        """
         delay_s, how = self._host.rng.uniform(*_ORPHAN_EXIT_S), "its parent has ended"
         self._host.env.loop.call_later(delay_s, self.end, how, context=self.incarnation.context())
 

@@ -99,7 +99,10 @@ class DirectoryNode:
     durable: dict[str, FileNode | DirectoryNode] = field(default_factory=dict)
 
     def change(self, removed: str, added: str, node: FileNode | DirectoryNode | None) -> None:
-        """Remove a name, add a name, or do both atomically. The change is visible at once but not durable."""
+        """Remove the name `removed` from a simulated directory, and link the name `added` to the inode `node`, atomically.
+
+        Either name may be empty. The change is visible at once, but a power cut may undo it until the directory is synced.
+        """
         change = NameChange(removed, added, node)
         _apply(self.entries, change)
         self.unsynced.append(change)
@@ -122,9 +125,10 @@ class DirectoryNode:
 
 
 def _survives(rng: RandomStream, survival: str, position: int, keep_until: int) -> bool:
-    """Return whether the unsynced change number `position` survives a power cut completely.
+    """Return whether a simulated power cut keeps the whole of an unsynced disk write, the one at `position` in write order.
 
-    With the `survival` mode "prefix", the changes before `keep_until` survive. With "each" or "torn", half do, at random.
+    The mode `survival` decides. "all" keeps every write, "none" keeps no write, and "prefix" keeps those before the position
+    `keep_until`. "each" and "torn" keep a write with a probability of one half.
     """
     if survival == "prefix":
         return position < keep_until

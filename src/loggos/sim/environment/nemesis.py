@@ -64,7 +64,7 @@ class FaultSchedule:
         return FaultSchedule(float(raw["chaos_s"]), steps)
 
     def without(self, positions: Sequence[int]) -> FaultSchedule:
-        """Return the schedule without the steps at these positions."""
+        """Return a copy of this schedule of faults without the faults at these indices, to minimize a failing simulation."""
         dropped = dict.fromkeys(positions)
         return FaultSchedule(self.chaos_s, tuple(step for i, step in enumerate(self.steps) if i not in dropped))
 
@@ -145,7 +145,7 @@ def _shorten(seconds: float | list[float], limit_s: float) -> float | list[float
 
 
 def _seconds(rng: RandomStream, low: float, high: float) -> float:
-    """Draw a duration between `low` and `high`, biased towards short ones."""
+    """Return a random duration for a simulated fault, from `low` to `high` seconds and biased towards short ones."""
     return round(low + (high - low) * rng.random() ** 2, 3)
 
 
@@ -346,7 +346,7 @@ class Nemesis:
     # --- helpers ---
 
     def _later(self, seconds: float, undo: Callable[[], None]) -> None:
-        """Call `undo` after `seconds`, or when `heal` ends all faults if that comes first."""
+        """Schedule `undo`, which ends an injected fault, to run after `seconds`, or sooner if the simulation heals all faults."""
         self._next += 1
         number = self._next
 

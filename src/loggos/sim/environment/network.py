@@ -131,7 +131,7 @@ class SimServer(asyncio.AbstractServer):
 
 
 class _SocketName:
-    """Supports `server.sockets[0].getsockname()`."""
+    """A stand-in for a simulated server's listening socket, so that `server.sockets[0].getsockname()` works as in asyncio."""
 
     def __init__(self, name: tuple[str, int]) -> None:
         self._name = name
@@ -224,7 +224,7 @@ class SimNetwork:
             link.delay_s, link.jitter_s = self._conditions(link.source, link.target)
 
     def is_cut(self, link: Link) -> bool:
-        """Return whether a partition blocks the link."""
+        """Return whether an injected network partition drops the packets on this one-way link between two simulated hosts."""
         return link.cuts > 0 and link.source != link.target
 
     def draw_delay(self, link: Link, size_bytes: int) -> float:
@@ -329,7 +329,7 @@ class SimNetwork:
         return server
 
     def unlisten(self, server: SimServer) -> None:
-        """Remove a listener."""
+        """Unregister a simulated listening socket, so that its port is free again."""
         if self._listeners.get((server.host, server.port)) is server:
             del self._listeners[server.host, server.port]
 
@@ -384,7 +384,7 @@ class SimNetwork:
         self._ends[client] = self._ends[server] = None
 
     def listener(self, name: str, port: int) -> SimServer | None:
-        """Return the listener on a host's port, or None."""
+        """Return the simulated server that listens on `port` of the host `name`, or None."""
         return self._listeners.get((name, port))
 
     def forget(self, end: SimTransport) -> None:
@@ -418,7 +418,10 @@ class SimNetwork:
                 end.vanish()
 
     def half_open(self, name: str, other: str) -> int:
-        """Break the connections of `name` with `other` on its side only, without notifying `other`. Return their number."""
+        """Make the TCP connections between two simulated hosts half-open, and return how many there were.
+
+        The host `name` sees a connection reset, while the host `other` is not notified.
+        """
         ends = [end for end in self.endpoints_of(name) if end.out.link.target == other]
         for end in ends:
             end.out.cut_off()
@@ -535,7 +538,7 @@ class _ConnectAttempt:
             self.result.set_exception(error)
 
     def give_up(self) -> None:
-        """Drop a connection that was established just as its caller was cancelled."""
+        """Reset a simulated TCP connection whose handshake completed just as the task that was connecting was cancelled."""
         if self.result.done() and not self.result.cancelled() and self.result.exception() is None:
             client = self.result.result()
             client.out.send_reset()

@@ -36,30 +36,42 @@ class Trace:
         self._second = 0
 
     def step(self, now: float, serial: int, incarnation: int) -> None:
-        """Add a callback that is about to run to the trace hash: the virtual time, its serial number and its process's number."""
+        """Add an event loop callback that is about to run to the hash by which two runs of a simulation are compared.
+
+        `now` is the virtual time, `serial` numbers the callback, and `incarnation` numbers the simulated process that runs it.
+        """
         self.steps += 1
         self.numbers.extend((now, serial, incarnation))
         if len(self.numbers) > _FLUSH_NUMBERS:
             self.flush()
 
     def draw(self, value: float) -> float:
-        """Add a randomly drawn value to the trace hash, and return the value."""
+        """Add a random number that the simulation has drawn to the hash by which two runs are compared, and return the number."""
         self.numbers.append(value)
         return value
 
     def delivery(self, incarnation: int, data: bytes) -> None:
-        """Add the size and checksum of `data`, which the process number `incarnation` received, to the trace hash."""
+        """Add received network `data`, by its size and checksum, to the hash by which two runs of a simulation are compared.
+
+        `incarnation` is the number of the simulated process that received it.
+        """
         self.numbers.extend((incarnation, len(data), crc32(data)))
 
     def event(self, now: float, host: str, label: str, detail: str = "") -> None:
-        """Add an event, such as a crash, to the trace hash, and keep it as a readable line if `recording` is set."""
+        """Add an event, such as a crash, to the hash by which two runs of a simulation are compared.
+
+        If the run is being recorded, also keep a readable line with the virtual time `now`, the `host`, `label` and `detail`.
+        """
         text = f"{host} {label} {detail}"
         self.numbers.extend((now, crc32(text.encode())))
         if self.recording:
             self.lines.append(f"{now:12.6f}  {text}")
 
     def line(self, now: float, host: str, label: str, detail: str) -> None:
-        """Keep a readable line for an event that is already in the trace hash. Call it only when `recording` is set."""
+        """Append a readable line about an event to the simulation's trace, without adding the event to the run's hash.
+
+        The caller has hashed the event already, and calls this only if the run is being recorded.
+        """
         self.lines.append(f"{now:12.6f}  {host} {label} {detail}")
 
     def fault(self, now: float, host: str, kind: str, detail: str = "") -> None:
@@ -72,19 +84,22 @@ class Trace:
         self.probes[name] = self.probes.get(name, 0) + 1
 
     def second(self, now: float) -> None:
-        """Save the current trace hash in `checkpoints` once per virtual second, to locate where two runs diverge."""
+        """Save the hash of the simulation's events so far once per virtual second, to find when two runs of a seed diverge."""
         if int(now) > self._second:
             self._second = int(now)
             self.flush()
             self.checkpoints.append((self._second, self._hash.hexdigest()))
 
     def flush(self) -> None:
-        """Feed the event values that were buffered for speed into the trace hash."""
+        """Add the buffered numbers that describe recent events to the hash by which two runs of a simulation are compared."""
         self._hash.update(self.numbers.tobytes())
         del self.numbers[:]
 
     def digest(self) -> str:
-        """Return the hash of the trace so far, in hexadecimal."""
+        """Return the hexadecimal hash of all events of the simulation so far.
+
+        Two runs of the same seed must have the same hash.
+        """
         self.flush()
         return self._hash.hexdigest()
 

@@ -52,11 +52,14 @@ class Wire:
 
     @property
     def waiting_bytes(self) -> int:
-        """The bytes that have not reached the receiver's host yet."""
+        """The number of bytes written to a simulated TCP connection that have not reached the receiving host yet."""
         return self.unsent_bytes + self.flight_bytes
 
     def send(self, item: bytes | None) -> None:
-        """Queue `item` for sending after everything before it. It is data, `EOF` (empty bytes) or `RESET` (None)."""
+        """Queue `item` on the sending side of a simulated TCP connection, behind everything that was queued earlier.
+
+        `item` is data, `EOF` (empty bytes) for a FIN, or `RESET` (None) for a TCP reset.
+        """
         if self.broken:
             return
         self.unsent.append(item)
@@ -65,7 +68,10 @@ class Wire:
         self.pump()
 
     def send_reset(self) -> None:
-        """Drop the unsent bytes and send a reset, if the link lets it through."""
+        """Abort the sending side of a simulated TCP connection: discard its unsent bytes, and send a TCP reset to the receiver.
+
+        A network partition between the two hosts drops the reset.
+        """
         self.unsent.clear()
         self.unsent_bytes = 0
         self._stalled = False
@@ -75,9 +81,10 @@ class Wire:
             self._depart(RESET)
 
     def _give_up(self) -> None:
-        """Stop sending in this direction, because the sender has dropped the connection and its TCP reset cannot be delivered.
+        """Discard the unsent data of a simulated TCP connection whose sender is gone and could not deliver a TCP reset.
 
-        A peer on the same host still gets the reset once the link is restored.
+        The receiver is left with a half-open connection. If both processes run on one simulated host, the receiver does get the
+        reset once the injected partition between them ends, because a real kernel would know both sockets.
         """
         self.cut_off()
         if self.link.is_local:
@@ -90,13 +97,13 @@ class Wire:
             self.target.receive(RESET)
 
     def cut_off(self) -> None:
-        """Break this direction of the connection without notifying the receiver. Unsent data is dropped."""
+        """Break one direction of a simulated TCP connection: unsent data is discarded, and the receiver is not notified."""
         self.broken = True
         self.unsent.clear()
         self.unsent_bytes = 0
 
     def pump(self) -> None:
-        """Send as much as the receiver's window allows."""
+        """Transmit the data that is queued on a simulated TCP connection, as far as the receiver's TCP window allows."""
         model = self.network.model
         while self.unsent and not self._stalled and self.flight_bytes + self.target.inbox_bytes < model.window_bytes:
             if self.network.is_cut(self.link):
@@ -123,7 +130,10 @@ class Wire:
             self._arrival = loop.call_at(self.flight[0][0], self._arrive, context=self.network.context)
 
     def _arrive(self) -> None:
-        """Deliver the segments that are due, or lose them if the link was cut or the receiver's host went down meanwhile."""
+        """Hand the simulated TCP segments whose arrival time has come to the receiving socket.
+
+        They are lost instead if the network was partitioned, or the receiving host went down, while they were in flight.
+        """
         self._arrival = None
         if self.network.is_cut(self.link) or not self.target.host_is_up():
             self._lose_flight()
@@ -147,7 +157,10 @@ class Wire:
         self.pump()
 
     def _lose_flight(self) -> None:
-        """Lose everything in flight. TCP retransmits all of it, except a reset."""
+        """Drop all segments in flight from the sender of a simulated TCP connection, and queue them for retransmission.
+
+        Nothing is retransmitted if a TCP reset was among them, or the sending host is down.
+        """
         lost = [item for _, item in self.flight if item is not RESET]
         was_reset = len(lost) < len(self.flight)
         self.flight.clear()
@@ -160,7 +173,7 @@ class Wire:
             self._stall()
 
     def _stall(self) -> None:
-        """Schedule a retransmission with exponential back-off."""
+        """Schedule a retransmission, with exponential back-off, on a simulated TCP connection whose segments are being lost."""
         loop, model = self.network.loop, self.network.model
         if self._stalled_since < 0:
             self._stalled_since = loop.time()
@@ -180,9 +193,9 @@ class Wire:
         self.pump()
 
     def _refused(self) -> None:
-        """Answer data for a connection that the receiver has closed with a TCP reset.
+        """Send a TCP reset back to the sender of a simulated connection, because its data arrived at a closed socket.
 
-        If the link back to the sender is cut, the sender retransmits instead.
+        If a network partition blocks the way back, the sender retransmits the data instead.
         """
         back = self.network.link_between(self.link.target, self.link.source)
         if self.network.is_cut(back):
@@ -289,7 +302,10 @@ class SimTransport(asyncio.Transport):
         self.out.send(EOF)
 
     def close(self) -> None:
-        """Send what is buffered, then end the connection. What the peer still sends is answered with a reset."""
+        """Close this end of a simulated TCP connection after sending the buffered data.
+
+        Data that the other end sends afterwards is answered with a TCP reset.
+        """
         if self._closing or self.incarnation.dead:
             return
         self._closing = True
@@ -306,16 +322,19 @@ class SimTransport(asyncio.Transport):
     # --- used by the wires ---
 
     def host_is_up(self) -> bool:
-        """Return whether the endpoint's host is powered on."""
+        """Return whether the simulated host at this end of the TCP connection is powered on."""
         return self.network.is_up(self.incarnation.host)
 
     @property
     def takes_data(self) -> bool:
-        """Whether the endpoint still accepts data."""
+        """Whether this end of a simulated TCP connection still accepts incoming data, because it is not closed or closing."""
         return not self.gone and not self._closing
 
     def receive(self, item: bytes | None) -> None:
-        """Accept data, an EOF or a reset that has arrived from the peer, and schedule its delivery to the asyncio protocol."""
+        """Take an item that has arrived on a simulated TCP connection, and schedule its delivery to the asyncio protocol.
+
+        `item` is data, empty bytes for an EOF, or None for a TCP reset.
+        """
         if self.gone:
             return
         if item is RESET:
@@ -328,7 +347,7 @@ class SimTransport(asyncio.Transport):
         self._schedule_delivery()
 
     def drained(self) -> None:
-        """React to sent bytes having reached the peer: resume a paused writer, or complete a `close` that waited for them."""
+        """Resume a paused writer, or finish a pending `close`, after data on a simulated TCP connection has reached the peer."""
         if self._lost or self.incarnation.dead:
             return
         size = self.get_write_buffer_size()
@@ -339,7 +358,7 @@ class SimTransport(asyncio.Transport):
             self.network.loop.call_soon(self._call, "resume_writing", context=self.context)
 
     def fail(self, error: Exception | None) -> None:
-        """End the connection now, and notify the protocol."""
+        """Close this end of a simulated TCP connection at once, and call the asyncio protocol's `connection_lost(error)`."""
         if self._lost:
             return
         self._lost = self._closing = self.gone = True
@@ -348,7 +367,7 @@ class SimTransport(asyncio.Transport):
         self.network.loop.call_soon(self._call, "connection_lost", error, context=self.context)
 
     def vanish(self) -> None:
-        """End the connection without notifying either protocol, as after a crash."""
+        """Drop this end of a simulated TCP connection as in a crash, notifying neither its asyncio protocol nor the other end."""
         self._lost = self._closing = self.gone = True
         self._drop_inbox()
         self.network.forget(self)
@@ -417,7 +436,10 @@ class SimTransport(asyncio.Transport):
             self._call("buffer_updated", size)
 
     def _call(self, method: str, *args: Any) -> Any:
-        """Call a method of the protocol. If it raises, record the error and abort the connection."""
+        """Call the callback named `method`, such as "data_received", on the asyncio protocol of a simulated TCP connection.
+
+        If it raises, record the error and abort the connection.
+        """
         try:
             return getattr(self._protocol, method)(*args)
         except Exception as error:

@@ -46,7 +46,10 @@ CONTAINER_CHECK_MS: Final = 400  # short, so that containers are deleted while c
 
 
 def with_frequent_digests(base: type[Replica]) -> type[Replica]:
-    """Return a subclass of the replica class `base` that compares the hash of its whole state with its peers more often."""
+    """Return a subclass of the state machine replica `base` that checks for divergence more often than in production.
+
+    The check compares a hash of the whole replicated state between the nodes.
+    """
 
     class FrequentDigests(base):  # type: ignore[valid-type,misc]
         def make_consistency_checker(self) -> ConsistencyChecker:
@@ -147,13 +150,20 @@ class SimCluster:
         return log
 
     def _is_promise(self, host: SimHost, leader: int, ballot: int, role: str) -> bool:
-        """Return whether a node's logged leader, ballot and role mean that it has just promised a candidate's Paxos ballot."""
+        """Return whether the simulated node on `host` has just promised a Paxos ballot to a candidate for leadership.
+
+        `leader`, `ballot` and `role` are from the node's log line. It has if it is a follower without a leader and its ballot
+        rose.
+        """
         before = self._ballots.get(host.name, 0)
         self._ballots[host.name] = ballot
         return not leader and role == "follower" and ballot > before
 
     def _settled(self, node: int) -> None:
-        """Emit the event "settled": the first entry of the just elected leader `node` is chosen, but no follower knows it."""
+        """Notify the fault injector that the newly elected leader `node` has committed its first log entry.
+
+        No follower knows of that commit yet, which makes this a good moment for a fault.
+        """
         self.on_event(self.hosts[node - 1], "settled")
 
     def _fatal(self, host: SimHost) -> Callable[[BaseException], None]:
@@ -165,7 +175,10 @@ class SimCluster:
     # --- checks -----------------------------------------------------------------------------------------------------------------
 
     def classify_stops(self) -> None:
-        """Sort the errors that stopped nodes: storage errors, which are expected, go to `stops`, and others to `violations`."""
+        """Classify the errors that stopped simulated nodes as expected or as test failures.
+
+        Storage errors are expected under injected disk faults and are listed in `stops`. All others are added to `violations`.
+        """
         for failure in self.env.failures:
             text = f"{failure.host} at {failure.at_s:.3f} s: {type(failure.error).__name__}: {failure.error}"
             if isinstance(failure.error, StorageError | DamageError):

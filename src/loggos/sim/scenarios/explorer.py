@@ -59,7 +59,7 @@ class SeedResult:
 
     @property
     def violations(self) -> list[Violation]:
-        """All violations of the seed, including nondeterminism and a crash of its process."""
+        """All correctness violations found by simulating this seed, including nondeterminism and a crash of the simulator."""
         found = []
         if self.diverges:
             found.append(Violation("determinism", "; ".join(self.divergence) or "its two runs differ"))
@@ -71,7 +71,7 @@ class SeedResult:
 
     @property
     def passed(self) -> bool:
-        """Whether the seed has no violation."""
+        """Whether the simulation of this seed found no correctness violation."""
         return not self.violations
 
 
@@ -107,10 +107,11 @@ class Explorer:
         return seed_result
 
     def _assign_to_processes(self, tasks: Sequence[SeedTask]) -> list[tuple[list[RunKey | None], list[SeedTask]]]:
-        """Divide the simulations among worker processes, and add the second runs that check determinism.
+        """Divide the simulations `tasks` among worker processes, and add the repeat runs that check determinism.
 
-        Return two parallel lists per process: the key (task number, is second run) of each run, and its task. If all tasks fit
-        into one process, another process does the second run, after an unrelated seed whose key is None.
+        For each process, return a list of keys and the matching list of tasks. A key is (index in `tasks`, whether it is the
+        repeat run). If all tasks fit into one process, a second process does the repeat run. It first simulates an unrelated
+        seed, whose key is None, so that state that leaks from one run into the next is detected.
         """
         size = max(1, min(SEEDS_PER_PROCESS, -(-len(tasks) // self.jobs)))
         firsts = range(0, len(tasks), size)
@@ -130,7 +131,10 @@ class Explorer:
         return units
 
     def _run_in_processes(self, units: Sequence[tuple[Any, list[SeedTask]]]) -> Iterator[tuple[Any, list[RunOutcome]]]:
-        """Run each (keys, tasks) pair in its own process, `jobs` at a time, and yield (keys, results) as each finishes."""
+        """Run groups of simulations in parallel, each group in its own child process.
+
+        Each item of `units` is a pair of a label and a list of simulations. Yield (label, results) as each group finishes.
+        """
         yield from map_in_threads(self.jobs, units, lambda unit: (unit[0], self._run(unit[1])), self.processes)
 
     def _run(self, tasks: Sequence[SeedTask]) -> list[RunOutcome]:

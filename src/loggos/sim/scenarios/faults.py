@@ -230,16 +230,18 @@ class ClusterNemesis(Nemesis):
             self._set_fault({"host": name, "for_s": seconds}, "slow", 0.5)
 
     def _do_doze(self, args: Args) -> None:
-        """Pause the leader and partition it for longer, so that it resumes without knowing that it was replaced."""
+        """Inject a fault that pauses the leader's process and cuts it off from the other nodes for longer than the pause.
+
+        The leader therefore resumes without knowing that it was replaced.
+        """
         self._isolate_silently(args["host"], args["for_s"] + ALONE_S)
         self._do_pause(args)
 
     def _do_stutter(self, args: Args) -> None:
-        """Make the leader lose some messages to its followers, and then cut its power, so that their logs have gaps.
+        """Inject a fault that loses some of the leader's messages and then cuts its power, so its followers' logs have gaps.
 
         The leader's connections break on its side only, and it reconnects. If `args["young_s"]` is not 0, all connections between
-        nodes are reset that many seconds earlier, because a node that has just seen a reset does not start an election when a
-        peer reconnects.
+        nodes are reset that many seconds earlier. That keeps the followers from starting an election when the leader reconnects.
         """
         if not args["young_s"]:
             self._stutter(args)
@@ -255,7 +257,10 @@ class ClusterNemesis(Nemesis):
             self._stutter({**args, "host": leader.name})
 
     def _stutter(self, args: Args) -> None:
-        """Break the connections over which the leader sends to its peers, and cut its power once their logs have a gap."""
+        """Break the connections from the leader `args["host"]` to its followers, so that some log entries are lost in transit.
+
+        The leader's power is cut once the followers hold a later entry but lack an earlier one.
+        """
         for end in self.env.network.endpoints_of(args["host"]):
             if end.remote[1] == PEER_PORT:
                 end.out.cut_off()
@@ -263,7 +268,10 @@ class ClusterNemesis(Nemesis):
         self._cut_power_at_gap(args, GAP_POLLS_MAX)
 
     def _cut_power_at_gap(self, args: Args, polls: int) -> None:
-        """Cut the leader's power as soon as its followers' logs have a gap, or after checking for one `polls` times."""
+        """Cut the power of the leader `args["host"]` once all its followers lack a log entry and one of them has a later entry.
+
+        This polls for such a gap, and cuts the power anyway after `polls` attempts.
+        """
         if not polls or self._cluster.has_gap(excluding=args["host"]):
             self._inject_unless_healed(FaultStep(0.0, "power_cut", args))
         else:
@@ -273,10 +281,10 @@ class ClusterNemesis(Nemesis):
         self._muzzle = args
 
     def _on_first_reply(self, node: int) -> None:
-        """Partition the leader `node` just as it acknowledges a write that no follower knows to be committed.
+        """Cut the leader `node` off from the network just as it acknowledges a write that no follower knows to be committed.
 
-        This happens only if a fault of the kind "muzzle" is waiting for that moment. The fault may also slow the followers'
-        disks, so that the next leader takes long to find out what was committed.
+        This does nothing unless the fault schedule has armed this fault, which it calls "muzzle". The fault may also slow the
+        followers' disks, so that the next leader takes long to find out what was committed.
         """
         args, name = self._muzzle, self.voters[node - 1]
         if args is None or self._is_healed or not self._cluster.leads(self.env.hosts[name]):
@@ -313,13 +321,19 @@ class ClusterNemesis(Nemesis):
         self._later(USURPER_WAITS_S, lambda usurpation=self._usurpation: self._end_usurpation(usurpation))  # type: ignore[misc]
 
     def _silence_new_leader(self, host: SimHost, usurpation: Args) -> None:
-        """Partition the newly elected leader `host` right after its first proposal, and reconnect the previous leader."""
+        """Cut the newly elected leader `host` off right after its first proposal, and reconnect the previous leader.
+
+        The two then have conflicting entries at the same log positions. `usurpation` holds the arguments of this injected fault.
+        """
         if usurpation is self._usurpation and not self._is_healed:
             self._isolate_silently(host.name, usurpation["for_s"])
             self._end_usurpation(usurpation)
 
     def _do_trail(self, args: Args) -> None:
-        """Delay the leader's messages to one follower, and drive the other nodes' clients to that follower."""
+        """Inject a fault that makes one follower lag behind the leader, and forces the other nodes' clients to reconnect to it.
+
+        This tests that a client never sees older state after it changes servers.
+        """
         leader = self._cluster.leader()
         if leader is None or leader.name == args["host"]:
             return
@@ -415,9 +429,10 @@ class ClusterNemesis(Nemesis):
         self._turn_seesaw(args, 0)
 
     def _turn_seesaw(self, args: Args, turn: int) -> None:
-        """Connect one node to the other side of a network partition, and schedule its next switch of sides.
+        """Move one node to the other side of an injected network partition, and schedule its next move.
 
-        The node alternates between the two sides, so that both may count its vote. `turn` is the number of switches so far.
+        The node alternates between the two sides, so that both may count its vote. `args` describes the fault, and `turn` is the
+        number of moves so far.
         """
         if turn == len(args["turns_s"]):
             return

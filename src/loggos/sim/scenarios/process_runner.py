@@ -46,11 +46,11 @@ class SeedTask:
 
     @property
     def effective_scenario(self) -> Scenario:
-        """The scenario that was given, or else the seed's default scenario."""
+        """The scenario (cluster size, workload and mix of faults) to simulate: the one that was given, or the seed's default."""
         return self.scenario or scenario_for(self.seed)
 
     def with_schedule(self, schedule: FaultSchedule) -> SeedTask:
-        """Return a copy of the task that uses this fault schedule."""
+        """Return a copy of this simulation task that injects the faults in `schedule` instead of those derived from its seed."""
         return replace(self, schedule=schedule)
 
 

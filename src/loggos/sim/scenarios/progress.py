@@ -31,7 +31,10 @@ class SeedProgress:
             self._bar.stop()
 
     def advance(self, line: str, failed: int) -> None:
-        """Count one more finished seed. A terminal shows the total that have `failed`; without one, `line` is printed."""
+        """Show that one more seed has been simulated.
+
+        On a terminal, advance the progress bar and show `failed`, the number of failed seeds so far. Otherwise print `line`.
+        """
         if self._bar is not None:
             self._bar.update(self._task, advance=1, failed=failed)
         else:

@@ -99,9 +99,9 @@ class LogRecorder:
             self.on_first_reply(node)
 
     def reply_due(self, node: int, index: Index) -> None:
-        """Call `on_first_reply` if `node`, which is about to reply to the write at log `index`, was the first to apply it.
+        """Notify the fault injector if `node` is about to acknowledge the write at log `index` before any other node applied it.
 
-        This is for writes that take the state machine's optimized path; `applied` does the same for the others.
+        This is called only for writes that take the state machine's optimized path. `applied` does the same for the others.
         """
         if self._newest == (node, index):
             self.on_first_reply(node)
@@ -162,9 +162,9 @@ class LogRecorder:
 
 
 def fast_path_outcome(batch: bytes, at: int) -> Outcome:
-    """Build the `Outcome` of the successful write at offset `at` of the log entry `batch`.
+    """Build the result record of a successful ZooKeeper write, which starts at byte `at` of the encoded log entry `batch`.
 
-    The state machine's optimized path for common writes does not build one itself.
+    The simulation's checkers need that record, but the state machine's optimized path for common writes does not build one.
     """
     _, session, generation, first_sequence, _ = commands.REQUESTS_HEADER.unpack_from(batch, at)
     return Outcome([OK], session, generation, first_sequence)

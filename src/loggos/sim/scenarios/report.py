@@ -67,7 +67,7 @@ class Totals:
         return [name for name in KNOWN if name not in self.probes]
 
     def as_json(self, wall_s: float) -> dict[str, Any]:
-        """Return the totals as JSON-compatible values."""
+        """Return the totals over all simulated seeds as a dict for JSON output. `wall_s` is the real time that they took."""
         return {
             "seeds": self.seeds,
             "passed": self.seeds - len(self.failed),
@@ -105,7 +105,7 @@ def command_for(task: SeedTask, schedule_file: str = "") -> str:
 
 
 def progress_line(seed_result: SeedResult) -> str:
-    """Return the one-line summary of a seed."""
+    """Return the progress line that `loggos sim` prints for a simulated seed: its scenario, verdict and statistics."""
     seed, name, report = seed_result.task.seed, seed_result.task.effective_scenario.name, seed_result.report
     verdict = "ok    " if seed_result.passed else "FAILED"
     if report is None:
@@ -118,7 +118,7 @@ def progress_line(seed_result: SeedResult) -> str:
 
 
 def failure_lines(seed_result: SeedResult) -> list[str]:
-    """Return the violations of a failed seed, and the command that replays it."""
+    """Return the lines that `loggos sim` prints for a failed seed: the checks that failed, and the command that replays it."""
     violations = seed_result.violations
     rules = ", ".join(dict.fromkeys(violation.rule for violation in violations))
     lines = [f"seed {seed_result.task.seed} ({seed_result.task.effective_scenario.name}) FAILED: {rules}"]
@@ -145,7 +145,7 @@ def shrunk_lines(seed_result: SeedResult, shrunk: ShrinkResult, file: str) -> li
 
 
 def summary_lines(totals: Totals, wall_s: float) -> list[str]:
-    """Return the summary of all seeds."""
+    """Return the summary of all simulated seeds that `loggos sim` prints at its end, after `wall_s` seconds of real time."""
     passed = totals.seeds - len(totals.failed)
     lines = [
         "",

@@ -65,7 +65,11 @@ def _only(**weights: float) -> dict[str, float]:
 
 
 def _with_echo_and_leap(**weights: float) -> dict[str, float]:
-    """Return the fault `weights` plus two that disturb no others: replayed commands (`echo`) and leader clock jumps (`leap`)."""
+    """Return the relative frequencies of a simulation's faults, given as keyword arguments, with two more kinds added.
+
+    `echo` proposes a client's command a second time, and `leap` makes the leader's wall clock jump. Neither interferes with other
+    faults.
+    """
     share = sum(weights.values())
     return {**weights, "echo": 0.12 * share, "leap": 0.06 * share}
 
@@ -209,7 +213,10 @@ class ScenarioRun:
         return self._is_quiet and number != WRITER
 
     async def _quiet(self) -> None:
-        """Let most clients only ping, and then crash the leader. No session may expire in this phase."""
+        """Run the idle phase of a simulation, in which most ZooKeeper clients only ping while the leader crashes and restarts.
+
+        No client session may expire in this phase.
+        """
         self._is_quiet = True
         await asyncio.sleep(QUIET_S)
         leader = self.cluster.leader()
@@ -309,7 +316,11 @@ def run_seed(
     schedule: FaultSchedule | None = None,
     record: bool = False,
 ) -> RunReport:
-    """Run one seed and return its report."""
+    """Simulate a cluster under the faults and workload that the random `seed` determines, and return the report.
+
+    `scenario` and the fault `schedule` override those derived from the seed, and `components` overrides the classes that nodes
+    are built from. With `record`, a readable trace line is kept for every event.
+    """
     return ScenarioRun(seed, scenario or scenario_for(seed), components or Components(), schedule, record).execute()
 
 

@@ -69,6 +69,6 @@ class _ShrinkAttempts:
 
 
 def _cut(schedule: FaultSchedule, part: float) -> FaultSchedule:
-    """Return the first fraction `part` of a schedule."""
+    """Shorten a simulation's schedule of faults to the fraction `part` of its duration, dropping the faults after that."""
     chaos_s = round(schedule.chaos_s * part, 3)
     return FaultSchedule(chaos_s, tuple(step for step in schedule.steps if step.at_s < chaos_s))

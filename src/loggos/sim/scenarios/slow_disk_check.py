@@ -17,9 +17,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class SlowDiskCheck:
-    """Checks how a cluster copes with slow disks, from its leader, ballot and last log index when they became slow.
+    """Checks that a simulated cluster keeps writing while its disks are slow, and changes its leader only if that helps.
 
-    `alone` means that only the leader's disk did.
+    `leader`, `ballot` and `index` are the leader, its Paxos ballot and the last log index at the time when the disks became slow.
+    `alone` means that only the leader's disk is slow.
     """
 
     leader: SimHost

@@ -47,9 +47,9 @@ class BaseGroup(ABC):
             self._enqueue(now_ms, self._expire_deadlines, lambda error: None)
 
     def on_proposal_done(self, now_ms: int, is_done: bool) -> None:
-        """Continue once the group's command has an outcome.
+        """Resume a consumer group's requests after the change that it proposed to the metadata log has succeeded or failed.
 
-        Unless it succeeded (`is_done`), reload the group from the metadata.
+        `is_done` is true on success. Otherwise the group's in-memory state is reloaded from the replicated metadata.
         """
         then, self._on_applied = self._on_applied, None
         if self.is_unloaded or then is None:

@@ -75,7 +75,7 @@ class GroupCoordinator(BaseLogListener):
         return coordinator_for(name, self._brokers) == self._context.config.id
 
     def has_waiters(self) -> bool:
-        """Return True: a coordinator always wants to learn of committed metadata without delay."""
+        """Return True, so that the metadata log delivers committed entries to the group coordinator without delay."""
         return True
 
     def batch_done(self, index: Index) -> None:
@@ -109,9 +109,9 @@ class GroupCoordinator(BaseLogListener):
         self._request_barrier(self._view)
 
     def _answer_waiting(self, error: Code | None) -> None:
-        """Wake the requests that wait in `ready` for the groups to be loaded.
+        """Wake the requests that are waiting for this broker to load the consumer groups that it coordinates.
 
-        They fail with `error`, or keep waiting if it is None.
+        They receive the Kafka error code `error`. Code.NONE lets them proceed, and None keeps them waiting.
         """
         before, self._ready = self._ready, self._loop.create_future()
         if not before.done():
@@ -159,9 +159,9 @@ class GroupCoordinator(BaseLogListener):
             del self._to_match[group]
 
     async def _match_pattern(self, pattern: str) -> None:
-        """Match a subscription pattern against new topics, letting other tasks run.
+        """Match a consumer's subscription regex against the topics that it has not been tested on, and cache the results.
 
-        Raises KafkaError if it cannot be compiled.
+        Other tasks can run in between. Raises KafkaError if the regex cannot be compiled.
         """
         for _ in self._patterns.match_new_topics(pattern):
             await asyncio.sleep(0)
@@ -171,9 +171,10 @@ class GroupCoordinator(BaseLogListener):
     async def call_classic(
         self, name: str, event: Callable[[ClassicGroup, int, Callable[[T], None]], None], on_rejected: Callable[[Code], T]
     ) -> T:
-        """Run a request on the classic group `name`: call `event(group, now_ms, answer)`, and return what it passes to `answer`.
+        """Run a request such as JoinGroup on the consumer group `name`, which uses Kafka's classic rebalance protocol.
 
-        Returns `on_rejected(error_code)` if this broker cannot coordinate the group, or the group uses the consumer protocol.
+        `event(group, now_ms, answer)` handles the request, and the value that it passes to the callback `answer` is returned. If
+        this broker cannot coordinate the group, or the group uses the KIP-848 protocol, `on_rejected(error_code)` is returned.
         """
         error = await self.coordinator_error(name)
         group = self._classic_group(name) if error == Code.NONE else None

@@ -52,7 +52,7 @@ class ClassicMember:
         return Member(group, self.id, self.instance, self.client, self.host, self.session_ms, self.rebalance_ms, metadata)
 
     def metadata(self, protocol: str) -> bytes:
-        """Return the member's metadata for an assignor, or empty bytes."""
+        """Return the metadata that this group member sent in JoinGroup for the assignor named `protocol`, or empty bytes."""
         return dict(self.protocols).get(protocol, b"")
 
     def has_same_subscription(self, join: JoinRequest, protocol: str) -> bool:
@@ -89,7 +89,7 @@ class ClassicMember:
             answer(synced)
 
     def reject(self, error: Code) -> None:
-        """Fail all pending requests with this error."""
+        """Answer this group member's pending JoinGroup and SyncGroup requests with the Kafka error code `error`."""
         self.answer_join(JoinResult(error, self.id))
         self.answer_sync(SyncResult(error))
 

@@ -45,7 +45,7 @@ class DeferredResponse:
         self._callback: Callable[[Response], None] | None = None
 
     def complete(self, response: Response) -> None:
-        """Provide the response. Call this exactly once."""
+        """Supply the response to a Kafka request whose handler returned before it had the result. Call this exactly once."""
         if self._callback is None:
             self._response = response
             self._callback = _already_completed
@@ -53,7 +53,10 @@ class DeferredResponse:
             self._callback(response)
 
     def then(self, then: Callable[[Response], None]) -> None:
-        """Register the function that receives the response. It is called at once if the response is already there."""
+        """Register the callback `then` to receive the response to a Kafka request once its handler has the result.
+
+        If the response is ready already, the callback is called at once.
+        """
         if self._callback is None:
             self._callback = then
         else:

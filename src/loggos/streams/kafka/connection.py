@@ -110,7 +110,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.local_address = ("", 0)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Record the transport and its addresses, and limit its write buffer."""
+        """Store the socket transport and the addresses of a Kafka client that has connected, and limit its write buffer."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(KAFKA_OUTPUT_BYTES_MAX)
         self.host = (transport.get_extra_info("peername") or ("",))[0]
@@ -200,7 +200,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return key == self._last_key and key in self._pipelined
 
     def _buffer_rest(self, rest: memoryview) -> None:
-        """Copy unprocessed input into a buffer with extra space for the rest of the request.
+        """Copy the received bytes that are not processed yet into a buffer with space for the rest of their Kafka request.
 
         The extra space is proportional to the bytes received, so a client cannot claim memory just by announcing a large request.
         """
@@ -235,7 +235,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     # --- output -----------------------------------------------------------------------------------------------------------------
 
     def on_response(self, size: int) -> None:
-        """Count a finished response of `size` bytes against the connection's memory, and schedule sending it."""
+        """Schedule sending a finished Kafka response, and count its `size` in bytes against the broker's memory budget."""
         if self._transport.is_closing():
             return
         self._count(size)
@@ -262,7 +262,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.resume()
 
     def pause_writing(self) -> None:
-        """Count the output that the client has not read against its memory, which also stops taking its requests."""
+        """Stop taking requests from a Kafka client that is not reading its responses.
+
+        The unsent response bytes count against the broker's memory budget. asyncio calls this when the write buffer is full.
+        """
         self._count_unread(self._transport.get_write_buffer_size())
 
     def resume_writing(self) -> None:
@@ -281,13 +284,16 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._budget.count(self, more)
 
     def reserve(self, size: int) -> int:
-        """Reserve up to `size` bytes for building a response, and return the amount granted. Pass it to `release` afterwards."""
+        """Reserve up to `size` bytes of the broker's memory budget for building a response, and return the bytes granted.
+
+        Pass that number to `release` afterwards.
+        """
         size = max(min(size, max(self._budget.free // 2, KAFKA_GUARANTEED_BYTES)), 0)
         self._count(size)
         return size
 
     def release(self, size: int) -> None:
-        """Release memory that `reserve` granted."""
+        """Return `size` bytes, which `reserve` granted for building a response, to the broker's memory budget."""
         self._count(-size)
 
     def _is_blocked(self) -> bool:
@@ -309,7 +315,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._pause_or_read()
 
     def _pause_or_read(self) -> None:
-        """Pause reading while the connection is blocked and its buffer is full, and resume otherwise."""
+        """Pause reading from the client's socket while its requests must wait and its input buffer is full, or else resume."""
         if self._transport.is_closing():
             return
         is_paused = self._buffered is not None and self._end == len(self._buffered) and self._is_blocked()

@@ -55,9 +55,10 @@ def write_response(answer: Mapping[str, Any], version: int) -> list[Buffer]:
 
 
 def _put_partition(chunks: list[Buffer], out: bytearray, partition: Mapping[str, Any], version: int) -> bytearray:
-    """Encode one partition of a Fetch response into `out`, and return the buffer in which encoding continues.
+    """Encode one partition of a Fetch response into the bytearray `out`, and return the bytearray to continue encoding in.
 
-    If the partition has records, `out` and the uncopied records are appended to `chunks`, and the result is an empty buffer.
+    `chunks` is the list of buffers to send. To avoid copying records, a partition that has some appends `out` and its record
+    buffers to `chunks`, and returns an empty bytearray.
     """
     is_flexible = version >= FLEXIBLE_FROM
     numbers = (

@@ -28,7 +28,7 @@ class BudgetHolder(Protocol):
         ...
 
     def evict(self) -> None:
-        """Close the connection at once."""
+        """Close this Kafka client connection at once, to free the memory that it holds."""
         ...
 
 
@@ -96,9 +96,10 @@ class MemoryBudget:
             holder.resume()
 
     def _evict_if_stuck(self, first: BudgetHolder, held: int) -> None:
-        """Close the connection that uses the most memory, if waiting has not helped.
+        """Disconnect the Kafka client that holds the most memory, if clients have been waiting for memory without progress.
 
-        That is the case if the connection `first` still waits for memory, and the total use has not fallen below `held` bytes.
+        `first` is the connection that has waited longest, and `held` is the total bytes in use when the wait began. There was no
+        progress if `first` still waits and the total has not fallen.
         """
         self._timer = None
         if first in self._waiting and self.held >= held:

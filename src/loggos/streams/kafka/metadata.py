@@ -140,7 +140,7 @@ def _address_fields(endpoint: BrokerEndpoint) -> dict[str, Any]:
 
 
 def broker_entries(found: Iterable[BrokerEndpoint]) -> list[dict[str, Any]]:
-    """Return these endpoints in the form of a Metadata response's `brokers` field."""
+    """Return the broker ids, addresses and racks in `found` as the `brokers` field of a Kafka Metadata response."""
     return [{"node_id": endpoint.node, **_address_fields(endpoint)} for endpoint in found]
 
 

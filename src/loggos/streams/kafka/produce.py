@@ -25,7 +25,11 @@ FIRST_LEADER_EPOCH = 1  # the leader epoch of a new partition
 
 
 class ProduceState:
-    """What a broker keeps between Produce requests: its CPU budget for validating batches, and the last rejected sequences."""
+    """What a broker keeps between Produce requests.
+
+    That is its CPU budget for validating batches, and the sequence number of each producer's last rejected batch, by which it
+    recognises the retry.
+    """
 
     def __init__(self, broker: Broker) -> None:
         self.validator = Validator(broker.clock)

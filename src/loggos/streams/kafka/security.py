@@ -16,17 +16,17 @@ NO_USERS = {"error_code": Code.RESOURCE_NOT_FOUND, "error_message": "this broker
 
 
 def describe_acls(broker: Broker, request: Request) -> Response:
-    """Handle DescribeAcls, which always fails."""
+    """Answer Kafka's DescribeAcls request with SECURITY_DISABLED, because this broker does not support ACLs."""
     return NO_ACLS
 
 
 def create_acls(broker: Broker, request: Request) -> Response:
-    """Handle CreateAcls, which always fails."""
+    """Answer each ACL of Kafka's CreateAcls request with SECURITY_DISABLED, because this broker does not support ACLs."""
     return {"results": [NO_ACLS for _ in request.message.creations]}
 
 
 def delete_acls(broker: Broker, request: Request) -> Response:
-    """Handle DeleteAcls, which always fails."""
+    """Answer each filter of Kafka's DeleteAcls request with SECURITY_DISABLED, because this broker does not support ACLs."""
     return {"filter_results": [NO_ACLS for _ in request.message.filters]}
 
 
@@ -36,7 +36,10 @@ def describe_users(broker: Broker, request: Request) -> Response:
 
 
 def alter_users(broker: Broker, request: Request) -> Response:
-    """Handle AlterUserScramCredentials, which always fails."""
+    """Reject Kafka's AlterUserScramCredentials request, because this broker does not authenticate clients and has no users.
+
+    Setting a credential fails with SECURITY_DISABLED, and deleting one with RESOURCE_NOT_FOUND.
+    """
     refused = {"error_code": Code.SECURITY_DISABLED, "error_message": "this broker has no users: clients do not authenticate"}
     answers = {each.name: _no_user(each) for each in request.message.deletions}
     answers |= {each.name: {"user": each.name, **refused} for each in request.message.upsertions}
@@ -48,12 +51,12 @@ def _no_user(entry: Any) -> dict[str, Any]:
 
 
 def sasl_handshake(broker: Broker, request: Request) -> Response:
-    """Handle SaslHandshake, which always fails."""
+    """Answer Kafka's SaslHandshake request with ILLEGAL_SASL_STATE, because this broker does not support authentication."""
     return {"error_code": Code.ILLEGAL_SASL_STATE}
 
 
 def sasl_authenticate(broker: Broker, request: Request) -> Response:
-    """Handle SaslAuthenticate, which always fails."""
+    """Answer Kafka's SaslAuthenticate request with ILLEGAL_SASL_STATE, because this broker does not support authentication."""
     reason = "this listener does not support authentication: use security.protocol=PLAINTEXT"
     return {"error_code": Code.ILLEGAL_SASL_STATE, "error_message": reason}
 

@@ -104,7 +104,7 @@ class CheckpointFile:
         self._partitions[name] = msgspec.msgpack.encode(saved)
 
     def drop(self, name: str) -> None:
-        """Forget a partition whose files are removed. This becomes durable with the next `write`."""
+        """Remove the recovery checkpoint of the deleted partition `name`. The removal becomes durable with the next `write`."""
         self._partitions.pop(name, None)
 
     def retain(self, names: Iterable[str]) -> None:
@@ -112,9 +112,9 @@ class CheckpointFile:
         self._partitions = {name: self._partitions[name] for name in names if name in self._partitions}
 
     async def invalidate(self, starts: Mapping[str, int]) -> None:
-        """Durably discard these partitions' checkpoints, so that a restart reads their segments.
+        """Durably discard the recovery checkpoints of some partitions, so that a restart reads their segment files in full.
 
-        Only the log start offsets in `starts` stay.
+        `starts` maps the name of each such partition to its log start offset, which is all that stays saved for it.
         """
         known = [name for name in starts if name in self._partitions]
         for name in known:

@@ -93,7 +93,10 @@ def _is_late(log: PartitionLog, segment: Segment, first_ms: int, now_ms: int) ->
 
 
 def _are_tombstones_due(log: PartitionLog, end: int, now_ms: int) -> bool:
-    """Return whether all tombstones that compaction kept have expired, and compacting up to offset `end` would remove some."""
+    """Return whether a partition should be compacted up to the offset `end` just to remove tombstones.
+
+    That is so if all tombstones that earlier passes kept are older than delete.retention.ms, and some are before `end`.
+    """
     purgeable_end = _purgeable_end(log, now_ms)
     return bool(log.compacted) and purgeable_end == log.compacted[-1].end and _purged_end(log) < min(purgeable_end, end)
 
@@ -198,7 +201,10 @@ class Compaction:
             self._log.producers.forget_aborted(end)
 
     async def _build_offset_map(self, segments: Sequence[Segment]) -> Sequence[Segment]:
-        """Find the latest offset of each key. Return the leading segments whose keys fit into memory."""
+        """Build log compaction's map from each record key to its latest offset, reading `segments` in order.
+
+        This stops when the map is full, and returns the segments that were read.
+        """
         for position, segment in enumerate(segments):
             if len(self._newest) >= COMPACTED_KEYS_MAX:
                 return segments[:position]

@@ -35,7 +35,8 @@ _ENTRY: Final = struct.Struct(">BIqI")
 class JournalEntry(NamedTuple):
     """Record batches of one partition in the write-ahead journal that all partitions share.
 
-    `version` identifies the segment that they belong in, and `follows` is the partition's log end offset before them.
+    `version` is the serial number of the segment file that they belong in, and `follows` is the partition's log end offset before
+    them.
     """
 
     partition: str
@@ -116,11 +117,10 @@ class SharedJournal:
         return self._position + _padded(size) + _padded(0) <= self._half
 
     async def switch_file(self) -> None:
-        """Continue writing in the other of the journal's two files.
+        """Continue the partitions' shared write-ahead journal in the other of its two alternating files.
 
-        The file that is left stays needed until `free_other` is called.
-
-        Before the switch, an empty block records that the contents that are about to be overwritten are not needed any more.
+        The file that was active is still needed for recovery until `free_other` is called. Before the switch, an empty write
+        records that the contents that are about to be overwritten are not needed any more.
         """
         assert self.is_other_free
         await self.write([])
@@ -130,7 +130,10 @@ class SharedJournal:
         self._first = self._number
 
     def free_other(self) -> None:
-        """Record that the journal's inactive file may be overwritten, because all its entries have reached their segments."""
+        """Allow the inactive one of the write-ahead journal's two files to be overwritten.
+
+        Call this once all record batches in that file are also in their partitions' segment files.
+        """
         self.is_other_free = True
         self._needed = self._first
 
@@ -166,7 +169,10 @@ def _padded(size: int) -> int:
 
 
 def _blocks(data: bytes) -> list[_Block]:
-    """Decode a journal file: return the intact, consecutively numbered blocks at its start."""
+    """Decode a file of the partitions' shared write-ahead journal into blocks, each of which was one synced write.
+
+    Decoding stops at the first block that is damaged or out of sequence.
+    """
     found = list[_Block]()
     at = 0
     view = memoryview(data)

@@ -83,11 +83,10 @@ class PartitionLog:
         self.high_watermark: Callable[[], int] = lambda: self.flushed  # the high watermark, up to which records may be deleted
 
     def detach(self) -> None:
-        """Disconnect the log from the replica object that uses it.
-
-        Retention and compaction pause until another replica object attaches.
+        """Clear the callbacks from a partition's log to the `LocalReplica` object that served the partition, if any.
 
         This breaks their reference cycle, so that both are freed without a full garbage collection, which is rare in a node.
+        Retention and compaction pause until another replica object sets the callbacks.
         """
         self.on_write_error = self.on_flushed = _ignore
         self.high_watermark = _zero_watermark
@@ -101,14 +100,17 @@ class PartitionLog:
     def compacted_end(self) -> int:
         """The offset up to which this replica has compacted its log.
 
-        A crash may lose the compaction history, so the segments' file names, which show if they were compacted, count too.
+        The record of past compactions may be lost in a crash, so segments whose file name marks them as compacted count too.
         """
         rewritten = [following.base for segment, following in pairwise(self.segments) if segment.name.round]
         return max([0, *rewritten, *[each.end for each in self.compacted]])
 
     @property
     def batch_aligned_start(self) -> int:
-        """A readable batch boundary at or before the log start offset, which DeleteRecords may have put inside a batch."""
+        """The log start offset, rounded down to an offset at which a stored record batch begins.
+
+        The two can differ because DeleteRecords may move the log start offset into the middle of a batch.
+        """
         if self.start == self.end or not self.epochs:
             return self.start
         has_files = bool(self.segments) and self.reset_to is None
@@ -251,7 +253,10 @@ class PartitionLog:
         return bisect_left(self.recent, (offset,))
 
     def take_unwritten(self) -> Sequence[CachedBatch]:
-        """Hand the next batches over to the disk writer: return as many as fit into the active segment, and advance past them."""
+        """Return the partition's next appended batches to write to disk, as many as fit into its active segment.
+
+        The caller must write them, because they are not returned again.
+        """
         if not self.has_unwritten() or not self.segments:
             return ()
         taken = self.recent[self._recent_index(self.submitted) :]
@@ -274,7 +279,7 @@ class PartitionLog:
             self.on_flushed()
 
     def pending(self) -> Sequence[CachedBatch]:
-        """Return the batches that the disk writer has taken, but that have not reached their segment file yet."""
+        """Return the partition's batches that are being written or are only in the write-ahead journal, not in a segment file."""
         return self.recent[self._recent_index(self.filed) : self._recent_index(self.submitted)]
 
     def _unfiled(self) -> Sequence[CachedBatch]:

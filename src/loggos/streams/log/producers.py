@@ -113,7 +113,7 @@ class Producers:
 
     @aborted.setter
     def aborted(self, entries: list[Aborted]) -> None:
-        """Replace the list of aborted transactions, and index it."""
+        """Replace the partition's list of aborted transactions, and rebuild the index by which fetches find them."""
         self.aborted_index = AbortedIndex(entries)
 
     def find_duplicate(self, batch: BatchHeader, *, is_oldest: bool = False) -> BatchMetadata | None:
@@ -223,9 +223,9 @@ class Producers:
         self.aborted_index.drop_before(offset)
 
     def truncate(self, end: int) -> None:
-        """Undo the effect of the batches from the offset `end` on.
+        """Roll a partition's producer state back, because its log was truncated at the offset `end`.
 
-        If too many are affected, mark the state as needing a rebuild.
+        If the in-memory undo log does not reach back that far, the state is marked as needing a rebuild from the log.
         """
         self.truncations += 1
         self.is_complete = self.is_complete and end >= self._undo_floor
@@ -243,9 +243,9 @@ class Producers:
             self._ended.pop()
 
     def reset(self) -> None:
-        """Clear the producer state, because the log restarts at an arbitrary offset.
+        """Clear a partition's producer state, because its log was discarded and starts again at an arbitrary offset.
 
-        Any producer may have written before that offset.
+        Any producer may have written before that offset, so none counts as new afterwards.
         """
         for each in (self.known, self.open, self._ended, self._undo_log):
             each.clear()

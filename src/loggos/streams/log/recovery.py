@@ -120,9 +120,9 @@ class _SegmentScan:
         self._end = log.end if segment.size else segment.base
 
     async def run(self, file: File) -> bool:
-        """Add the file's valid batches to the log.
+        """During recovery at startup, read a segment `file` and add its valid record batches to the partition's log.
 
-        Return False if a torn, corrupt or truncated batch ends them before the file ends.
+        Return False if a torn, corrupt or logically truncated batch is found before the end of the file.
         """
         segment = self._segment
         size = await file.size()
@@ -137,9 +137,9 @@ class _SegmentScan:
         return True
 
     def _take_whole(self, data: Buffer) -> bool:
-        """Add the complete batches in `data` to the log.
+        """During recovery, add the complete record batches in `data`, a part of a segment file, to the partition's log.
 
-        Return True on reaching one whose offsets are outside the segment's range.
+        Return True on reaching a batch whose offsets are outside the segment's range, which ends the segment.
         """
         try:
             for at, batch in batches(data):

@@ -131,9 +131,9 @@ class SegmentSummary(NamedTuple):
 
 
 class CompactionPass(NamedTuple):
-    """Records that a partition was compacted up to the offset `end` by the time `at_ms`, from which its tombstones expire.
+    """A record that a partition was compacted up to the offset `end` at the time `at_ms`.
 
-    `at_ms` is 0 once the tombstones before `end` have been removed.
+    The tombstones in that range may be removed delete.retention.ms after `at_ms`, which is set to 0 once they have been.
     """
 
     at_ms: int

@@ -19,9 +19,9 @@ logger = logging.getLogger(__name__)
 
 
 class SegmentManager:
-    """Manages the segment files of all partitions.
+    """Creates, truncates, replaces and deletes the segment files of all partitions on this broker.
 
-    `version` is the serial number for the next file's name, and is never reused.
+    `version` is a counter that goes into the name of each segment file, so that no name is ever reused.
     """
 
     def __init__(self, disk: Disk, directory: str, files: FileCache, checkpoint: CheckpointFile) -> None:

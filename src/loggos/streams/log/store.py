@@ -200,9 +200,9 @@ class PartitionStore:
             self._unsaved.pop(log, None)
 
     def _has(self, log: PartitionLog) -> bool:
-        """Return whether the log still belongs to this store.
+        """Return whether this partition log still exists on this broker.
 
-        Background work checks this, because a log may be deleted while it waits.
+        Background tasks check this, because a partition may be deleted while they wait.
         """
         return self._logs.get(log.name) is log
 

@@ -36,7 +36,10 @@ logger = logging.getLogger(__name__)
 
 
 async def _gather_writes(*writes: Coroutine[Any, Any, None]) -> None:
-    """Wait for all writes, and then raise the first error. A fatal error takes precedence over OutOfSpaceError."""
+    """Run the disk writes concurrently, wait for all of them, and then raise the first error, if there is one.
+
+    Any other error takes precedence over OutOfSpaceError, from which the broker can recover.
+    """
     errors = [error for error in await asyncio.gather(*writes, return_exceptions=True) if error is not None]
     if errors:
         raise next((error for error in errors if not isinstance(error, OutOfSpaceError)), errors[0])
@@ -97,9 +100,9 @@ class PartitionWriter:
         return self.is_low or bool(self._out_of_space) or (self._write_ticks or 0) >= REPLICA_STALL_CHECKS_MAX
 
     def tick(self) -> None:
-        """Count one periodic check against the write in progress. After too many, the disk counts as hung.
+        """Detect a hung disk, by counting how many of these periodic calls the current write of partition data has lasted.
 
-        Checks are counted instead of measuring time, so that a pause of this process is not mistaken for a hung disk.
+        Calls are counted instead of measuring time, so that a pause of this process is not mistaken for a hung disk.
         """
         if self._write_ticks is not None:
             self._write_ticks += 1
@@ -133,7 +136,7 @@ class PartitionWriter:
         self._written(dirty)
 
     async def close(self) -> None:
-        """Flush the batches that were appended so far, and stop. Later ones are never written."""
+        """Write the record batches that all partitions have appended so far to disk, and stop. Later ones are never written."""
         self._is_closing = True
         self._woken.set()
         await self._stopped.wait()
@@ -213,9 +216,10 @@ class PartitionWriter:
     def _choose_targets(
         self, taken: Sequence[tuple[PartitionLog, Sequence[CachedBatch]]], follows: Mapping[PartitionLog, int]
     ) -> tuple[list[tuple[PartitionLog, JournalEntry]], list[PartitionLog]]:
-        """Decide where each log's batches go: small writes to the shared write-ahead journal, others directly to their segments.
+        """Decide for each partition whether its new batches go to the shared write-ahead journal or straight to its segment file.
 
-        Returns the journal entries, and the logs that write directly. `follows` has each log's end offset before its batches.
+        Small writes go to the journal, where they share one sync. `taken` pairs each partition log with its batches, and
+        `follows` has each log's end offset before them. Returns the journal entries, and the logs that write directly.
         """
         entries = list[tuple[PartitionLog, JournalEntry]]()
         alone = list[PartitionLog]()
@@ -255,7 +259,10 @@ class PartitionWriter:
         self.drain_journal(journaled)
 
     def drain_journal(self, logs: Sequence[PartitionLog]) -> None:
-        """Start moving these logs' batches from the write-ahead journal's inactive file to their segments, to free that file."""
+        """Start a task that writes these partitions' batches, so far only in the write-ahead journal, to their segment files.
+
+        The journal alternates between two files, and can overwrite the inactive one only after this.
+        """
         self._env.spawner.spawn(self._drain_journal(logs), "drain-journal")
 
     async def _drain_journal(self, logs: Sequence[PartitionLog]) -> None:
@@ -275,7 +282,7 @@ class PartitionWriter:
 
     @asynccontextmanager
     async def claim(self, logs: Sequence[PartitionLog]) -> AsyncIterator[None]:
-        """Hold exclusive access to the files of these logs for the duration of a `with` block."""
+        """Lock the files of these partition logs against other tasks for the duration of an `async with` block."""
         while any(log.name in self._claimed for log in logs):
             await self._until_released()
         self._claimed.update(dict.fromkeys([log.name for log in logs]))
@@ -312,7 +319,7 @@ class PartitionWriter:
             done.set()
 
     def release(self, logs: Collection[PartitionLog]) -> None:
-        """Drop the references to logs that were removed."""
+        """Remove deleted partition logs from the cache of recent batches, and from the list of logs with journaled batches."""
         self._recent = deque([entry for entry in self._recent if entry[0] not in logs])
         self._recent_bytes = sum([size for _, _, size in self._recent])
         for log in logs:

@@ -23,7 +23,7 @@ class _Usage:
         self.at_s = at_s
 
     def left(self, now_s: float) -> float:
-        """Return the usage that has not drained by this time."""
+        """Return how much of a client's quota usage is still in its leaky bucket at the time `now_s`."""
         return max(0.0, self.amount - self.rate * (now_s - self.at_s))
 
 

@@ -54,10 +54,10 @@ class FollowerContext(Protocol):
 
 
 class _PendingAck(NamedTuple):
-    """An acknowledgement that the follower sends to the leader once `log` is durable up to the offset `end`.
+    """An acknowledgement that a follower will send to the leader once the partition `log` is durable up to the offset `end`.
 
-    `log` is None if there is nothing to wait for, because the records were rejected. The follower sends `message` if that is set,
-    and otherwise a FLUSHED message with `frames`, the number of record messages received so far.
+    `log` is None if there is nothing to wait for, because the follower rejected the records. The acknowledgement normally carries
+    `frames`, the number of messages with records received on this connection so far. If `message` is set, it is sent instead.
     """
 
     partition_id: PartitionId
@@ -168,9 +168,9 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self.send_acks()
 
     def on_partitions_changed(self) -> None:
-        """Stop accepting records of outdated leader epochs after a metadata change, and retry the leader's early requests.
+        """After partition metadata has changed, stop accepting replicated records from leaders whose epoch is outdated.
 
-        A request to start replicating a partition is early if it arrives before this broker knows of its leader epoch.
+        Also retry the requests to start replication that a leader sent before this broker knew of its leader epoch.
         """
         for partition_id in list(self._opened.values()):
             if not self._is_open(partition_id):
@@ -217,10 +217,10 @@ class FollowerConnection(asyncio.BufferedProtocol):
     # --- acknowledgements -------------------------------------------------------------------------------------------------------
 
     def send_acks(self) -> None:
-        """Send the leader the acknowledgements for the batches that have become durable.
+        """Send the leader this follower's acknowledgements for the replicated batches that have become durable.
 
-        A FLUSHED message counts all record messages so far, including those of rejected partitions. The leader does not take the
-        latter as acknowledged, because it has received a REFUSED message for them first.
+        An acknowledgement is the number of messages with records handled on this connection so far, including rejected ones. The
+        leader does not count those as replicated, because it was notified of each rejection first.
         """
         due = self._pending_acks
         count = 0

@@ -46,7 +46,7 @@ class LeaderState:
         return self._ends.get(replica, -1)
 
     def update(self, row: PartitionRow) -> None:
-        """Apply changed partition metadata of the same leader epoch.
+        """Update the leader's state from `row`, the partition's latest metadata, which must be of the same leader epoch.
 
         If the partition epoch has changed, every proposed ISR addition has either been committed or can never be, so all are
         forgotten.

@@ -281,21 +281,24 @@ class ReplicaLink(asyncio.Protocol):
     # --- remote replicas (ReplicaChannel) ---------------------------------------------------------------------------------------
 
     def add(self, remote: RemoteReplica) -> None:
-        """Start replicating a partition to this follower.
+        """Start replicating a partition to the follower broker at the other end of this connection.
 
-        `remote` replaces any earlier replication state of the same partition.
+        `remote` is the leader's state for that follower's replica, and replaces any earlier state for the same partition.
         """
         self.remotes[remote.partition_id.key] = remote
         remote.open()
 
     def drop(self, remote: RemoteReplica) -> None:
-        """Stop replicating the partition of `remote` to this follower."""
+        """Stop replicating a partition over this connection. `remote` is the leader's state for the follower's replica of it."""
         remote.sent = None
         if self.remotes.get(remote.partition_id.key) is remote:
             del self.remotes[remote.partition_id.key]
 
     def open(self, remote: RemoteReplica) -> None:
-        """If connected, ask the follower to truncate its replica to match the leader's log, and to report its end offset."""
+        """Ask the follower replica `remote` to truncate its log to match the leader's, and to report its log end offset.
+
+        This starts the replication of the partition. It does nothing while the follower's broker is not connected.
+        """
         if self._is_up:
             log = remote.log
             remote.announced = log.start, log.high_watermark()
@@ -311,7 +314,7 @@ class ReplicaLink(asyncio.Protocol):
         return self._sent_bytes < REPLICA_WINDOW_BYTES
 
     def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
-        """Send the follower the batches between the offsets `follows` and `end`."""
+        """Send the record batches `chunks` to the follower replica `remote`. They cover the offsets from `follows` to `end`."""
         size = sum(map(len, chunks))
         self._sent.append(_Sent(remote, remote.generation, end, size))
         self._sent_bytes += size
@@ -342,10 +345,10 @@ class ReplicaLink(asyncio.Protocol):
         del self._reading[remote]
 
     async def _send_consecutive_pieces(self, remote: RemoteReplica) -> None:
-        """Send a follower consecutive reads (about 1 MiB each) of one partition, reading each while it writes the one before.
+        """Send the lagging follower replica `remote` several consecutive ranges, of about 1 MiB each, of its partition's log.
 
-        Switching partitions after every read would reopen a file on both brokers each time, once there are more partitions than
-        cached open files.
+        The leader reads each range from disk while the follower writes the previous one. Switching partitions after every range
+        would reopen a file on both brokers each time, once there are more partitions than cached open files.
         """
         transport = self._transport
         until = 0

@@ -240,7 +240,7 @@ class LocalReplica:
         self._follower_watermark = max(self._follower_watermark, min(end, self.log.end))
 
     def feed(self) -> None:
-        """Send the appended batches to the followers."""
+        """On a partition's leader, send each follower the record batches that it has not been sent yet."""
         for remote in self._remotes.values():
             remote.feed()
         if self.log.is_in_memory:
@@ -317,7 +317,8 @@ class LocalReplica:
     def _report_log_end(self) -> None:
         """Report this replica's log end offset to the metadata log, so that the replica with the longest log can be elected.
 
-        This applies only to a topic that acknowledges from memory, when all ISR members have restarted and lost unsynced records.
+        This applies only to a topic that acknowledges writes before they are synced to disk, when all ISR members have restarted
+        and may have lost records.
         """
         row = self.row
         topics = self._broker.topics
@@ -432,7 +433,10 @@ class LocalReplica:
         self._wake_readers()
 
     def _complete_waiters(self, acks: int) -> None:
-        """Acknowledge the produced batches that wait with this `acks` value and have become durable enough for it."""
+        """Respond to the waiting Produce requests with this `acks` setting whose batches have become durable enough for it.
+
+        acks=1 needs the batch on the leader, and acks=all needs it below the high watermark.
+        """
         waiting = self._producers[acks]
         leader_state = self.leader_state
         if not waiting:

@@ -17,13 +17,16 @@ class ReplicaChannel(Protocol):
     """The leader's replication connection to a follower's broker. `ReplicaLink` implements it."""
 
     def open(self, remote: RemoteReplica) -> None:
-        """If connected, ask the follower to truncate its replica to match the leader's log, and to report its end offset."""
+        """Ask the follower replica `remote` to truncate its log to match the leader's, and to report its log end offset.
+
+        This starts the replication of the partition. It does nothing while the follower's broker is not connected.
+        """
 
     def has_capacity(self) -> bool:
-        """Return whether few enough bytes are unacknowledged to send more records."""
+        """Return whether the leader may send more records to this follower broker, given the limit on unacknowledged bytes."""
 
     def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
-        """Send the follower the batches between the offsets `follows` and `end`."""
+        """Send the record batches `chunks` to the follower replica `remote`. They cover the offsets from `follows` to `end`."""
 
     def read_later(self, remote: RemoteReplica) -> None:
         """Read the next batches that the follower lacks from disk in the background, and pass them to `remote.on_read`."""
@@ -110,7 +113,11 @@ class RemoteReplica:
             self.open()
 
     def on_read(self, generation: int, chunks: list[Buffer], end: int) -> None:
-        """Send the follower batches that were read from disk, up to offset `end`, unless replication restarted meanwhile."""
+        """Send a lagging follower the record batches `chunks`, which the leader has read from disk and which end at offset `end`.
+
+        `generation` is how often replication to this follower had been restarted when the read began. If it has been restarted
+        since, the batches are dropped.
+        """
         self.is_reading = False
         if chunks and generation == self.generation and self.sent is not None:
             self._send(chunks, end)

@@ -64,7 +64,7 @@ class ReplicationThrottle:
         self._free_s: dict[tuple[str, int], float] = {}  # for each throttle, the time at which the bytes sent so far are paid off
 
     def wait_s(self, limits: Iterable[ThrottleRate], size: int, now_s: float) -> float:
-        """Charge `size` bytes to these throttles, and return how many seconds to wait before sending more."""
+        """Count `size` replicated bytes against each rate limit in `limits`, and return the seconds until more may be sent."""
         wait_s = 0.0
         for name, node, bytes_per_s in limits:
             free_s = max(self._free_s.get((name, node), now_s), now_s) + size / bytes_per_s

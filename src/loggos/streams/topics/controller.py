@@ -41,9 +41,10 @@ class LeaderBalancer:
         self._due_ms: int | None = None
 
     def steps(self, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int]:
-        """Return the preferred leader elections to propose, and the time of the next check on the clock of `cluster_ms`.
+        """Return the commands that move partitions back to their preferred leaders, if that is due, and when it is next due.
 
-        The first call proposes nothing, because brokers and ISRs are still changing just after this node became the controller.
+        `cluster_ms` is the current time on the cluster's replicated clock, and `changed` is not used. The first call returns no
+        commands, because brokers and ISRs are still changing just after this node became the controller.
         """
         is_due = self._due_ms is not None and cluster_ms >= self._due_ms
         if is_due or self._due_ms is None:

@@ -152,7 +152,11 @@ class Topics:
         return broker is not None and broker.directory == replica.directory and replica.broker_epoch in (0, broker.epoch)
 
     def live_replicas(self, topic: TopicId) -> dict[Replica, int]:
-        """Map the `Replica` record that would represent each live broker in this topic's ISRs to that broker's epoch."""
+        """Return the broker epoch of each live broker, keyed by the entry that the broker would have in an ISR of `topic`.
+
+        Such an entry names the broker and its data directory. If the topic acknowledges writes before syncing them, it also names
+        the broker epoch.
+        """
         found = self.topics.get(topic)
         if found is not None and IN_MEMORY in found.settings:
             return {Replica(broker.node, broker.directory, broker.epoch): broker.epoch for broker in self.brokers}

@@ -12,10 +12,10 @@ from loggos.streams.transactions.rules import AbortTimedOut, ExpireTransactional
 
 
 def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int | None]:
-    """Return the commands that abort timed-out transactions and delete expired transactional ids, and the next deadline.
+    """Return the metadata commands that abort timed-out Kafka transactions and delete expired transactional ids.
 
-    Only the transactional ids in `changed[0]` are examined. The deadline is on the clock of `cluster_ms`, or None if there is
-    none.
+    Only the transactional ids in `changed[0]` are examined. `cluster_ms` is the current time on the cluster's replicated clock.
+    The second result is the time at which the next of those ids is due, or None.
     """
     rows = [row for row in map(transactions.ids.get, changed[0]) if row is not None and not row.state.is_decided]
     due = [row for row in rows if _deadline_ms(row) <= cluster_ms]

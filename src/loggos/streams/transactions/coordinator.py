@@ -87,9 +87,10 @@ class TransactionCoordinator:
                     done.set_result(None)
 
     def tick(self) -> None:
-        """Retry recording written transaction markers, expire idle producers, and rebuild incomplete producer state.
+        """Do the periodic upkeep of transactions and idempotent producers on this broker.
 
-        Call this periodically.
+        This retries recording written commit and abort markers in the cluster metadata, expires idle producers, and rebuilds a
+        partition's producer state from its log if a truncation has invalidated it.
         """
         self._markers.tick()
         is_expiry_due = self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000

@@ -54,9 +54,9 @@ class MarkerWriter:
         self._is_proposing = False
 
     def tick(self) -> None:
-        """Retry recording written markers in the metadata, and abort transactions that a disaster recovery has orphaned.
+        """Retry recording in the cluster metadata which commit and abort markers this broker has written. Call it periodically.
 
-        Call this periodically.
+        After a disaster recovery, this also aborts the open transactions in its partitions that the recovered metadata lacks.
         """
         failed, self._failed = self._failed, {}
         for partition in failed:

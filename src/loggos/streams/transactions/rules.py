@@ -191,10 +191,11 @@ class Transactions:
         return Code.NONE if row.identity == identity else Code.PRODUCER_FENCED
 
     def _is_stale_connection(self, row: TransactionRow, connection: ConnectionId | None) -> bool:
-        """Return whether a request's connection is outdated: a later one has used the transactional id, or its broker is fenced.
+        """Return whether a transactional request came on a client connection that its producer has since replaced.
 
-        Connections to the same broker are ordered by their numbers. One to another broker is outdated if it has used the id
-        before, because the connection in `row` has used the id since.
+        `row` is the transactional id's state, which names the latest connection that used the id. A `connection` to the same
+        broker is stale if it was opened earlier. One to another broker is stale if it has used the id before, or that broker is
+        fenced.
         """
         newest = row.connection
         if connection is None or newest is None:

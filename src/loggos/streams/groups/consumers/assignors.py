@@ -53,9 +53,10 @@ def _assign_unowned(free: list[PartitionKey], assigned: Assignments, subscriptio
 
 
 def _rebalance(assigned: Assignments, readers: Mapping[TopicId, list[str]]) -> None:
-    """Move partitions from their owners to other subscribers (`readers`) that have at least two partitions fewer.
+    """Even out a consumer group's assignment in place, moving partitions to members that have at least two fewer.
 
-    This matters when subscriptions differ. Each move reduces the sum of the squared counts, so the loop terminates.
+    `assigned` has each member's partitions, and `readers` has the members that subscribe to each topic. Each move reduces the sum
+    of the squared partition counts, so the loop terminates.
     """
     counts = [len(keys) for keys in assigned.values()]
     moved = max(counts, default=0) - min(counts, default=0) > 1

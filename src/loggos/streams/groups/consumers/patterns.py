@@ -43,9 +43,9 @@ def compile_pattern(pattern: str) -> Callable[[str], bool]:
 
 
 class _Pattern:
-    """A compiled subscription pattern, and whether each topic matches it.
+    """A consumer's compiled subscription regex, with a cache of whether each topic matches it.
 
-    `view` is the number of the last change to the topic list that these results cover completely.
+    `view` is the version of the cluster's topic list for which that cache is complete.
     """
 
     def __init__(self, matches: Callable[[str], bool]) -> None:
@@ -63,15 +63,14 @@ class PatternCache:
         self._known: dict[str, _Pattern] = {}
 
     def topics_changed(self) -> None:
-        """Mark the cached results as incomplete, because topics may have been added."""
+        """Record that topics may have been created, so that cached subscription regexes are matched against them on next use."""
         self._view += 1
 
     def match_new_topics(self, pattern: str) -> Iterator[None]:
-        """Match a pattern against the topics without a cached result.
+        """Match a consumer's subscription regex against the topics that it has not been tested on, and cache the results.
 
-        This generator yields after every few, so other tasks can run.
-
-        Raises KafkaError if the pattern cannot be compiled.
+        This generator yields after every few topics, so that other tasks can run. Raises KafkaError if the regex cannot be
+        compiled.
         """
         known = self._known.get(pattern)
         if known is None:
