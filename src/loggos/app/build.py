@@ -13,6 +13,7 @@ from typing import Any
 
 from loggos import __version__
 from loggos.app.access import secure_process
+from loggos.app.backup.service import BackupsNodeService
 from loggos.app.connection_limits import ConnectionLimits
 from loggos.app.member_records import record_store
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
@@ -95,6 +96,8 @@ class Node:
         members = MembersNodeService(context)
         self.security = SecurityNodeService(context, security)
         self.services: list[NodeService] = [self.coordination, members, self.membership, *data_services, self.security]
+        self.backups = BackupsNodeService(context)
+        self.services.append(self.backups)
         served = [service for service in data_services if service.NAME in config.services]
         if served:
             # Imported late, so that a node without a data process starts faster.

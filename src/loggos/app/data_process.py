@@ -17,6 +17,8 @@ from typing import Any, Final
 import msgspec
 
 from loggos.app.access import DATA_ACCESS_METRICS, UsersListener, secure_process
+from loggos.app.backup.source import BackupSource
+from loggos.app.backup.state_machine import BackupsStateMachine
 from loggos.app.connection_limits import data_process_limits
 from loggos.app.lock_binding import COORDINATION, FOLLOWED, LockBinder
 from loggos.app.security_reports import SecurityReports
@@ -81,8 +83,9 @@ class DataProcess:
         members = MembersStateMachine()
         machines = [service.MACHINE() for service in services]
         users = UsersStateMachine()
+        backups = BackupsStateMachine()
         # Without security the users are not followed, so that the process also runs at a feature level that has none.
-        log = self._make_log([members, *machines, *([users] if config.security.is_enabled else [])])
+        log = self._make_log([members, *machines, backups, *([users] if config.security.is_enabled else [])])
         directory = await directory_id(self._env)
         location = None if config.place == Location() else config.place
         registration = RegistrationManager(
@@ -91,6 +94,7 @@ class DataProcess:
         locks = LockBinder(log)
         await log.start()
         limits = self._connection_limits(services)
+        backup_source = BackupSource(self._env, config, log, backups)
         addresses: list[Address] = []
         shutdown = AsyncExitStack()
         metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
@@ -110,9 +114,10 @@ class DataProcess:
                 shutdown=shutdown,
                 connections_max=limits[service.NAME],
                 access=access,
+                backups=backup_source,
             )
             addresses += await service.serve(context)
-        registration.serve(tuple(addresses))
+        registration.serve((*addresses, *backup_source.addresses()))
         self._env.spawner.spawn(self._report_metrics(log, registration, tuple(metrics.values())), "metrics")
         try:
             await self._failed

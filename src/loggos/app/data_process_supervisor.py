@@ -10,6 +10,7 @@ import os
 from collections.abc import Sequence
 from typing import Any, Final
 
+from loggos.app.backup.state_machine import BACKUPS
 from loggos.app.data_process import KIND, arguments, data_process, import_name
 from loggos.app.lock_binding import CODEC, COORDINATION
 from loggos.app.node_metrics import DATA_PROCESS_METRICS, DataProcessMetrics
@@ -69,6 +70,7 @@ class DataProcessService(NodeService):
         """
         context = self._context
         codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), USERS: TableOutcomeCodec(), COORDINATION: CODEC}
+        codecs[BACKUPS] = TableOutcomeCodec()
         codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
         self._server = LogServer(context.env, replica, codecs, codecs, cluster=context.config.cluster, log=context.log)
         self._supervisor = ProcessSupervisor(

@@ -13,10 +13,11 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
+from loggos.app.backup.state_machine import BackupsStateMachine
 from loggos.app.build import Components
 from loggos.app.data_process import DIRECTORY_ID, KIND, directory_id
 from loggos.base.errors import ConfigError, DamageError
@@ -40,7 +41,7 @@ from loggos.node.disaster_recovery import (
     write_recovered_state,
 )
 from loggos.node.registrations.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.registry import StateMachine, StateMachineRegistry
 from loggos.security.state_machine import UsersStateMachine
 from loggos.storage import identity as identities
 from loggos.storage.identity import Identity
@@ -154,11 +155,9 @@ async def _build_recovered(
     identity = new_identity(await _identity(env, overrides), env.entropy)
     if identity.node not in identity.voters:  # the voters would not fetch its state, and would start an empty cluster
         raise ConfigError(f"this is the data of node {identity.node}, which is not among the new voters: add it to --voters")
-    components = Components()
-    machine = components.machine()
-    others = [service.MACHINE() for service in components.services]
-    members = MembersStateMachine()
-    registry = StateMachineRegistry([machine, members, *others, UsersStateMachine()], lambda origin, epoch: False)
+    registry = offline_registry()
+    machine = cast(CoordinationStateMachine, registry.machines[MACHINE_ID])
+    members = cast(MembersStateMachine, registry.machines[MEMBERS])
     damages = await read_state(env.disk, registry)
     for name in await identities.quarantine_directories(env.disk):
         if not registry.slot:  # the node may have quarantined its damaged files and started empty
@@ -167,10 +166,10 @@ async def _build_recovered(
         raise ConfigError(f"cannot read any state from {data}: {damages[0] if damages else 'it holds no data'}")
     summary = RecoverySummary(identity, len(machine.tree.nodes), registry.index, registry.stamps.wall_ms, damages)
     end_sessions(registry, machine)
-    _fence_data_processes(registry, members)
+    fence_data_processes(registry, members)
     floor = RecoveryFloor(time.time_ns() // 1_000_000)
     directory = await _directory_id(data / KIND)
-    for service in others:
+    for service in registry.machines.values():
         if isinstance(service, StreamsMachine) and registry.stamps.level >= service.LEVEL:
             retire_transactional_producers(service.transactions)
             partitions = recover_topics(service.topics, identity.node, directory, identity.voters, floor)
@@ -185,6 +184,14 @@ async def _build_recovered(
     finally:
         await target.close()
     return True
+
+
+def offline_registry() -> StateMachineRegistry:
+    """Return a registry with every state machine of this release, all empty, for reading a state outside a running node."""
+    components = Components()
+    machines: list[StateMachine] = [components.machine(), MembersStateMachine(), UsersStateMachine(), BackupsStateMachine()]
+    machines += [service.MACHINE() for service in components.services]
+    return StateMachineRegistry(machines, lambda origin, epoch: False)
 
 
 async def _directory_id(directory: Path) -> int:
@@ -228,7 +235,7 @@ def end_sessions(registry: StateMachineRegistry, machine: CoordinationStateMachi
         registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, [run]))
 
 
-def _fence_data_processes(registry: StateMachineRegistry, members: MembersStateMachine) -> None:
+def fence_data_processes(registry: StateMachineRegistry, members: MembersStateMachine) -> None:
     """Fence every registered broker and block store in the recovered state, so that none is live until it registers again."""
     fences = [
         Fence(registration.node, registration.kind, registration.epoch, FenceReason.ENDED)

@@ -29,6 +29,8 @@ COMMANDS: Final = (
     Command("status", _CLUSTER, "Show the addresses and health of nodes and services.", "loggos.cli.cluster:status"),
     Command("recover", _CLUSTER, "Recover after a majority of nodes has lost its data.", "loggos.cli.cluster:recover"),
     Command("secure", _CLUSTER, "Secure a running cluster, and rotate its CA.", "loggos.cli.secure:secure_app"),
+    Command("backup", _CLUSTER, "Back up the cluster, and verify and prune its backups.", "loggos.cli.backup:backup_app"),
+    Command("restore", _CLUSTER, "Start a new cluster from a backup.", "loggos.cli.backup:restore"),
     Command("znode", _DATA, "Read, write and watch znodes (ZooKeeper).", "loggos.cli.znode:znode_app"),
     Command("topic", _DATA, "Manage topics, and send and read records (Kafka).", "loggos.cli.topic:topic_app"),
     Command("group", _DATA, "Manage consumer groups and their offsets (Kafka).", "loggos.cli.topic:group_app"),

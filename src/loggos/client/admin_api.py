@@ -42,6 +42,10 @@ class AdminClient:
         self.profile = profile
         self._context = profile.ssl_context() if profile is not None else None
 
+    def at(self, consoles: Sequence[str]) -> AdminClient:
+        """Return a client with the same profile for other console addresses."""
+        return AdminClient(consoles, self.profile)
+
     def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, **arguments: object) -> Any:
         """Call a route, and return its decoded JSON, or `bytes` for a binary response.
 

@@ -240,7 +240,7 @@ class Broker(BaseLogListener):
         """
         while self._is_sweep_wanted:
             self._is_sweep_wanted = False
-            if await self._catch_up_with_log():
+            if await self._catch_up_with_log() and not self.store.is_held:
                 await self._remove_unassigned()
             else:
                 self._is_sweep_wanted = True

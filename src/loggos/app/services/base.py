@@ -32,6 +32,7 @@ from loggos.node.replica import Replica
 from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster
+    from loggos.app.backup.source import BackupSource
     from loggos.app.lock_binding import LockBinder
     from loggos.node.remote.client import RemoteLog
 
@@ -102,6 +103,7 @@ class DataServiceContext:
     - `section`: its section of the configuration.
     - `machine`: the process's copy of its state machine, which `log` keeps up to date.
     - `access`: signs clients in and checks their rights.
+    - `backups`: serves its data to backups, and tells it when one is running, so that nothing may be deleted.
     - `locks`: binds its work to coordination locks.
     - `metrics`: its metrics, which the node's console exports.
     - `shutdown`: callbacks that run in reverse order when the node stops, but not when the process is killed. By then the
@@ -120,6 +122,7 @@ class DataServiceContext:
     shutdown: AsyncExitStack
     connections_max: int
     access: AccessControl
+    backups: BackupSource
 
     async def propose(self, command: Command, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
         """Propose a command to the service's state machine, and return its outcome, or None if the outcome is unknown.

@@ -90,6 +90,8 @@ class FilesNodeService(DataService):
         from loggos.files.webhdfs.server import WebHdfsServer
 
         files, reconciler = cls.create_service(context)
+        reconciler.is_held = context.backups.is_running
+        context.backups.blocks = files.block_store
         await files.block_store.open()
         listener = WebHdfsServer(files, context.connections_max)
         context.metrics.add(METRICS, lambda: FilesMetrics(files, reconciler, listener))

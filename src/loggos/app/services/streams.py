@@ -153,12 +153,15 @@ class StreamsNodeService(DataService):
     @classmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         """Open the broker's partitions, and return its addresses for Kafka clients and for replication."""
+        from loggos.streams.backup import PartitionSource
         from loggos.streams.broker import REPLICAS  # imported late: the control process does not need it
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
         from loggos.streams.kafka.server import KafkaServer
         from loggos.streams.metrics import METRICS, BrokerMetrics
 
         broker = cls.broker(context)
+        broker.store.hold_while(context.backups.is_running)
+        context.backups.partitions = PartitionSource(broker)
         try:
             await broker.open()
         except DamageError:

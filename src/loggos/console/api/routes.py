@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.console.api import security, users
+from loggos.console.api import backup, security, users
 from loggos.console.api.calls import Route
 
 ROUTES: Final[dict[str, Route]] = {
     **security.ROUTES,
+    **backup.ROUTES,
     **users.ROUTES,
 }

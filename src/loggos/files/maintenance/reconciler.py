@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ids import Index
@@ -66,6 +66,7 @@ class BlockReconciler(BaseLogListener):
         self._fetching: dict[int, None] = {}
         self._failed: dict[int, tuple[int, float]] = {}  # (failed attempts, time of the next attempt)
         self._backoff_until_s = 0.0
+        self.is_held: Callable[[], bool] = lambda: False  # whether a running backup forbids deleting replicas
         files.context.log.subscribe(FILES, self)
 
     def batch_done(self, index: Index) -> None:
@@ -191,7 +192,7 @@ class BlockReconciler(BaseLogListener):
     async def _delete_garbage(self) -> None:
         old_s = self._loop.time() - DELETION_DELAY_MS / 1000
         for block_id in [block_id for block_id, since_s in self._garbage.items() if since_s <= old_s]:
-            if block_id not in self._fetching:
+            if block_id not in self._fetching and not self.is_held():
                 del self._garbage[block_id]
                 try:
                     if self.is_garbage(block_id):

@@ -68,6 +68,11 @@ class SnapshotCreator:
     def _grown(self) -> int:
         return self._journal.bytes_written - self._bytes_at_snapshot
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no snapshot is being taken or about to start."""
+        return self._task is None
+
     async def wait_until_idle(self) -> None:
         """Wait until no snapshot is being taken."""
         while self._task is not None:

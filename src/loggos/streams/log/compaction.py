@@ -261,7 +261,7 @@ class Compaction:
             async with self._writer.claim([log]):
                 ends = {segment: following.base for segment, following in pairwise(log.segments)}
                 is_wanted = COMPACT in log.settings.cleanup_policy and not log.has_pending_truncation
-                if not is_wanted or any(ends.get(segment) != self._ends[segment] for segment in run):
+                if not is_wanted or self._segments.is_held() or any(ends.get(segment) != self._ends[segment] for segment in run):
                     raise FileNotFoundError(last.name.path(log.name))
                 if self._is_changed:  # sizes do not show it: fewer records may compress to more bytes
                     await self._segments.replace(log, run, compacted, written)

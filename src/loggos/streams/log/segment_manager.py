@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import zip_longest
 
 from loggos.base.errors import OutOfSpaceError
@@ -30,6 +30,7 @@ class SegmentManager:
         self._files = files
         self._checkpoint = checkpoint
         self.version = 0
+        self.is_held: Callable[[], bool] = lambda: False  # whether a running backup forbids removing records
         self._obsolete: list[str] = []  # unused files to delete; the list survives a truncation that ran out of space
 
     async def roll(self, logs: Sequence[PartitionLog]) -> None:

@@ -171,6 +171,10 @@ class PartitionStore:
         """Return a partition's log, creating an empty one if necessary."""
         return self._log(f"{DIRECTORY}/{topic.hex()}-{number}")
 
+    def find(self, topic: bytes, number: int) -> PartitionLog | None:
+        """Return a partition's log, or None if this node has none."""
+        return self._logs.get(f"{DIRECTORY}/{topic.hex()}-{number}")
+
     def _log(self, name: str) -> PartitionLog:
         log = self._logs.get(name)
         if log is None:
@@ -228,6 +232,15 @@ class PartitionStore:
         log.delete_before(offset)
         self._unsaved[log] = None
 
+    def hold_while(self, is_held: Callable[[], bool]) -> None:
+        """Suspend retention, compaction and the deletion of segments whenever `is_held()` is true, as a running backup needs."""
+        self._segments.is_held = is_held
+
+    @property
+    def is_held(self) -> bool:
+        """Whether a running backup forbids removing records from the disk."""
+        return self._segments.is_held()
+
     async def _apply_retention(self) -> None:
         await self.delete_expired(self._env.clock.wall_ms())
 
@@ -266,7 +279,7 @@ class PartitionStore:
         """Apply retention, and delete the segments that are below their log's start offset."""
         obsolete = list[PartitionLog]()
         for log in list(self._logs.values()):
-            if self._has(log):
+            if self._has(log) and not self.is_held:
                 self._expire(log, now_ms)
                 if count_obsolete(log):
                     obsolete.append(log)
@@ -292,7 +305,7 @@ class PartitionStore:
         for log in logs:
             async with self._writer.claim([log]):
                 count = min(count_obsolete(log), len(log.segments) - 1)
-                if count > 0:
+                if count > 0 and not self.is_held:
                     gone[log] = log.segments[:count]
                     log.segments = log.segments[count:]
                     log.evict_before(log.segments[0].base)
@@ -304,7 +317,7 @@ class PartitionStore:
         await self._writer.roll([log for log in self._logs.values() if is_roll_due(log, now_ms)])
         for log in list(self._logs.values()):
             segments = compactable(log, now_ms) if self._has(log) and not self._is_closing else ()
-            if not segments:
+            if not segments or self.is_held:
                 continue
             try:
                 await self.COMPACTION(self.files, self._segments, self._writer, log, now_ms).run(segments)

@@ -1,0 +1,103 @@
+"""Verifies the backups in a repository, and deletes old ones. Neither needs the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from loggos.app.backup.manifest import Manifest
+from loggos.app.backup.messages import BackupError
+from loggos.app.backup.repository import Repository, RepositoryLock, object_path
+from loggos.base.errors import ConfigError
+
+Progress = Callable[[str, int, int], None]  # receives the name of a step, the bytes that it has done, and its estimated total
+
+
+def no_progress(step: str, done_bytes: int, total_bytes: int) -> None:
+    """A progress callback that shows nothing."""
+
+
+class Verifier:
+    """Reads the objects of backups and checks their checksums. An object that several backups share is read once."""
+
+    def __init__(self, repository: Repository, progress: Progress = no_progress) -> None:
+        self._repository = repository
+        self._progress = progress
+        self._results: dict[str, str] = {}  # by SHA-256: what is wrong with the object, or ""
+
+    def problems(self, manifest: Manifest) -> list[str]:
+        """Return one line for each object of the backup that is missing or damaged."""
+        problems: dict[str, None] = {}
+        done_bytes = 0
+        total_bytes = manifest.size
+        for piece in manifest.pieces():
+            if piece.sha256 not in self._results:
+                try:
+                    self._repository.read_piece(piece)
+                    self._results[piece.sha256] = ""
+                except BackupError as error:
+                    self._results[piece.sha256] = str(error)
+            if self._results[piece.sha256]:
+                problems[self._results[piece.sha256]] = None
+            done_bytes += piece.size
+            self._progress(f"verifying {manifest.name}", done_bytes, total_bytes)
+        return list(problems)
+
+    def check(self, names: Iterable[str]) -> dict[str, list[str]]:
+        """Return the problems of each named backup, including a damaged manifest. The list of an intact backup is empty."""
+        found = {}
+        for name in names:
+            try:
+                found[name] = self.problems(self._repository.manifest(name))
+            except BackupError as error:
+                found[name] = [str(error)]
+        return found
+
+
+class Pruned(NamedTuple):
+    """The names of the backups that a prune has kept and removed, and the bytes of the objects that it has deleted."""
+
+    kept: list[str]
+    removed: list[str]
+    freed_bytes: int
+
+
+def prune(repository: Repository, keep: int, *, is_dry_run: bool = False) -> Pruned:
+    """Delete all backups except the newest `keep`, and every object that those do not need.
+
+    Raises BackupError, before anything is deleted, while a backup is running or if a backup to keep lacks an object.
+    """
+    if keep < 1:
+        raise ConfigError(f"--keep {keep}: keep at least one backup")
+    if not repository.names():
+        raise BackupError(f"there is no complete backup in {repository.location}: check the URL")
+    with RepositoryLock(repository, "prune") as lock:
+        names = repository.names()
+        kept = names[-keep:]
+        removed = names[:-keep]
+        sizes = repository.object_sizes()
+        unused = dict(sizes)
+        for name in kept:
+            for piece in _manifest_to_keep(repository, name, sizes).pieces():
+                unused.pop(piece.sha256, None)
+            lock.refresh()
+        if not is_dry_run:
+            # Manifests go first, so that an interrupted prune leaves no backup that lacks objects.
+            manifests = [f"backups/{name}.json" for name in removed]
+            for path in (*manifests, *map(object_path, unused), *repository.unfinished_objects()):
+                lock.refresh()
+                repository.remove(path)
+    return Pruned(kept, removed, sum(unused.values()))
+
+
+def _manifest_to_keep(repository: Repository, name: str, sizes: dict[str, int]) -> Manifest:
+    """Return a backup's manifest if all its objects are among `sizes`. Otherwise an older backup may be the last good one."""
+    advice = f"nothing was deleted. Delete backups/{name}.json, take another backup, and prune again"
+    try:
+        manifest = repository.manifest(name)
+    except BackupError as error:
+        raise BackupError(f"{error}; {advice}") from None
+    for piece in manifest.pieces():
+        if sizes.get(piece.sha256) != piece.size:
+            raise BackupError(f"backup {name} lacks {object_path(piece.sha256)}; {advice}")
+    return manifest

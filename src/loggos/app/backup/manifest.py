@@ -1,0 +1,112 @@
+"""The manifest: the file that lists everything in one backup. It is written last, so a backup without one does not exist.
+
+docs/backup.md describes the format. The keys are stored, so they must not change.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from typing import Annotated, Final
+
+import msgspec
+
+from loggos.app.backup.messages import BackupError
+
+FORMAT: Final = 1
+Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+
+
+class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A few megabytes of a backup's data. They are stored in the object that is named by their SHA-256."""
+
+    sha256: Sha256
+    size: int
+
+
+class BatchPiece(Piece, frozen=True, array_like=True, gc=False):
+    """A piece with the record batches from offset `start` up to `end`. `epoch` is the leader epoch of its last batch."""
+
+    start: int
+    end: int
+    epoch: int
+
+
+class PartitionEntry(msgspec.Struct, frozen=True):
+    """The records of one partition from offset `start` up to `end`. `topic` is the topic's id, and `name` its name.
+
+    `version` is 0 if no record was compacted away, and otherwise identifies the compacted segments that were copied.
+    """
+
+    topic: bytes
+    number: int
+    name: str
+    start: int
+    end: int
+    version: int
+    pieces: list[BatchPiece]
+
+
+class BlockEntry(msgspec.Struct, frozen=True):
+    """The committed part of one block's file, with its checksums."""
+
+    id: int
+    pieces: list[Piece]
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """One backup: the cluster named `cluster` at the log entry `index`, which was written at `wall_ms`.
+
+    `release` is the version of Loggos that took it. `state` is a snapshot of all state machines.
+    """
+
+    name: str
+    cluster: str
+    release: str
+    index: int
+    wall_ms: int
+    is_secured: bool
+    state: list[Piece]
+    partitions: list[PartitionEntry]
+    blocks: list[BlockEntry]
+
+    def pieces(self) -> Iterator[Piece]:
+        """Yield every piece that a restore of this backup reads."""
+        yield from self.state
+        for partition in self.partitions:
+            yield from partition.pieces
+        for block in self.blocks:
+            yield from block.pieces
+
+    @property
+    def size(self) -> int:
+        """The bytes of data in the backup, including those that it shares with other backups."""
+        return sum(piece.size for piece in self.pieces())
+
+
+class _File(msgspec.Struct, frozen=True):
+    format: int
+    sha256: str
+    manifest: msgspec.Raw
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    """Return the contents of a manifest's file: JSON with the format number, the manifest, and its checksum."""
+    body = msgspec.json.encode(manifest)
+    return msgspec.json.encode(_File(FORMAT, hashlib.sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
+
+
+def decode_manifest(data: bytes, name: str) -> Manifest:
+    """Decode the manifest file of the named backup. Raises BackupError if it is damaged or has a newer format."""
+    try:
+        file = msgspec.json.decode(data, type=_File)
+        if file.format > FORMAT:
+            raise BackupError(f"backup {name} has format {file.format}, newer than {FORMAT}: upgrade Loggos")
+        if hashlib.sha256(file.manifest).hexdigest() != file.sha256:
+            raise BackupError(f"the manifest of backup {name} is damaged: it fails its checksum")
+        manifest = msgspec.json.decode(file.manifest, type=Manifest)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise BackupError(f"the manifest of backup {name} is damaged: {error}") from None
+    if manifest.name != name:
+        raise BackupError(f"the manifest of backup {name} is that of {manifest.name}: restore its file name")
+    return manifest

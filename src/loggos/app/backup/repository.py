@@ -1,0 +1,221 @@
+"""The folder or fsspec URL that holds the backups of one cluster.
+
+    backups/NAME.json      the manifest of one backup
+    objects/AB/SHA256      a piece of data, which any number of backups may share; AB are the first two digits of its name
+    locks/KIND-ID          exists while a backup or a prune runs, and holds the time at which that was last known
+
+A backup relies on objects that no manifest lists yet, so backups and prunes exclude each other. Each writes its own lock before
+it looks for those of the other kind. That needs no atomic operation, only a store whose listings show completed writes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, Literal
+
+from fsspec.core import url_to_fs
+from fsspec.implementations.local import LocalFileSystem
+
+from loggos.app.backup.manifest import Manifest, Piece, decode_manifest, encode_manifest
+from loggos.app.backup.messages import BackupError
+from loggos.base.errors import ConfigError
+from loggos.security.private_files import write_private
+
+LOCK_REFRESH_S: Final = 60
+LOCK_VALID_S: Final = 10 * 60  # the holder of a lock gives up if it could not refresh the lock for this long
+LOCK_STALE_S: Final = 2 * LOCK_VALID_S  # others then ignore the lock; the difference allows for clocks that disagree
+_MANIFEST: Final = re.compile(r"(\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8})\.json")
+_OBJECT: Final = re.compile(r"[0-9a-f]{64}")
+_UNFINISHED_OBJECT: Final = re.compile(r"\.[0-9a-f]{64}\.\w+")  # what an interrupted write leaves in a local folder
+
+LockKind = Literal["backup", "prune"]
+
+
+def without_credentials(url: str) -> str:
+    """Return the URL without its user, password and query, so that it can be logged."""
+    return re.sub(r"://[^/]*@", "://", url).partition("?")[0]
+
+
+class Repository:
+    """Reads and writes the files of a backup repository. Its methods raise BackupError if the store fails.
+
+    `location` is its URL without credentials. `clock` returns the time in seconds since 1970.
+    """
+
+    def __init__(self, url: str, clock: Callable[[], float] = time.time) -> None:
+        if not url:
+            raise ConfigError("the URL of the backup is empty: name a folder, or a URL such as s3://bucket/loggos")
+        try:
+            self._fs, root = url_to_fs(url)
+        except (ImportError, ValueError, OSError) as error:
+            raise ConfigError(f"cannot use {without_credentials(url)}: {without_credentials(str(error))}") from None
+        self._root: str = root.rstrip("/")
+        self._is_local = isinstance(self._fs, LocalFileSystem)
+        self._directories: set[str] = set()  # those that are known to exist
+        self.location = self._root if self._is_local else without_credentials(url)
+        self.clock = clock
+
+    # --- manifests --------------------------------------------------------------------------------------------------------------
+
+    def names(self) -> list[str]:
+        """Return the names of the backups, the oldest first."""
+        return sorted(match[1] for path in self.files("backups") if (match := _MANIFEST.fullmatch(_base_name(path))))
+
+    def manifest(self, name: str = "") -> Manifest:
+        """Return the manifest of the named backup, or of the newest one. Raises BackupError if it is missing or damaged."""
+        names = self.names()
+        if not names:
+            raise BackupError(f"there is no complete backup in {self.location}: check the URL")
+        name = name or names[-1]
+        data = self.read(f"backups/{name}.json") if name in names else None
+        if data is None:
+            raise BackupError(f"backup {name} does not exist. List what exists with `loggos backup ls {self.location}`")
+        return decode_manifest(data, name)
+
+    def write_manifest(self, manifest: Manifest) -> None:
+        """Write the manifest that completes a backup."""
+        self.write(f"backups/{manifest.name}.json", encode_manifest(manifest))
+
+    # --- objects ----------------------------------------------------------------------------------------------------------------
+
+    def object_sizes(self) -> dict[str, int]:
+        """Return the size in bytes of every stored object, by its SHA-256."""
+        return {_base_name(path): size for path, size in self.files("objects").items() if _OBJECT.fullmatch(_base_name(path))}
+
+    def unfinished_objects(self) -> list[str]:
+        """Return the paths of the temporary files that interrupted backups have left."""
+        return [path for path in self.files("objects") if _UNFINISHED_OBJECT.fullmatch(_base_name(path))]
+
+    def read_piece(self, piece: Piece) -> bytes:
+        """Return the data of a piece. Raises BackupError if its object is missing or fails its checksum."""
+        path = object_path(piece.sha256)
+        data = self.read(path)
+        if data is None:
+            raise BackupError(f"{path} is missing")
+        if len(data) != piece.size or hashlib.sha256(data).hexdigest() != piece.sha256:
+            raise BackupError(f"{path} fails its checksum")
+        return data
+
+    # --- files, by their paths within the repository ----------------------------------------------------------------------------
+
+    def files(self, directory: str) -> dict[str, int]:
+        """Return the size in bytes of every file below a directory, by its path within the repository."""
+        with self._explained("list", directory), suppress(FileNotFoundError):
+            self._fs.invalidate_cache()
+            top = f"{self._root}/{directory}"
+            self._fs.ls(top, detail=False)  # `find` would take a directory that cannot be read for an empty one
+            found = self._fs.find(top, detail=True)
+            return {f"{directory}/{path.rpartition(f'/{directory}/')[2]}": int(info["size"]) for path, info in found.items()}
+        return {}
+
+    def read(self, path: str) -> bytes | None:
+        """Return the contents of a file, or None if it does not exist."""
+        with self._explained("read", path), suppress(FileNotFoundError):
+            return bytes(self._fs.cat_file(f"{self._root}/{path}"))
+        return None
+
+    def write(self, path: str, data: bytes) -> None:
+        """Create or replace a file. In a local folder that is atomic and durable, and only the owner can read the file."""
+        with self._explained("write", path):
+            self._make_directory(path.rpartition("/")[0])
+            if self._is_local:
+                write_private(Path(f"{self._root}/{path}"), data)
+            else:
+                self._fs.pipe_file(f"{self._root}/{path}", data)
+
+    def _make_directory(self, directory: str) -> None:
+        if directory in self._directories:
+            return
+        self._fs.makedirs(f"{self._root}/{directory}", exist_ok=True)
+        if self._is_local:
+            for parent in Path(directory).parents:
+                _sync_directory(Path(self._root, parent))
+        self._directories.add(directory)
+
+    def remove(self, path: str) -> None:
+        """Delete a file, if it exists."""
+        with self._explained("delete", path), suppress(FileNotFoundError):
+            self._fs.rm_file(f"{self._root}/{path}")
+
+    @contextmanager
+    def _explained(self, action: str, path: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            reason = without_credentials(str(error.strerror or error))
+            raise BackupError(f"cannot {action} {path} in {self.location}: {reason}") from None
+
+
+class RepositoryLock:
+    """Keeps prunes from starting during a backup, and backups during a prune. Use it in `with`, and `refresh` it often."""
+
+    def __init__(self, repository: Repository, kind: LockKind) -> None:
+        self._repository = repository
+        self._kind = kind
+        self._path = f"locks/{kind}-{secrets.token_hex(8)}"
+        self._written_s = 0.0
+
+    def __enter__(self) -> RepositoryLock:
+        self._write()
+        try:
+            self._check_others()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        with suppress(BackupError):  # the lock becomes stale by itself
+            self._repository.remove(self._path)
+
+    def _check_others(self) -> None:
+        repository = self._repository
+        other = "prune" if self._kind == "backup" else "backup"
+        for path in [path for path in repository.files("locks") if path.startswith(f"locks/{other}-")]:
+            written = repository.read(path)
+            if written is None:
+                continue
+            is_stale = written.isdigit() and repository.clock() - int(written) > LOCK_STALE_S
+            if not is_stale:
+                raise BackupError(
+                    f"a {other} is running in {repository.location}: try again when it has ended. If it was killed, wait for "
+                    f"{LOCK_STALE_S // 60} minutes, or delete {path} there"
+                )
+            repository.remove(path)
+
+    def _write(self) -> None:
+        now_s = self._repository.clock()
+        self._repository.write(self._path, b"%d" % now_s)
+        self._written_s = now_s
+
+    def refresh(self) -> None:
+        """Keep the lock. Raises BackupError if that comes so late that others may have taken the lock for stale."""
+        written_s = self._written_s
+        if self._repository.clock() - written_s > LOCK_REFRESH_S:
+            self._write()
+            if self._repository.clock() - written_s > LOCK_VALID_S:
+                raise BackupError(f"the {self._kind} made no progress for {LOCK_VALID_S // 60} minutes: run it again")
+
+
+def object_path(sha256: str) -> str:
+    """Return the path within a repository of the object with this SHA-256."""
+    return f"objects/{sha256[:2]}/{sha256}"
+
+
+def _base_name(path: str) -> str:
+    return path.rpartition("/")[2]
+
+
+def _sync_directory(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,223 @@
+"""Restores a backup into the empty data directory of one node, from which a new cluster starts.
+
+The result is like a directory after `loggos recover` (app/recovery.py): the other voters start empty, and copy the state and
+their replicas from this node. Nothing is written before the whole backup has been read and checked. The data is then assembled in
+a subdirectory and moved into place, so an interrupted restore can simply be run again.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from loggos.app.backup.maintenance import Progress, Verifier, no_progress
+from loggos.app.backup.manifest import Manifest, Piece
+from loggos.app.backup.messages import BackupError, state_chunks
+from loggos.app.backup.repository import Repository
+from loggos.app.backup.state_machine import BACKUPS, BackupsStateMachine
+from loggos.app.data_process import KIND, directory_id
+from loggos.app.member_records import record_store
+from loggos.app.recovery import end_sessions, fence_data_processes, offline_registry
+from loggos.base.errors import ConfigError, InternalError, OutOfSpaceError
+from loggos.base.ids import NO_NODE, Slot
+from loggos.base.recovery_floor import RecoveryFloor
+from loggos.coordination.commands import MACHINE_ID
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.files.disaster_recovery import recover_files
+from loggos.files.restore import place_blocks, stored_size, write_block
+from loggos.files.state_machine import FILES, FilesStateMachine
+from loggos.files.store.block_store import DIRECTORY as BLOCKS_FOLDER
+from loggos.host.environment import HostEnvironment
+from loggos.host.loop import run
+from loggos.node.batch import encode_batch, encode_run
+from loggos.node.config import NodeConfig
+from loggos.node.disaster_recovery import RECOVERED_INCARNATION, new_identity, write_recovered_state
+from loggos.node.membership.record import founder_record
+from loggos.node.registrations.state_machine import MEMBERS, MembersStateMachine
+from loggos.node.registry import StateMachineRegistry
+from loggos.storage import identity as identities
+from loggos.storage import snapshots
+from loggos.storage.identity import Identity
+from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
+from loggos.streams.log.store import DIRECTORY as PARTITIONS_FOLDER
+from loggos.streams.machine import STREAMS, StreamsMachine
+from loggos.streams.restore import abort_open_transactions, place_partitions, topic_settings, write_segments
+
+STAGING: Final = "restoring"
+_IGNORED: Final = (STAGING, "lost+found")  # what an empty data directory may contain
+
+
+def check_empty(data: Path) -> None:
+    """Raise ConfigError unless the directory is missing, or holds nothing but the remains of an interrupted restore."""
+    try:
+        found = sorted(set(os.listdir(data)).difference(_IGNORED)) if data.exists() else []
+    except OSError as error:
+        raise ConfigError(f"cannot use the data directory {data}: {error.strerror}: choose another") from None
+    if found:
+        raise ConfigError(
+            f"{data} is not empty (it contains {found[0]}): a restore overwrites nothing, so name an empty directory"
+        )
+
+
+class Restore:
+    """The restore of one backup onto the node with the configuration `config`. Call `check`, and then `write`."""
+
+    def __init__(self, repository: Repository, manifest: Manifest, config: NodeConfig, progress: Progress = no_progress) -> None:
+        self._repository = repository
+        self._manifest = manifest
+        self._config = config
+        self._progress = progress
+        self._data = Path(config.data)
+        self._voters = [int(node) for node in config.voter_ids] or [config.id]
+        self._done_bytes = 0
+        self._total_bytes = manifest.size
+        self._registry: StateMachineRegistry = offline_registry()
+        self._streams = cast(StreamsMachine, self._registry.machines[STREAMS])
+        self._files = cast(FilesStateMachine, self._registry.machines[FILES])
+
+    # --- checking ---------------------------------------------------------------------------------------------------------------
+
+    def check(self) -> None:
+        """Read the whole backup, and load its state. Nothing is written.
+
+        Raises BackupError if the backup is damaged or incomplete, and ConfigError if it cannot be restored onto this node.
+        """
+        self._check_target()
+        name = self._manifest.name
+        if problems := Verifier(self._repository, self._progress).problems(self._manifest):
+            more = f", and {len(problems) - 1} more objects are bad" if len(problems) > 1 else ""
+            raise BackupError(
+                f"backup {name} is damaged: {problems[0]}{more}. Nothing was restored: find an intact backup with "
+                "`loggos backup verify`, and name it with --backup"
+            )
+        pieces = map(self._repository.read_piece, self._manifest.state)
+        try:
+            self._registry.restore(chunk for piece in pieces for chunk in state_chunks(piece))
+        except InternalError as error:
+            raise BackupError(f"cannot load backup {name}, which Loggos {self._manifest.release} has taken: {error}") from None
+        self._end_activity()
+        self._check_complete()
+
+    def _check_target(self) -> None:
+        config = self._config
+        manifest = self._manifest
+        check_empty(self._data)
+        if config.id not in self._voters:
+            raise ConfigError(f"node {config.id} is not a voter: restore onto one of the nodes in [voters]")
+        for section, entries in (("streams", manifest.partitions), ("files", manifest.blocks)):
+            if entries and section not in config.services:
+                raise ConfigError(f"the backup has {section}, which this node does not serve: add a [{section}] section")
+        if manifest.is_secured and not config.security.is_enabled:
+            raise ConfigError("the backup is of a secured cluster, and this node would admit everyone: add a [security] section")
+        if time.time() * 1000 < manifest.wall_ms:
+            raise ConfigError("this machine's clock is behind the time of the backup, so lock tokens could repeat: set the clock")
+        existing = next(path for path in (self._data.absolute(), *self._data.absolute().parents) if path.exists())
+        free = shutil.disk_usage(existing).free + sum(path.stat().st_size for path in (self._data / STAGING).rglob("*"))
+        if free < self._total_bytes:
+            raise ConfigError(
+                f"the backup needs {self._total_bytes:,} bytes, but {existing} has {free:,} free: use a larger disk"
+            )
+
+    def _end_activity(self) -> None:
+        """End the sessions, uploads, undecided transactions and backups that were in progress, and forget the former nodes."""
+        registry = self._registry
+        members = cast(MembersStateMachine, registry.machines[MEMBERS])
+        end_sessions(registry, cast(CoordinationStateMachine, registry.machines[MACHINE_ID]))
+        fence_data_processes(registry, members)
+        for table in members.tables:
+            table.replace_contents(table.empty_copy())
+        abort = encode_run(STREAMS, NO_NODE, 0, abort_open_transactions(self._streams.transactions).encoded())
+        registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, [abort]))
+        backups = cast(BackupsStateMachine, registry.machines[BACKUPS])
+        for name in backups.running():
+            backups.backups.put(replace(backups.backups[name], expires_ms=0, is_complete=name == self._manifest.name))
+
+    def _check_complete(self) -> None:
+        """Raise BackupError unless the manifest lists every partition and block that the state refers to."""
+        listed_partitions = {(entry.topic, entry.number) for entry in self._manifest.partitions}
+        listed_blocks = {entry.id: sum(piece.size for piece in entry.pieces) for entry in self._manifest.blocks}
+        has_blocks = all(listed_blocks.get(block.id, 0) == stored_size(block) for block in self._files.blocks.all)
+        if not has_blocks or listed_partitions != set(self._streams.topics.partitions.keys()):
+            raise BackupError(f"backup {self._manifest.name} is incomplete: its state has data that its manifest does not list")
+
+    # --- writing ----------------------------------------------------------------------------------------------------------------
+
+    def write(self) -> None:
+        """Fill the node's data directory. Raises BackupError if that fails, and ConfigError if a node uses the directory."""
+        try:
+            run(self._write)
+        except (OSError, OutOfSpaceError) as error:
+            raise BackupError(f"cannot write to {self._data}: {error}: fix that, and run the restore again") from None
+
+    async def _write(self) -> None:
+        env = HostEnvironment(self._data)  # locks the directory
+        try:
+            check_empty(self._data)
+            staging = self._data / STAGING
+            shutil.rmtree(staging, ignore_errors=True)
+            directory = await self._write_data(staging / KIND)
+            await self._write_state(staging, directory)
+            self._leave_former_cluster()
+            # No node takes snapshots without an identity file for a valid state, so that file moves last.
+            for name in (snapshots.DIRECTORY, KIND, identities.PATH):
+                await env.disk.rename(f"{STAGING}/{name}", name)
+                await env.disk.sync_dir("")
+            shutil.rmtree(staging)
+        finally:
+            await env.close()
+
+    def _leave_former_cluster(self) -> None:
+        """Reset the record of the node's cluster in its secrets directory, or the node would look for its former members."""
+        records = record_store(self._config)
+        if records is not None and self._config.address:
+            records.write(founder_record(self._config.id))
+        elif records is not None:
+            records.path.unlink(missing_ok=True)
+
+    async def _write_data(self, path: Path) -> int:
+        """Write the partitions and blocks into the directory of a data process, and return the directory's id."""
+        env = HostEnvironment(path)
+        try:
+            for folder in (PARTITIONS_FOLDER, BLOCKS_FOLDER):
+                await env.disk.make_directory(folder)
+            for partition in self._manifest.partitions:
+                settings = topic_settings(self._streams.topics, partition.topic, self._config.id)
+                key = partition.topic, partition.number
+                write_segments(path / PARTITIONS_FOLDER, key, partition.start, self._read(partition.pieces), settings)
+            for block in self._manifest.blocks:
+                write_block(path, block.id, self._read(block.pieces))
+            for folder in (PARTITIONS_FOLDER, BLOCKS_FOLDER):
+                await env.disk.sync_dir(folder)
+            return await directory_id(env)
+        finally:
+            await env.close()
+
+    def _read(self, pieces: Iterable[Piece]) -> Iterator[bytes]:
+        for piece in pieces:
+            yield self._repository.read_piece(piece)
+            self._done_bytes += piece.size
+            self._progress("restoring", self._done_bytes, self._total_bytes)
+
+    async def _write_state(self, path: Path, directory: int) -> None:
+        """Place the data on the new nodes, raise every counter above what was ever issued, and write the first snapshot."""
+        config = self._config
+        floor = RecoveryFloor(time.time_ns() // 1_000_000)
+        starts = {(entry.topic, entry.number): entry.start for entry in self._manifest.partitions}
+        place_partitions(self._streams.topics, config.id, directory, self._voters, starts)
+        retire_transactional_producers(self._streams.transactions)
+        recover_topics(self._streams.topics, config.id, directory, self._voters, floor)
+        place_blocks(self._files, config.id)
+        recover_files(self._files, config.id, self._voters, floor)
+        env = HostEnvironment(path)
+        try:
+            identity = Identity(cluster=config.cluster, node=config.node, incarnation=RECOVERED_INCARNATION, voters=self._voters)
+            await write_recovered_state(env.disk, self._registry, new_identity(identity, env.entropy), floor)
+        finally:
+            await env.close()
+        self._progress("restoring", self._total_bytes, self._total_bytes)

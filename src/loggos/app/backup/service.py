@@ -1,0 +1,255 @@
+"""The part of a backup that runs in a node's control process: its lease, and the copy of the replicated state.
+
+The node that a client asks to begin a backup starts a snapshot at the moment it applies that command. It writes the snapshot to
+an unlinked file, so the client can read at any pace, and a crash leaves nothing behind. Requests for bulk data are passed on to
+the node's data process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import chain, islice
+from typing import Any, Final, cast
+
+import msgspec
+
+from loggos.app.backup.messages import CHUNK_LENGTH, CONSOLE, PIECE_BYTES, SOCKET, AnyDataRequest, Begun, FrameType
+from loggos.app.backup.state_machine import BACKUPS, BACKUPS_LEVEL, BackupsStateMachine, BeginBackup, EndBackup
+from loggos.app.proposals import Proposer
+from loggos.app.services.base import NodeService, ServiceContext
+from loggos.base.errors import NotReadyError, OutOfSpaceError, PeerError
+from loggos.base.ids import Index
+from loggos.base.interfaces import File
+from loggos.base.limits import REPLICA_FRAME_BYTES_MAX
+from loggos.base.state_machine import Command, CommandRejectedError
+from loggos.node.bulk_frames import BulkFrameReader
+from loggos.node.controller import Controller
+from loggos.node.feature_levels import level_not_active_error
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.replica import Replica
+from loggos.node.wire import frame
+from loggos.streams.machine import STREAMS, StreamsMachine
+
+DATA_TIMEOUT_S: Final = 20.0  # below the timeout of the client's call, so that the client learns the reason
+OFFLINE_NAMED_MAX: Final = 10
+
+
+@dataclass(slots=True)
+class _StateCopy:
+    """The replicated state at the start of one backup.
+
+    `chunks` is set once the backup's first command is applied, and yields the snapshot until another one starts. `pieces` has the
+    position and size of each part of `file` that the client reads with one call.
+    """
+
+    name: str
+    command: bytes
+    begun: Begun | None = None
+    chunks: Iterator[bytes] | None = None
+    walks: tuple[int, ...] = ()
+    file: File | None = None
+    pieces: list[tuple[int, int]] = field(default_factory=list)
+    reading: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def close(self) -> None:
+        """Close the file, which frees its space, once no read is in progress."""
+        async with self.reading:
+            if self.file is not None:
+                await self.file.close()
+                self.file = None
+
+
+class BackupsNodeService(NodeService, BaseLogListener):
+    """Runs the backups state machine on a node, ends expired leases, and serves the clients that take backups."""
+
+    machine: BackupsStateMachine
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self.machine = BackupsStateMachine()
+        self._starting: _StateCopy | None = None
+        self._copies: dict[str, _StateCopy] = {}
+
+    def attach(self, replica: Replica) -> None:
+        """Subscribe to the replicated log, and start the leader's task that ends expired leases."""
+        self._replica = replica
+        self._proposer = Proposer(replica, BACKUPS)
+        replica.subscribe(BACKUPS, self)
+        plan = lambda changed, cluster_ms: self.machine.overdue(cluster_ms)
+        self._controller = Controller(self._context.env, replica, BACKUPS, (self.machine.backups,), plan)
+
+    async def stop(self) -> None:
+        """Stop ending expired leases."""
+        self._controller.stop()
+
+    async def propose(self, command: Command) -> int:
+        """Apply a command of the backups state machine. Returns and raises like `Proposer.propose`."""
+        if self._replica.level < BACKUPS_LEVEL:
+            raise level_not_active_error("a backup", BACKUPS_LEVEL, self._replica.level)
+        return await self._proposer.propose(command)
+
+    # --- the replicated state ---------------------------------------------------------------------------------------------------
+
+    async def begin(self, location: str) -> Begun:
+        """Take a lease for a backup to `location`, and save the replicated state as it is at that log entry.
+
+        Raises NotReadyError if the client should try again, for example because the node has started a snapshot of its own.
+        """
+        if self._starting is not None:
+            raise NotReadyError("this node is beginning another backup")
+        env = self._context.env
+        name = _backup_name(env.clock.wall_ms(), env.entropy.token(4))
+        command = BeginBackup(name, location)
+        copy = self._starting = _StateCopy(name, command.encoded())
+        try:
+            await self._replica.snapshots.creator.wait_until_idle()
+            await self.propose(command)
+            try:
+                return await self._save(copy)
+            except (NotReadyError, CommandRejectedError):
+                self._close(copy)
+                await self.propose(EndBackup(name, is_complete=False, is_empty=True))
+                raise
+        finally:
+            copy.chunks = None  # ends the copy-on-write of an unfinished snapshot
+            self._starting = None
+
+    def applied(self, index: Index, command: bytes, outcome: Any) -> None:
+        """Start the snapshot of the backup that this command begins, and free the state copies of the backups that have ended."""
+        copy = self._starting
+        # A second snapshot would invalidate the one that the node is taking for itself.
+        if copy is not None and command == copy.command and outcome.is_done and self._replica.snapshots.creator.is_idle:
+            chunks = self._replica.registry.snapshot()
+            copy.chunks = chain([next(chunks)], chunks)  # taking the first chunk fixes the state
+            copy.walks = self._walks()
+            copy.begun = self._describe(copy.name)
+        self.restored()
+
+    def restored(self) -> None:
+        """Free the state copies of the backups whose leases have ended."""
+        for name in [name for name in self._copies if name not in self.machine.running()]:
+            self._close(self._copies.pop(name))
+
+    def _close(self, copy: _StateCopy) -> None:
+        self._context.env.spawner.spawn(copy.close(), "close-backup-state")
+
+    def _walks(self) -> tuple[int, ...]:
+        """Return counters that change when another snapshot starts or the state is replaced, which invalidates a snapshot."""
+        registry = self._replica.registry
+        return registry.restores, *registry.walks.values()
+
+    def _describe(self, name: str) -> Begun:
+        registry = self._replica.registry
+        streams = cast(StreamsMachine, registry.machines.get(STREAMS) or StreamsMachine())
+        topics = streams.topics
+        offline = (f"{topics.topics[row.topic].name}-{row.number}" for row in topics.partitions if not topics.has_leader(row))
+        live = [registration for registration in self._context.members.registrations if not registration.is_fenced]
+        return Begun(
+            name=name,
+            cluster=self._context.config.cluster,
+            node=self._context.config.id,
+            index=registry.index,
+            wall_ms=registry.stamps.wall_ms,
+            is_secured=self._context.access.is_enabled,
+            state_pieces=0,
+            consoles={each.node: address.at for each in live for address in each.addresses if address.protocol == CONSOLE},
+            partitions=len(topics.partitions),
+            leaders=[broker.node for broker in topics.brokers if topics.led_by.count(broker.node)],
+            offline=list(islice(offline, OFFLINE_NAMED_MAX)),
+        )
+
+    async def _save(self, copy: _StateCopy) -> Begun:
+        """Write the snapshot of a backup that has just begun to a file, and return the backup's description."""
+        if copy.chunks is None or copy.begun is None:
+            raise NotReadyError("this node was taking a snapshot when the backup began")
+        disk = self._context.env.disk
+        path = f"backup-{copy.name}.tmp"
+        try:
+            copy.file = await disk.open(path, create=True)
+            await disk.remove(path)
+            await self._write_chunks(copy, copy.chunks, copy.file)
+        except OutOfSpaceError:
+            node = self._context.config.id
+            raise CommandRejectedError(f"node {node} has no disk space for a copy of its state: use another node") from None
+        self._copies[copy.name] = copy
+        self.restored()
+        return msgspec.structs.replace(copy.begun, state_pieces=len(copy.pieces))
+
+    async def _write_chunks(self, copy: _StateCopy, chunks: Iterator[bytes], file: File) -> None:
+        start = end = 0
+        while True:
+            if self._walks() != copy.walks:
+                raise NotReadyError("another snapshot on this node interrupted the copy of its state")
+            chunk = next(chunks, None)
+            if chunk is None or end - start + len(chunk) > PIECE_BYTES:
+                copy.pieces.append((start, end - start))
+                start = end
+            if chunk is None:
+                return
+            await file.write(end, [CHUNK_LENGTH.pack(len(chunk)), chunk])
+            end += CHUNK_LENGTH.size + len(chunk)
+
+    async def read_state(self, name: str, number: int) -> bytes:
+        """Return one piece of the replicated state of a backup. Raises CommandRejectedError if this node does not have it."""
+        copy = self._copies.get(name)
+        if copy is not None and 0 <= number < len(copy.pieces):
+            async with copy.reading:
+                if copy.file is not None:
+                    return await copy.file.read(*copy.pieces[number])
+        node = self._context.config.id
+        raise CommandRejectedError(f"node {node} has restarted, or the backup's lease has ended: run the backup again")
+
+    # --- partitions and blocks --------------------------------------------------------------------------------------------------
+
+    async def read_data(self, request: AnyDataRequest) -> bytes:
+        """Pass a request to this node's data process, and return its response. Raises NotReadyError if it has none."""
+        exchange = _Exchange(self._context.env.loop.create_future())
+        transport = None
+        try:
+            async with asyncio.timeout(DATA_TIMEOUT_S):
+                path = os.path.join(self._context.config.data, SOCKET)
+                transport, _ = await self._context.env.network.connect_local(path, lambda: exchange)
+                transport.writelines(frame(FrameType.REQUEST, msgspec.msgpack.encode(request)))
+                kind, body = await exchange.response
+        except OSError:
+            raise NotReadyError("its data process is down, does not respond, or has not learned of the backup") from None
+        finally:
+            if transport is not None:
+                transport.abort()
+        if kind is not FrameType.DONE:
+            raise NotReadyError(body.decode(errors="replace"))
+        return body
+
+
+class _Exchange(asyncio.BufferedProtocol):
+    """A connection to the data process for one request. `response` receives the type and the body of the answering frame."""
+
+    def __init__(self, response: asyncio.Future[tuple[FrameType, bytes]]) -> None:
+        self.response = response
+        self._frames = BulkFrameReader(self._resolve, FrameType)
+        self._frames.size_max = REPLICA_FRAME_BYTES_MAX + PIECE_BYTES
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._frames.get_buffer()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        try:
+            self._frames.buffer_updated(nbytes)
+        except PeerError as error:
+            self._resolve(FrameType.FAILED, str(error).encode())
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._resolve(FrameType.FAILED, b"its data process closed the connection")
+
+    def _resolve(self, kind: FrameType, body: bytes | memoryview) -> None:
+        if not self.response.done():
+            self.response.set_result((kind, bytes(body)))
+
+
+def _backup_name(wall_ms: int, token: bytes) -> str:
+    """Return a unique name for a backup that begins at this time. Names sort by time."""
+    return f"{time.strftime('%Y%m%dT%H%M%S', time.gmtime(wall_ms // 1000))}.{wall_ms % 1000:03d}Z-{token.hex()}"

@@ -1,0 +1,257 @@
+"""Takes a backup: copies the replicated state, the partitions and the blocks into a repository, and writes the manifest last.
+
+A piece is stored only if the repository lacks it. It is not even read if the *base* has it: the newest backup that the cluster's
+own history lists, and which is therefore an earlier state of this very cluster.
+
+- A block only grows, and its id is never reused. So the base's pieces of a block stay valid.
+- The base's pieces of a partition stay valid while their leader epochs match the log, and nothing was compacted since. Otherwise
+  the partition is read again, because a value in the base could outlive the tombstone that deleted it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import takewhile
+from typing import Any, NamedTuple, TypeVar
+
+import msgspec
+
+from loggos import __version__
+from loggos.app.backup.maintenance import Progress, no_progress
+from loggos.app.backup.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry, Piece
+from loggos.app.backup.messages import PIECE_BYTES, VERSION, BackupError, ReadBatches, ReadBlock, state_chunks
+from loggos.app.backup.repository import Repository, RepositoryLock, object_path
+from loggos.app.backup.session import BackupSession, SourceError
+from loggos.app.backup.state_machine import BackupsStateMachine
+from loggos.base.state_machine import TableStateMachine
+from loggos.base.table import Record, Table
+from loggos.files.blocks.records import Block
+from loggos.files.restore import stored_size
+from loggos.files.state_machine import FilesStateMachine
+from loggos.files.store import block_format
+from loggos.streams.backup import PartitionCut
+from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, check_crc
+
+Row = TypeVar("Row", bound=Record)
+
+
+class BackupResult(NamedTuple):
+    """A complete backup, the bytes that were read from the cluster for it, and those that were added to the repository."""
+
+    manifest: Manifest
+    read_bytes: int
+    stored_bytes: int
+
+
+def take_backup(
+    session: BackupSession, repository: Repository, progress: Progress = no_progress, *, is_full: bool = False
+) -> BackupResult:
+    """Back up the cluster of `session` into the repository.
+
+    With `is_full`, everything is read from the cluster, and stored objects are checked and repaired instead of being trusted.
+    Raises BackupError, or the errors of `AdminClient.call`; the repository then has no additional backup.
+    """
+    session.connect()
+    with RepositoryLock(repository, "backup") as lock:
+        writer = _BackupWriter(session, repository, lock, progress, is_full)
+        session.begin(repository.location)
+        is_complete = False
+        try:
+            manifest = writer.copy()
+            session.confirm()
+            lock.refresh()
+            repository.write_manifest(manifest)
+            is_complete = True
+        finally:
+            session.end(is_complete=is_complete, is_empty=not is_complete and not writer.stored_bytes)
+    return BackupResult(manifest, writer.read_bytes, writer.stored_bytes)
+
+
+class _BackupWriter:
+    """Copies the data of one backup."""
+
+    def __init__(
+        self, session: BackupSession, repository: Repository, lock: RepositoryLock, progress: Progress, is_full: bool
+    ) -> None:
+        self._session = session
+        self._repository = repository
+        self._lock = lock
+        self._progress = progress
+        self._is_full = is_full
+        self._stored = {} if is_full else repository.object_sizes()
+        self._names = repository.names()
+        self._newest = self._readable(self._names[-1]) if self._names else None
+        self.read_bytes = self.stored_bytes = self._done_bytes = self._total_bytes = 0
+
+    def _readable(self, name: str) -> Manifest | None:
+        """Return a backup's manifest, or None if it is damaged, which must not prevent the next backup."""
+        with suppress(BackupError):
+            return self._repository.manifest(name)
+        return None
+
+    def copy(self) -> Manifest:
+        """Store everything that the backup needs, and return its manifest."""
+        begun = self._session.begun
+        if self._newest is not None and self._newest.cluster != begun.cluster:
+            raise BackupError(
+                f"{self._repository.location} holds the backups of cluster {self._newest.cluster!r}, and this is cluster "
+                f"{begun.cluster!r}: give each cluster a folder of its own"
+            )
+        state, blocks, history = self._copy_state()
+        base = self._base(history)
+        base_partitions = {(entry.topic, entry.number): entry for entry in base.partitions} if base else {}
+        base_blocks = {entry.id: entry.pieces for entry in base.blocks} if base else {}
+        cuts = sorted(self._session.cuts, key=lambda cut: (cut.name, cut.number))
+        self._total_bytes += sum(cut.size for cut in cuts) + sum(map(stored_size, blocks))
+        partitions = [self._copy_partition(cut, base_partitions.get((cut.topic, cut.number))) for cut in cuts]
+        copied = [self._copy_block(block, base_blocks.get(block.id, [])) for block in blocks]
+        self._progress("copying", self._done_bytes, self._done_bytes)
+        return Manifest(
+            begun.name, begun.cluster, __version__, begun.index, begun.wall_ms, begun.is_secured, state, partitions, copied
+        )
+
+    def _base(self, history: set[str]) -> Manifest | None:
+        """Return the newest backup in the repository that is among the names in `history`, or None if nothing may be reused."""
+        name = next((name for name in reversed(self._names) if name in history), None)
+        if name is None or self._is_full:
+            return None
+        return self._newest if name == self._names[-1] else self._readable(name)
+
+    def _store(self, data: bytes) -> Piece:
+        piece = Piece(hashlib.sha256(data).hexdigest(), len(data))
+        if not self._is_stored(piece) and not (self._is_full and self._is_intact(piece)):
+            self.stored_bytes += piece.size
+            self._repository.write(object_path(piece.sha256), data)
+        self._stored[piece.sha256] = piece.size
+        self.read_bytes += piece.size
+        self._advance(piece.size)
+        return piece
+
+    def _is_stored(self, piece: Piece) -> bool:
+        return self._stored.get(piece.sha256) == piece.size
+
+    def _is_intact(self, piece: Piece) -> bool:
+        with suppress(BackupError):
+            self._repository.read_piece(piece)
+            return True
+        return False
+
+    def _advance(self, size: int) -> None:
+        self._session.renew_if_due()
+        self._lock.refresh()
+        self._done_bytes += size
+        if self._total_bytes > self._done_bytes:  # the total is an estimate, and unknown while the state is copied
+            self._progress("copying", self._done_bytes, self._total_bytes)
+
+    # --- the replicated state ---------------------------------------------------------------------------------------------------
+
+    def _copy_state(self) -> tuple[list[Piece], list[Block], set[str]]:
+        """Store the replicated state. Return its pieces, the blocks that files use, and the names of the cluster's backups."""
+        files = FilesStateMachine()
+        backups = BackupsStateMachine()
+        pieces = []
+        blocks: list[Block] = []
+        history: set[str] = set()
+        for number in range(self._session.begun.state_pieces):
+            data = self._session.read_state(number)
+            for chunk in list(state_chunks(data))[0 if number else 1 :]:  # the very first chunk is the snapshot's header
+                blocks += [block for block in _rows(chunk, files, files.blocks.all) if block.uses]
+                history.update(row.name for row in _rows(chunk, backups, backups.backups))
+            pieces.append(self._store(data))
+        self._total_bytes = self._done_bytes
+        return pieces, blocks, history
+
+    # --- partitions -------------------------------------------------------------------------------------------------------------
+
+    def _copy_partition(self, cut: PartitionCut, base: PartitionEntry | None) -> PartitionEntry:
+        """Store a partition's batches. All that are read come from one replica, and from one version of its compacted log."""
+        versions = dict.fromkeys(cut.replicas, cut.version)
+        done_bytes = self._done_bytes
+
+        def copy_from(node: int) -> PartitionEntry:
+            self._done_bytes = done_bytes
+            kept = self._reusable(cut, base) if base is not None and base.version == versions[node] else []
+            self._advance(sum(piece.size for piece in kept))
+            head = list(self._read_batches(node, cut, cut.start, kept[0].start, versions)) if kept else []
+            tail = list(self._read_batches(node, cut, kept[-1].end if kept else cut.start, cut.end, versions))
+            return PartitionEntry(cut.topic, cut.number, cut.name, cut.start, cut.end, versions[node], [*head, *kept, *tail])
+
+        advice = "check those nodes, and run the backup again"
+        return self._session.from_any(cut.replicas, copy_from, f"partition {cut.name}-{cut.number}", advice)
+
+    def _reusable(self, cut: PartitionCut, base: PartitionEntry) -> list[BatchPiece]:
+        """Return the consecutive pieces of an earlier backup that the partition's log still has in full."""
+        if base.start > cut.start:
+            return []
+        is_valid = lambda piece: piece.end <= cut.end and cut.epoch_at(piece.end - 1) == piece.epoch and self._is_stored(piece)
+        return list(takewhile(is_valid, [piece for piece in base.pieces if piece.start >= cut.start]))
+
+    def _read_batches(
+        self, node: int, cut: PartitionCut, offset: int, until: int, versions: dict[int, int]
+    ) -> Iterator[BatchPiece]:
+        """Read, check and store a range of a partition. `versions` is updated if the node's log is not of the expected one."""
+        while offset < until:
+            request = ReadBatches(self._session.begun.name, cut.topic, cut.number, cut.start, cut.end, offset, until)
+            response = self._session.read(node, request)
+            (version,) = VERSION.unpack_from(response)
+            if version != versions[node]:
+                versions[node] = version
+                raise SourceError("its replica was compacted during the copy")
+            data = response[VERSION.size :]
+            last = check_batches(data, cut, offset, is_compacted=version != 0)
+            piece = self._store(data)
+            yield BatchPiece(piece.sha256, piece.size, offset, last.end, last.epoch)
+            offset = last.end
+
+    # --- blocks -----------------------------------------------------------------------------------------------------------------
+
+    def _copy_block(self, block: Block, base: Sequence[Piece]) -> BlockEntry:
+        pieces = list(takewhile(self._is_stored, base))
+        offset = sum(piece.size for piece in pieces)
+        self._advance(offset)
+        while offset < stored_size(block):
+            size = min(stored_size(block) - offset, PIECE_BYTES // block.piece * block.piece)
+            pieces.append(self._store(self._read_block(block, offset, size)))
+            offset += size
+        return BlockEntry(block.id, pieces)
+
+    def _read_block(self, block: Block, offset: int, size: int) -> bytes:
+        def read_from(node: int) -> bytes:
+            data = self._session.read(node, ReadBlock(self._session.begun.name, block.id, offset, size))
+            if not all(block_format.verify(block.id, block.piece, offset // block.piece, size // block.piece, data)):
+                raise SourceError("its replica is damaged or missing")
+            return data
+
+        nodes = (*block.holders, *block.damaged, *self._session.nodes)  # another node may have copied the block meanwhile
+        advice = "bring its nodes back, or delete the files that `loggos fs fsck` lists"
+        return self._session.from_any(nodes, read_from, f"block {block.id}", advice)
+
+
+def check_batches(data: bytes, cut: PartitionCut, offset: int, *, is_compacted: bool) -> BatchHeader:
+    """Return the header of the last batch in `data`. Raises SourceError unless they continue the leader's log at `offset`."""
+    last = None
+    try:
+        for at, batch in batches(data):
+            check_crc(data, at, batch)
+            is_next = batch.end > offset and (batch.base <= offset or is_compacted)
+            if not is_next or batch.end > cut.end or batch.epoch != cut.epoch_at(batch.end - 1):
+                raise SourceError(f"its replica differs from the leader's at offset {offset}")
+            offset = batch.end
+            last = batch
+    except CorruptRecordsError as error:
+        raise SourceError(f"its replica is damaged at offset {offset}: {error}") from None
+    if last is None:
+        raise SourceError(f"its replica does not have offset {offset}")
+    return last
+
+
+def _rows(chunk: bytes, machine: TableStateMachine, table: Table[Any, Row]) -> list[Row]:
+    """Return the rows of one table in a snapshot chunk, or none if the chunk belongs to another (base/state_machine.py)."""
+    if chunk[:2] != bytes((machine.ID, machine.tables.index(table))):
+        return []
+    try:
+        return msgspec.msgpack.decode(memoryview(chunk)[2:], type=list[table.kind])  # type: ignore[name-defined]
+    except msgspec.MsgspecError as error:
+        raise BackupError(f"cannot read the cluster's state ({error}): use the same Loggos version as its nodes") from None

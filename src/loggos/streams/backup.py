@@ -1,0 +1,132 @@
+"""Finds the range of each partition that belongs to a backup, and reads its batches.
+
+A partition's leader records its log end at the moment it applies the log entry that begins the backup. Up to there, the log has
+every record that was acknowledged before that entry, and all records of the transactions decided before it. It has no marker of
+a later decision, because a leader writes a marker only after applying the decision. So the ends of all partitions agree with the
+metadata at that entry, although the leaders apply it at different times, and no transaction waits for a backup.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from loggos.base.errors import NotReadyError
+from loggos.base.interfaces import Buffer
+from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.partition_log import PartitionLog
+from loggos.streams.topics.records import PartitionKey
+
+if TYPE_CHECKING:
+    from loggos.streams.broker import Broker
+
+
+class PartitionCut(msgspec.Struct, frozen=True, array_like=True):
+    """The offsets from `start` up to `end` that a backup copies of one partition, as its leader recorded them.
+
+    - `name` is the topic's name, and `replicas` are the partition's nodes, with the leader first.
+    - `epochs` has the number and first offset of each leader epoch. Two replicas that have a batch with the same offset and
+      leader epoch agree up to it, so any replica that matches `epochs` can serve the copy.
+    - `version` is 0 if no record of the range was compacted away, and otherwise identifies the leader's compacted segments.
+    - `size` is the approximate number of bytes.
+    """
+
+    topic: bytes
+    number: int
+    name: str
+    replicas: tuple[int, ...]
+    start: int
+    end: int
+    epochs: tuple[tuple[int, int], ...]
+    version: int
+    size: int
+
+    def epoch_at(self, offset: int) -> int:
+        """Return the leader epoch of the record at this offset, or -1 if it is before the first epoch."""
+        position = bisect_right(self.epochs, offset, key=lambda epoch: epoch[1])
+        return self.epochs[position - 1][0] if position else -1
+
+
+class PartitionSource:
+    """Gives backups access to the partitions of one broker."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+
+    def cut(self) -> list[PartitionCut]:
+        """Return the current range of every partition that this broker leads. One that it is just taking over is left out."""
+        broker = self._broker
+        cuts = []
+        for key in broker.topics.led_by.of(broker.node):
+            row = broker.topics.partitions[key]
+            replica = broker.partitions.get(key)
+            if replica is None or replica.leader_state is None or replica.leader_state.epoch != row.leader_epoch:
+                continue
+            log = replica.log
+            start = min(max(log.start, row.start), log.end)
+            cuts.append(
+                PartitionCut(
+                    topic=row.topic,
+                    number=row.number,
+                    name=broker.topics.topics[row.topic].name,
+                    replicas=tuple(dict.fromkeys((broker.node, *row.in_sync, *row.replicas))),
+                    start=start,
+                    end=log.end,
+                    epochs=tuple([(epoch.number, epoch.start) for epoch in log.epochs]),
+                    version=self._version(log, start),
+                    size=log.size,
+                )
+            )
+        return cuts
+
+    def _version(self, log: PartitionLog, start: int) -> int:
+        """Return 0 if no record from `start` on was compacted away, and otherwise a hash that changes with each compaction.
+
+        Batches of different versions must not be combined: one may still have a value whose tombstone the other has removed.
+        """
+        compacted_end = _compacted_end(log)
+        if compacted_end <= start:
+            return 0
+        names = [tuple(segment.name) for segment in log.segments if segment.base < compacted_end]
+        described = msgspec.msgpack.encode((self._broker.context.registration.directory, compacted_end, names))
+        return int.from_bytes(blake2b(described, digest_size=6).digest(), "big") | 1
+
+    async def read(
+        self, key: PartitionKey, start: int, end: int, offset: int, until: int, size_bytes: int
+    ) -> tuple[int, list[Buffer]]:
+        """Return the version of a log (see `PartitionCut`), and about `size_bytes` of its batches from `offset` up to `until`.
+
+        `start` and `end` are the range that the backup copies. The partition may have been deleted or reassigned since the backup
+        began. Raises NotReadyError if this replica cannot serve the range.
+        """
+        log = self._broker.store.find(*key)
+        if log is None:
+            raise NotReadyError("it has no replica of the partition")
+        if log.has_pending_truncation or offset < min([log.start, *[segment.base for segment in log.segments[:1]]]):
+            raise NotReadyError(f"its replica does not have offset {offset}")
+        before = self._version(log, start), log.truncations
+        chunks: list[Buffer] = []
+        while offset < until and size_bytes > 0:
+            try:
+                is_in_segment = offset < log.filed
+                found = await log.read(offset, size_bytes, until) if is_in_segment else log.read_cached(offset, size_bytes, until)
+            except CorruptRecordsError as error:
+                raise NotReadyError(f"its replica is damaged after offset {offset}: {error}") from None
+            if found is None or not found.chunks:
+                break
+            chunks += found.chunks
+            size_bytes -= sum(map(len, found.chunks))
+            offset = found.end
+        if _compacted_end(log) > end:  # later records may have replaced some of the range
+            raise NotReadyError("its replica was compacted beyond the end of the backup")
+        if (self._version(log, start), log.truncations) != before:
+            raise NotReadyError("its replica was compacted or truncated during the read")
+        return before[0], chunks
+
+
+def _compacted_end(log: PartitionLog) -> int:
+    """Return the offset before which records may be missing, because this replica or the one it copied has compacted them."""
+    return max(log.compacted_end, log.sparse_end)
