@@ -19,6 +19,8 @@ Recursive = Annotated[bool, typer.Option("-R", help="Include everything below di
 # Not an `envvar`: an address in a loggos:// path takes precedence over the environment.
 _CLUSTER_HELP: Final = f"ZooKeeper address of any node [default: ${CLUSTER_VARIABLE}, or {DEFAULT_CLUSTER}]"
 _Cluster = Annotated[str, typer.Option("--cluster", metavar=ADDRESSES, show_default=False, help=_CLUSTER_HELP)]
+_PROFILE_HELP: Final = "Profile for a secured cluster [default: $LOGGOS_PROFILE]"
+_Profile = Annotated[str, typer.Option("--profile", metavar="FILE", show_default=False, help=_PROFILE_HELP)]
 
 _HADOOP_ALIASES: Final = {
     "lsr": "ls -R",
@@ -33,7 +35,7 @@ def _command_first(words: list[str]) -> list[str]:
 
     For `put`, Hadoop's `-D dfs.replication` and `-D dfs.blocksize` become options. All other -D settings are dropped.
     """
-    if words[:1] == ["--cluster"] and words[2:] and words[2] != "--cluster":
+    if words[2:] and words[0] in ("--cluster", "--profile") and words[2] != words[0]:
         return [*_command_first(words[2:]), *words[:2]]
     if not words or not words[0].startswith("-D"):
         return words
@@ -81,23 +83,29 @@ def fs_command(
 ) -> Callable[[Callable[..., None]], None]:
     """Return a decorator that makes a function a `loggos fs` command, listed in the help under the heading `panel`.
 
+<<<<<<< HEAD
     The function's first parameter receives an FsShell, and the others are Typer arguments and options.
     Every command gets --cluster, and with `has_json` also --json. `alias` is a hidden second name from Hadoop. A command that
     `takes_urls` can address other file systems, so it decides itself whether it needs the cluster.
+=======
+    Every command gets --cluster and --profile, and with `has_json` also --json. `alias` is a hidden second name from Hadoop. A
+    command that `takes_urls` can address other file systems, so it decides itself whether it needs the cluster.
+>>>>>>> 0101f7c3 (Let the files client sign in with a profile)
     """
 
     def register(function: Callable[..., None]) -> None:
-        def command(context: typer.Context, cluster: str, as_json: bool = False, **arguments: Any) -> None:
+        def command(context: typer.Context, cluster: str, profile: str, as_json: bool = False, **arguments: Any) -> None:
             if not takes_urls:
                 cluster = cluster or _cluster_in_urls(arguments.values())
-            shell = FsShell(context.info_name or name, cluster, as_json)
-            if not takes_urls:
+            shell = FsShell(context.info_name or name, cluster, as_json, profile)
+            is_probed = not takes_urls and shell.fs.profile is None  # A secured node answers no plain probe.
+            if is_probed:
                 require_cluster(shell.fs.cluster)
             try:
                 with shell.reporting_errors(""):
                     function(shell, **arguments)
             except ConnectError:
-                if not takes_urls:
+                if is_probed:
                     check_service(shell.fs.cluster, "webhdfs", "WebHDFS", "files")
                 raise
             raise typer.Exit(shell.exit_code)
@@ -106,6 +114,7 @@ def fs_command(
         _, *own = inspect.signature(function, eval_str=True).parameters.values()
         shared = [inspect.Parameter("context", keyword, annotation=typer.Context)]
         shared += [inspect.Parameter("cluster", keyword, default="", annotation=_Cluster)]
+        shared += [inspect.Parameter("profile", keyword, default="", annotation=_Profile)]
         shared += [inspect.Parameter("as_json", keyword, default=False, annotation=JsonOption)] if has_json else []
         command.__signature__ = inspect.Signature([*own, *shared])  # type: ignore[attr-defined]
         # Typer reads both the signature and the annotations, and its versions differ in which one wins.

@@ -195,7 +195,7 @@ def _append(shell: FsShell, sources: LocalSources, target: Target) -> None:
 def _resolve_url(shell: FsShell, url: str) -> str:
     """Return the URL, with the cluster's address added to loggos:///PATH. Raises UnreachableError if that does not respond."""
     url = url.replace("loggos:///", shell.fs.unstrip_protocol("/"), 1)
-    if url.startswith("loggos://"):
+    if url.startswith("loggos://") and shell.fs.profile is None:
         require_cluster(url.split("/")[2] or shell.fs.cluster)
     return url
 
@@ -215,7 +215,7 @@ def _mirror(
 
     Example: loggos fs mirror --delete loggos:///data ./backup
     """
-    mirror = DirectoryMirror(_resolve_url(shell, source), _resolve_url(shell, target), dry_run)
+    mirror = DirectoryMirror(_resolve_url(shell, source), _resolve_url(shell, target), dry_run, shell.profile_path)
     were_same: list[bool] = []
     replaced = mirror.remove_conflicts(dry_run) if delete else 0
     for directory in () if dry_run else mirror.missing_directories():

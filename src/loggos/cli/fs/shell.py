@@ -46,11 +46,12 @@ def is_directory(status: FileStatus | None) -> bool:
 class FsShell:
     """The connection and exit code of one `loggos fs` command. After a path fails, the command continues and exits with 1."""
 
-    def __init__(self, name: str, cluster: str, as_json: bool) -> None:
+    def __init__(self, name: str, cluster: str, as_json: bool, profile: str = "") -> None:
         self.name = name
         self.exit_code = 0
         self.as_json = as_json
-        self.fs = LoggosFileSystem(cluster)
+        self.fs = LoggosFileSystem(cluster, profile=profile)
+        self.profile_path = profile
         self.api = self.fs.api
 
     def path(self, text: str) -> str:
@@ -113,13 +114,19 @@ class FsShell:
 
         Without patterns, yield the user's home directory, or the root if there is no home.
         """
-        for text in texts or ["." if self.api.look(self.path(".")) else "/"]:
+        for text in texts or ["." if self._has_home() else "/"]:
             with self.reporting_errors(text):
                 if not (found := self.glob(text)):
                     raise os_error(errno.ENOENT, text if text != "." else self.path(text))
                 for path, status in found:
                     yield path, status
                     yield from self.walk(path, deep=True) if deep and is_directory(status) else ()
+
+    def _has_home(self) -> bool:
+        try:
+            return self.api.look(self.path(".")) is not None
+        except PermissionError:  # The user has no grant on it.
+            return False
 
     def walk(self, directory: str, *, deep: bool = False) -> Iterator[PathStatus]:
         """Yield the entries of a directory, with `deep` recursively. A directory that cannot be listed is reported."""

@@ -4,5 +4,6 @@ filesystem, async_filesystem    the fsspec file system, and its wrapper for asyn
 patterns                        the paths that a glob, copy or move selects
 open_files, atomic_write        open files, and writes that appear completely or not at all
 webhdfs                         the WebHDFS operations, and how a lost response is resolved
+credentials                     the profile for a secured cluster
 failover, connections           the choice of a node, and pooled HTTP connections
 """

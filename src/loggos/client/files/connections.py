@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import select
 import socket
+import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -16,9 +17,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 
+from loggos.client.admin_api import describe_connect_error
 from loggos.client.errors import OutcomeUnknown
 from loggos.client.files.errors import RetriableError
 from loggos.client.files.limits import BUFFERED_BYTES, CONNECT_TIMEOUT_S, IDLE_CONNECTIONS_MAX, IDLE_S, TCP_TIMEOUT_S
+from loggos.security.basic_auth import format_basic
+from loggos.security.profile import Profile
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +67,15 @@ class Response:
 
 
 class ConnectionPool:
-    """Keeps idle connections by origin, which has the form "http://host:port"."""
+    """Keeps idle connections by origin, which has the form "http://host:port".
 
-    def __init__(self) -> None:
+    With a profile, every request carries its credentials. Every connection then uses TLS, whatever the origin's scheme, and the
+    server must have a certificate from the profile's CA. So not even a redirect can send the secret elsewhere.
+    """
+
+    def __init__(self, profile: Profile | None = None) -> None:
+        self._context = profile.ssl_context() if profile else None
+        self._authorization = format_basic(profile.user, profile.secret) if profile else ""
         self._idle: dict[str, deque[tuple[HTTPConnection, int, float]]] = {}  # (connection, process id, idle since)
 
     def exchange(self, origin: str, method: str, target: str, body: RequestBody | None, timeout_s: float) -> Response:
@@ -73,11 +84,13 @@ class ConnectionPool:
         `target` is the path and query. Raises RetriableError if the request was not sent, and OutcomeUnknown if the response was
         lost.
         """
-        connection = self._take_idle(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S))
+        connection = self._take_idle(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S), self._context)
         try:
             connection.sock.settimeout(timeout_s)
             _enable_keepalive(connection.sock, is_long=body is not None and body.size > BUFFERED_BYTES)
             connection.putrequest(method, target)
+            if self._authorization:
+                connection.putheader("Authorization", self._authorization)
             if method != "GET":
                 connection.putheader("Content-Type", "application/octet-stream")
                 connection.putheader("Content-Length", str(body.size if body else 0))
@@ -115,14 +128,18 @@ class ConnectionPool:
                 connection.close()
 
 
-def _connect(origin: str, timeout_s: float) -> HTTPConnection:
+def _connect(origin: str, timeout_s: float, cluster_context: ssl.SSLContext | None) -> HTTPConnection:
     scheme, _, address = origin.partition("://")
-    connection = (HTTPSConnection if scheme == "https" else HTTPConnection)(address, timeout=timeout_s)
+    is_public_tls = scheme == "https" and cluster_context is None
+    connection = (HTTPSConnection if is_public_tls else HTTPConnection)(address, timeout=timeout_s)
     try:
         connection.connect()
+        if cluster_context is not None:
+            connection.sock = cluster_context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
     except OSError as error:
         connection.close()
-        raise RetriableError(f"{origin}: {error.strerror or error}") from error
+        reason = describe_connect_error(error) if cluster_context else error.strerror or error
+        raise RetriableError(f"{origin}: {reason}") from error
     return connection
 
 
@@ -155,7 +172,7 @@ def _send(origin: str, connection: HTTPConnection, body: RequestBody | None) -> 
     for piece in body.pieces() if body else ():
         try:
             connection.send(piece)
-        except ConnectionError:
+        except (ConnectionError, ssl.SSLEOFError):
             return False
         except OSError as error:
             raise _outcome_unknown(origin, error) from error

@@ -15,6 +15,8 @@ _ERRNOS: Final = {
     "FileAlreadyExistsException": errno.EEXIST,
     "AccessControlException": errno.EACCES,
     "AuthorizationException": errno.EACCES,
+    "AuthenticationException": errno.EACCES,
+    "InvalidToken": errno.EACCES,
     "SecurityException": errno.EACCES,
     "SnapshotAccessControlException": errno.EROFS,
     "SafeModeException": errno.EROFS,
@@ -33,6 +35,7 @@ _ERRNOS: Final = {
     "AclException": errno.EINVAL,
     "SnapshotException": errno.EINVAL,
 }
+PROFILE_HINT: Final = "name a profile with $LOGGOS_PROFILE, profile= or --profile"
 _RETRIABLE: Final = ("RetriableException", "StandbyException", "RecoveryInProgressException")
 
 
@@ -69,6 +72,8 @@ def error_from_response(status: int, body: bytes, path: str) -> Exception:
     except (ValueError, LookupError, TypeError):
         if status in (502, 503, 504):  # from a proxy
             return OutcomeUnknown(f"HTTP status {status}")
+        if body.startswith(b"This port requires TLS"):
+            return os_error(errno.EACCES, path, f"the cluster is secured: {PROFILE_HINT}")
         if status == 401:
             return os_error(errno.EACCES, path, "the server asks for authentication, and this client only names its user")
         return os_error(errno.EPROTO, path, f"HTTP status {status} with a reply that is not WebHDFS: check the address")

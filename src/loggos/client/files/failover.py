@@ -20,14 +20,25 @@ from typing import Final, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 from loggos.base.errors import ClientError
+from loggos.client.admin_api import describe_connect_error
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.files.connections import ConnectionPool, RequestBody, Response
-from loggos.client.files.errors import RetriableError, UnencodableName, error_from_response
-from loggos.client.files.limits import BACKOFF_S, BACKOFF_S_MAX, CONF_BYTES_MAX, CONNECT_TIMEOUT_S, QUICK_CONNECT_S
+from loggos.client.files.errors import PROFILE_HINT, RetriableError, UnencodableName, error_from_response
+from loggos.client.files.limits import (
+    BACKOFF_S,
+    BACKOFF_S_MAX,
+    CONF_BYTES_MAX,
+    CONNECT_TIMEOUT_S,
+    QUICK_CONNECT_S,
+    SIGN_IN_TIMEOUT_S,
+)
+from loggos.client.listeners import WrongSecretError, read_listeners
+from loggos.security.profile import Profile
 
 T = TypeVar("T")
 PREFIX: Final = "/webhdfs/v1"
 _SCHEMES: Final = {"": "http", "http": "http", "webhdfs": "http", "https": "https", "swebhdfs": "https"}
+_TLS_ALERT: Final = b"\x15\x03"  # how a port that requires TLS responds to anything else
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,18 +69,23 @@ def read_all(reply: Response) -> bytes:
 class NodeSelector:
     """Chooses the WebHDFS server for each request, and fails over to another if it does not respond.
 
-    The servers are those listed in `webhdfs`, or else are discovered through `cluster`, a list of ZooKeeper addresses.
+    The servers are those listed in `webhdfs`, or else are discovered through `cluster`, a list of ZooKeeper addresses. With
+    a profile, all of them are reached over TLS, as its user.
     """
 
-    def __init__(self, cluster: str, webhdfs: str, timeout_s: float) -> None:
+    def __init__(self, cluster: str, webhdfs: str, timeout_s: float, profile: Profile | None = None) -> None:
+        self._profile = profile
+        self._scheme = "https" if profile else "http"
         self._name = webhdfs or cluster
         self._timeout_s = timeout_s
         self._members = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
         # Threads share this list, so it is replaced and never mutated.
-        self._origins = _origins(webhdfs, 9870) if webhdfs else []
-        self._connections = ConnectionPool()
+        self._origins = _origins(webhdfs, 9870, self._scheme) if webhdfs else []
+        if profile and any(origin.startswith("http:") for origin in self._origins):
+            raise ClientError(f"{webhdfs} is plain HTTP, and a profile needs TLS: use https://, or pass profile=False")
+        self._connections = ConnectionPool(profile)
         self._has_answered = False
-        self._is_loggos = None if webhdfs else True
+        self._is_loggos = None if webhdfs and not profile else True
 
     @property
     def is_loggos(self) -> bool:
@@ -132,25 +148,28 @@ class NodeSelector:
     def _discover(self, errors: dict[str, str]) -> None:
         """Find the cluster's WebHDFS servers: ask each ZooKeeper address for its own, until one server lists all the others.
 
-        The reason for each failure is stored in `errors`, by address.
+        The reason for each failure is stored in `errors`, by address. Raises PermissionError if the secret is wrong.
         """
         found: list[str] = []
         tries = [(member, CONNECT_TIMEOUT_S if member == self._members[-1] else QUICK_CONNECT_S) for member in self._members]
         for member, connect_s in tries:
             try:
-                address = _webhdfs_address(member, connect_s)
+                address = _webhdfs_address(member, connect_s, self._profile)
+            except WrongSecretError:
+                raise
             except OSError as error:
                 if isinstance(error, TimeoutError) and connect_s < CONNECT_TIMEOUT_S:
                     tries.append((member, CONNECT_TIMEOUT_S))
                 elif isinstance(error, TimeoutError):
                     self._has_answered = True  # The node is busy rather than absent.
-                errors[member] = f"{urlsplit(member).netloc}: {error.strerror or error}"
+                reason = describe_connect_error(error) if self._profile else error.strerror or error
+                errors[member] = f"{urlsplit(member).netloc}: {reason}"
                 continue
             if address is None:
                 errors[member] = f"{urlsplit(member).netloc} reports no WebHDFS address; name one with webhdfs= or --webhdfs"
                 continue
             self._has_answered = True
-            found += _origins(address, 9870) if address else []
+            found += _origins(address, 9870, self._scheme) if address else []
             if address and (others := self._list_nodes(found[-1])):
                 self._origins = nearest_first([found[-1], *others])
                 return
@@ -162,7 +181,7 @@ class NodeSelector:
             listing = json.loads(
                 read_all(self._connections.exchange(origin, "GET", f"{PREFIX}/?op=GETNODES", None, CONNECT_TIMEOUT_S))
             )
-            return [f"http://{node['webhdfs']}" for node in listing["Nodes"] if node["webhdfs"]]
+            return [f"{self._scheme}://{node['webhdfs']}" for node in listing["Nodes"] if node["webhdfs"]]
         return []
 
 
@@ -181,25 +200,37 @@ def _is_local(host: str | None) -> bool:
     return False
 
 
-def _webhdfs_address(member: str, connect_s: float) -> str | None:
-    """Ask the node at the ZooKeeper address `member` for its WebHDFS address, using the four-letter word `conf`.
+def _webhdfs_address(member: str, connect_s: float, profile: Profile | None) -> str | None:
+    """Ask the node at the ZooKeeper address `member` for its WebHDFS address.
 
     Return "" if the node is not serving at the moment, and None if it has no WebHDFS listener. `connect_s` is the connect
     timeout.
     """
     address = urlsplit(member)
-    with socket.create_connection((address.hostname, address.port or 0), connect_s) as connection:
-        connection.settimeout(CONNECT_TIMEOUT_S)
-        connection.sendall(b"conf")
-        with connection.makefile("rb") as answer:
-            text = answer.read(CONF_BYTES_MAX).decode(errors="replace")
+    endpoint = (address.hostname or "", address.port or 0)
+    if profile is None:
+        text = _read_conf(endpoint, connect_s)
+    elif not (text := read_listeners(*endpoint, profile, connect_s, SIGN_IN_TIMEOUT_S)):
+        return ""
     addresses = [line.removeprefix("webhdfs=") for line in text.splitlines() if line.startswith("webhdfs=")]
     if addresses:
         return addresses[0]
     return "" if "not currently serving" in text else None
 
 
-def _origins(addresses: str, usual_port: int) -> list[str]:
+def _read_conf(endpoint: tuple[str, int], connect_s: float) -> str:
+    """Return an unsecured node's response to the four-letter word `conf`. Raises OSError."""
+    with socket.create_connection(endpoint, connect_s) as connection:
+        connection.settimeout(CONNECT_TIMEOUT_S)
+        connection.sendall(b"conf")
+        with connection.makefile("rb") as answer:
+            response = answer.read(CONF_BYTES_MAX)
+    if response.startswith(_TLS_ALERT):
+        raise OSError(errno.EPROTO, f"the cluster is secured: {PROFILE_HINT}")
+    return response.decode(errors="replace")
+
+
+def _origins(addresses: str, usual_port: int, usual_scheme: str = "http") -> list[str]:
     """Parse comma-separated addresses into the form "http://host:port". Raises ClientError if one is invalid."""
     found = []
     for address in "".join(addresses.split()).strip(",").split(","):
@@ -212,5 +243,5 @@ def _origins(addresses: str, usual_port: int) -> list[str]:
         except ValueError:
             raise ClientError(f"{address!r} is not an address: use HOST:PORT[,…], such as 127.0.0.1:{usual_port}") from None
         port = port or {"http": 80, "https": 443}.get(parts.scheme, usual_port)
-        found.append(f"{_SCHEMES[parts.scheme]}://{f'[{host}]' if ':' in host else host}:{port}")
+        found.append(f"{_SCHEMES[parts.scheme or usual_scheme]}://{f'[{host}]' if ':' in host else host}:{port}")
     return found

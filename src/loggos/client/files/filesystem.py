@@ -31,6 +31,7 @@ from fsspec.utils import isfilelike, stringify_path
 from loggos.base.errors import ClientError
 from loggos.base.users import hadoop_user
 from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of, is_temporary
+from loggos.client.files.credentials import ProfileArgument, ProfileFile, choose_profile
 from loggos.client.files.errors import os_error
 from loggos.client.files.failover import NodeSelector
 from loggos.client.files.limits import CLUSTERS_KEPT, PART_BYTES, PIECE_BYTES, TIMEOUT_S
@@ -77,11 +78,13 @@ def _listed_name(path: str, status: FileStatus) -> str:
 class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """An fsspec file system on Loggos or on any other WebHDFS server.
 
-    - `cluster`: the cluster's ZooKeeper addresses. The default is $LOGGOS_CLUSTER, or else 127.0.0.1:2181.
+    - `cluster`: the cluster's ZooKeeper addresses. The default is $LOGGOS_CLUSTER, then the profile's, then 127.0.0.1:2181.
     - `webhdfs`: the HTTP addresses of WebHDFS servers, to use instead of `cluster`.
-    - `user`: the user name. The default is $HADOOP_USER_NAME, or else the user of this process.
+    - `user`: the user name. The default is $HADOOP_USER_NAME, or else the user of this process. A profile has its own.
     - `timeout`: how many seconds to wait for a node's response, and for how long to try other nodes.
     - `lock`: a lock's path and fencing token; see `fenced`.
+    - `profile`: for a secured cluster, a profile or its path. The default is $LOGGOS_PROFILE, and False means none. A pickle
+      holds the path of a profile that came from a file, and otherwise the profile with its secret.
 
     Every method that creates a file also accepts `replication`, `blocksize`, `permission` (such as 0o640) and `create_parent`.
     """
@@ -98,14 +101,24 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         user: str = "",
         timeout: float = TIMEOUT_S,
         lock: tuple[str, int] | None = None,
+        profile: ProfileArgument = None,
         **options: Any,
     ) -> None:
         super().__init__(**options)
         if not is_number(timeout) or not 0 < timeout < float("inf"):
             raise ClientError(f"timeout={timeout!r} is invalid: give a number of seconds above 0")
-        self.cluster = "" if webhdfs else cluster or os.environ.get("LOGGOS_CLUSTER") or "127.0.0.1:2181"
-        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout), user or hadoop_user(), lock)
+        chosen = choose_profile(profile)
+        self.profile = chosen.profile if isinstance(chosen, ProfileFile) else chosen
+        usual_cluster = "127.0.0.1:2181"
+        if self.profile is not None:
+            if user not in ("", self.profile.user):
+                raise ClientError(f"user={user!r} is not the profile's user, {self.profile.user}: use that user's profile")
+            user = self.profile.user
+            usual_cluster = ",".join(self.profile.cluster)
+        self.cluster = "" if webhdfs else cluster or os.environ.get("LOGGOS_CLUSTER") or usual_cluster
+        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout, self.profile), user or hadoop_user(), lock)
         self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
+        self._settings["profile"] = chosen or False
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the file system with its effective address and user, because the receiver's environment variables may differ."""

@@ -8,6 +8,7 @@ TIMEOUT_S: Final = 30.0  # for a node's response, and for trying other nodes; a 
 UPLOAD_TIMEOUTS: Final = 3  # the multiple of the timeout for an upload, whose node may be replacing a replica
 SCAN_TIMEOUTS: Final = 120  # the multiple for operations that read a whole file or tree before they respond
 CONNECT_TIMEOUT_S: Final = 3.0  # for connecting, and for discovering the nodes
+SIGN_IN_TIMEOUT_S: Final = 10.0  # for discovering a secured node, which delays its rejection of a secret by up to 3 s
 QUICK_CONNECT_S: Final = 0.3  # for connecting to a cluster member while others remain to be tried
 TCP_TIMEOUT_S: Final = 6  # A host that acknowledges nothing for this long is down, and not just slow.
 BACKOFF_S: Final = 0.05  # after all nodes have failed; doubles each time

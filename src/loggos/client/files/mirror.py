@@ -48,7 +48,7 @@ class _Local(LocalFileSystem):  # type: ignore[misc]
             return {"name": os.fspath(path), "type": "file", "size": 0, "islink": True, "is_broken": True}
 
 
-def _resolve(url: str) -> tuple[Any, str]:
+def _resolve(url: str, profile: str) -> tuple[Any, str]:
     """Return the fsspec file system of a URL, and the path on it.
 
     fsspec takes every `::` as chaining two file systems. Here it does so only before another URL, so a file name may contain
@@ -61,13 +61,14 @@ def _resolve(url: str) -> tuple[Any, str]:
         local = _Local()
         is_url = url.startswith(("file:/", "local:/"))
         return local, os.path.realpath(local._strip_protocol(url) if is_url else os.path.expanduser(url))
+    options = {"profile": profile} if profile and url.startswith("loggos://") else {}
     if "::" not in url or "://" in url.rpartition("::")[2]:
-        fs, path = fsspec.core.url_to_fs(url)
+        fs, path = fsspec.core.url_to_fs(url, **options)
         return fs, path
     if match[1]:
         raise ValueError("a chained URL cannot have :: in its path")
     kind = fsspec.get_filesystem_class(match["scheme"])
-    return kind(**kind._get_kwargs_from_urls(url)), kind._strip_protocol(url)
+    return kind(**kind._get_kwargs_from_urls(url), **options), kind._strip_protocol(url)
 
 
 def _inode(path: str | Path) -> _Inode:
@@ -76,9 +77,9 @@ def _inode(path: str | Path) -> _Inode:
 
 
 class _Root:
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, profile: str) -> None:
         try:
-            self.fs, path = _resolve(url)
+            self.fs, path = _resolve(url, profile)
         except (ImportError, ValueError) as error:
             raise ClientError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
         self.top = f"{path.rstrip('/')}/"
@@ -159,12 +160,12 @@ class DirectoryMirror:
     """Makes the directory `target` a copy of `source`. The caller invokes the steps: compare, copy and delete.
 
     The constructor lists both trees, and raises ClientError if they overlap. `sizes` holds the size of each source file, and
-    `surplus` lists the target's files that the source lacks.
+    `surplus` lists the target's files that the source lacks. `profile` is the path of the profile for loggos:// URLs.
     """
 
-    def __init__(self, source: str, target: str, dry_run: bool = False) -> None:
-        self._source = _Root(source)
-        self._target = _Root(target)
+    def __init__(self, source: str, target: str, dry_run: bool = False, profile: str = "") -> None:
+        self._source = _Root(source, profile)
+        self._target = _Root(target, profile)
         overlap = f"one of {source} and {target} is inside the other"
         if _overlap(self._source, self._target, dry_run):
             raise ClientError(f"{overlap}: choose directories that do not overlap")

@@ -1,0 +1,46 @@
+"""Chooses the profile with which a file system signs in, and pickles it without the secret where a file can supply that."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal, TypeAlias
+
+from loggos.base.errors import ConfigError
+from loggos.security.profile import PROFILE_VARIABLE, Profile, load_profile
+
+
+@dataclass(frozen=True, slots=True)
+class ProfileFile:
+    """A profile together with the absolute path of its file. A pickle of it holds only the path and the user's name."""
+
+    profile: Profile
+    path: str
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _reload, (self.path, self.profile.user)
+
+
+ProfileArgument: TypeAlias = Profile | ProfileFile | Path | str | Literal[False] | None
+
+
+def choose_profile(given: ProfileArgument) -> ProfileFile | Profile | None:
+    """Resolve a `profile` argument. None means the file that $LOGGOS_PROFILE names, if any, and False means no profile.
+
+    Raises ConfigError if the file is not a readable profile.
+    """
+    if given is False:
+        return None
+    if isinstance(given, Profile | ProfileFile):
+        return given
+    path = given or os.environ.get(PROFILE_VARIABLE)
+    return ProfileFile(load_profile(path), os.path.abspath(os.path.expanduser(path))) if path else None
+
+
+def _reload(path: str, user: str) -> ProfileFile:
+    """Return the user's profile from the same path as on the sending machine, or else from the file in $LOGGOS_PROFILE."""
+    for candidate in (path, os.environ.get(PROFILE_VARIABLE, "")):
+        if os.path.exists(os.path.expanduser(candidate)) and (profile := load_profile(candidate)).user == user:
+            return ProfileFile(profile, os.path.abspath(os.path.expanduser(candidate)))
+    raise ConfigError(f"this machine has no profile of the user {user}: copy it to {path}, or name it in ${PROFILE_VARIABLE}")
