@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -44,6 +44,10 @@ class SweepDeleted(Command, frozen=True, tag=2):
 
 
 # --- changes that users request -------------------------------------------------------------------------------------------------
+
+# A caller in this group has signed in, and the WebHDFS server has checked its grants. No role can have this name. Users exist
+# only from feature level 5 on, so every node that applies such a caller's change knows the group.
+GRANT_HOLDERS: Final = ":granted"
 
 
 class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -18,6 +18,7 @@ from loggos.files.state_machine import REGISTRATION, FilesStateMachine
 from loggos.node.config import NodeConfig
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MembersStateMachine
+from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:
     from loggos.node.remote.client import RemoteLog
@@ -111,6 +112,10 @@ class FilesContext(Protocol):
     @property
     def registration(self) -> RegistrationManager:
         """This process's own registration with the cluster, which works like a Kafka broker's."""
+
+    @property
+    def access(self) -> AccessControl:
+        """The users and grants of this process, which signs clients in and writes the audit lines."""
 
     @property
     def locks(self) -> LockBinder:

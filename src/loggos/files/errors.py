@@ -19,6 +19,8 @@ class ErrorKind(Enum):
     SECURITY = "java.lang.SecurityException"
     HADOOP_ARGUMENT = "org.apache.hadoop.HadoopIllegalArgumentException"
     ACCESS_DENIED = "org.apache.hadoop.security.AccessControlException"
+    AUTHENTICATION = "org.apache.hadoop.security.authentication.client.AuthenticationException"
+    INVALID_TOKEN = "org.apache.hadoop.security.token.SecretManager$InvalidToken"
     IMPERSONATION = "org.apache.hadoop.security.authorize.AuthorizationException"
     RETRY = "org.apache.hadoop.ipc.RetriableException"  # Nothing was changed.
     BLOCK_MISSING = "org.apache.hadoop.hdfs.BlockMissingException"

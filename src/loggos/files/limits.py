@@ -78,6 +78,7 @@ REPACK_BATCH_FILES: Final = 256  # small files that are moved together, so that 
 HTTP_CONNECTIONS_MAX: Final = 1_024  # Each connection may hold about three packets.
 HTTP_HEAD_BYTES_MAX: Final = 64 << 10  # as in Hadoop
 HTTP_READ_AHEAD_BYTES: Final = 1 << 20  # received from a client and not yet consumed
+SIGN_IN_REUSE_MS: Final = 60_000  # then a connection's credentials are verified again, so that it notices a retired CA
 HTTP_IDLE_TIMEOUT_MS: Final = 60_000  # After this, the connection is closed and its upload's lease ends.
 HTTP_CHUNKS_MAX: Final = 256  # separate buffers of a body; more are joined into one
 SMALL_UPLOAD_MS: Final = 250  # An upload that is incomplete after this takes a lease.

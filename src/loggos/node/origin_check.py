@@ -24,7 +24,7 @@ class OriginCheck:
     """
 
     def __init__(self, config: NodeConfig) -> None:
-        names = (*config.http_names, config.host, *[host for host, _ in config.peer_addresses().values()])
+        names = (*config.http_names, *config.security.names, config.host, *[host for host, _ in config.peer_addresses().values()])
         self._names = {name.lower().removesuffix(".") for name in names}
         self.rejection_reason = lru_cache(256)(self._rejection_reason)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.files.commands import Caller
+from loggos.files.commands import GRANT_HOLDERS, Caller
 from loggos.files.errors import ErrorKind, FilesError, file_not_found
 from loggos.files.limits import CHILDREN_MAX, NAME_BYTES_MAX
 from loggos.files.namespace import acls, paths
@@ -25,9 +25,18 @@ def _describe_inode(node: Inode, path: str) -> str:
     return f'"{path}":{node.owner}:{node.group}:{"d" if isinstance(node, Directory) else "-"}{letters}'
 
 
+def writes_by_grant(by: Caller, node: Inode) -> bool:
+    """Return whether the inode is a directory that the caller may change only because a grant stands in for its write bit.
+
+    That needs a directory that its owner may write, and that the caller may list and enter.
+    """
+    is_open = GRANT_HOLDERS in by.groups and isinstance(node, Directory) and bool(node.mode >> 6 & WRITE)
+    return is_open and acls.allows(node, by, READ | EXECUTE) and not acls.allows(node, by, READ | WRITE | EXECUTE)
+
+
 def check_access(by: Caller, node: Inode, path: str, wanted: int) -> None:
     """Raise FilesError unless the user `by` has the rwx permission bits `wanted` on `node`, the inode at `path`."""
-    if not by.is_super and not acls.allows(node, by, wanted):
+    if not by.is_super and not acls.allows(node, by, wanted) and not writes_by_grant(by, node):
         raise FilesError(
             ErrorKind.ACCESS_DENIED,
             f"Permission denied: user={by.user}, access={_ACTIONS[wanted]}, inode={_describe_inode(node, path)}",
@@ -107,11 +116,16 @@ def check_parent_write(by: Caller, resolved: ResolvedPath) -> None:
     node = resolved.node
     check_access(by, parent, where, WRITE)
     if node is not None:
-        check_sticky_bit(by, parent, node, resolved.path)
+        check_removable(by, parent, node, resolved.path)
 
 
-def check_sticky_bit(by: Caller, parent: Directory, node: Inode, path: str) -> None:
-    """Check that the parent's sticky bit does not prevent the caller from removing the inode."""
+def check_removable(by: Caller, parent: Directory, node: Inode, path: str) -> None:
+    """Check that a caller who may write the parent may also remove this inode from it.
+
+    The sticky bit prevents that. So does an inode that the caller may not read, if it may write the parent only by a grant.
+    """
+    if by.user != node.owner and writes_by_grant(by, parent):
+        check_access(by, node, path, READ)
     if parent.mode & STICKY and not by.is_super and by.user not in (parent.owner, node.owner):
         what = f"path={_describe_inode(node, path)}, parent={_describe_inode(parent, paths.parent(path))}"
         raise FilesError(ErrorKind.ACCESS_DENIED, f"Permission denied by sticky bit: user={by.user}, {what}")

@@ -21,8 +21,11 @@ from loggos.files.namespace import paths
 from loggos.files.namespace.records import Inode
 from loggos.files.service import FileService
 from loggos.files.webhdfs.http import HttpRequest, HttpResponse
+from loggos.files.webhdfs.path_grants import PathGrants
+from loggos.files.webhdfs.session import Session
 
 PREFIX: Final = "/webhdfs/v1"
+SECOND_STEP: Final = "namenoderpcaddress"  # This parameter marks a request that was redirected.
 JSON: Final = "application/json;charset=utf-8"
 LONG_MAX: Final = (1 << 63) - 1
 SHORT_MAX: Final = (1 << 15) - 1
@@ -34,8 +37,10 @@ _STATUSES: Final = {
     ErrorKind.HADOOP_ARGUMENT: 400,
     ErrorKind.PATH: 400,
     ErrorKind.UNSUPPORTED: 400,
+    ErrorKind.AUTHENTICATION: 401,
     ErrorKind.UNKNOWN: 500,
 }
+_CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Loggos", charset="UTF-8"\r\n'
 
 Default = TypeVar("Default")
 
@@ -53,7 +58,8 @@ def boolean(value: object) -> HttpResponse:
 def error_reply(error: FilesError) -> HttpResponse:
     """Return the RemoteException response for an error."""
     remote_exception = {"exception": error.kind.class_name, "javaClassName": error.kind.value, "message": error.reason}
-    return json({"RemoteException": remote_exception}, _STATUSES.get(error.kind, 403))
+    reply = json({"RemoteException": remote_exception}, _STATUSES.get(error.kind, 403))
+    return reply._replace(headers=_CHALLENGE) if error.kind is ErrorKind.AUTHENTICATION else reply
 
 
 def invalid_parameter(name: str, reason: str) -> FilesError:
@@ -85,10 +91,11 @@ def parameters(query: str) -> Mapping[str, str]:
 class WebHdfsCall:
     """One WebHDFS request.
 
-    The server sets `by` to the authenticated user. Methods that parse a parameter raise FilesError if it is invalid.
+    The server sets `by` to the authenticated user, and on a secured node also `session`. Methods that parse a parameter raise
+    FilesError if it is invalid.
     """
 
-    __slots__ = ("query", "by", "files", "params", "machine", "op", "path", "request")
+    __slots__ = ("query", "by", "files", "params", "machine", "op", "path", "request", "session")
     by: Caller
 
     def __init__(self, files: FileService, request: HttpRequest, path: str, query: str) -> None:
@@ -96,10 +103,26 @@ class WebHdfsCall:
         self.machine = files.machine
         self.request = request
         self.query = query
+        self.session: Session | None = None
         self.params = parameters(query)
         self.op = self.text("op").upper()
         check = paths.validate if self.op in ("CREATE", "MKDIRS", "CREATESYMLINK") else paths.validate_for_lookup
         self.path = check(unquote_url(path) or "/")
+
+    @property
+    def method(self) -> str:
+        """The HTTP method by which the operation is looked up. HEAD counts as GET, except after a redirect."""
+        return "GET" if self.request.method == "HEAD" and SECOND_STEP not in self.params else self.request.method
+
+    @property
+    def grants(self) -> PathGrants | None:
+        """The caller's grants, or None if it needs none."""
+        return self.session.grants if self.session is not None else None
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether the request arrived over TLS."""
+        return self.session is not None and self.session.client.is_encrypted
 
     def text(self, name: str) -> str:
         """Return a parameter's value, or "" if it is absent."""
@@ -157,6 +180,15 @@ class WebHdfsCall:
         if (node := self.lookup()) is None:
             raise file_not_found(self.path)
         return node
+
+
+def unknown_operation(call: WebHdfsCall) -> FilesError:
+    """Return Hadoop's error for a request whose `op` does not exist, or not with its HTTP method."""
+    if not call.op:
+        return FilesError(ErrorKind.UNSUPPORTED, "op=NULL is not supported")
+    if SECOND_STEP in call.params:
+        return FilesError(ErrorKind.ARGUMENT, f"Invalid operation {call.op}")
+    return invalid_parameter("op", f"{call.op} is not a valid {call.method} operation.")
 
 
 Operations = dict[tuple[str, str], Callable[[WebHdfsCall], Awaitable[HttpResponse]]]  # by HTTP method and op

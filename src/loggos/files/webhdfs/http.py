@@ -190,7 +190,7 @@ class HttpConnection(asyncio.Protocol):
 
     `handle` is called for each request, and `reject` for invalid HTTP. `connections` holds all open connections. `waits_since_s`
     is when the connection began to wait for its client, or None while the server is working. `is_idle` is true between two
-    requests.
+    requests. `on_end` is called after the connection's last request.
     """
 
     def __init__(
@@ -200,11 +200,13 @@ class HttpConnection(asyncio.Protocol):
         reject: Callable[[str], HttpResponse],
         connections: dict[HttpConnection, None],
         traffic: HttpTraffic | None = None,
+        on_end: Callable[[HttpConnection], None] | None = None,
     ) -> None:
         self._env = env
         self._loop = env.loop
         self._handle = handle
         self._reject = reject
+        self._on_end = on_end
         self._connections = connections
         self._traffic = traffic or HttpTraffic()
         self.waits_since_s: float | None = None
@@ -341,6 +343,8 @@ class HttpConnection(asyncio.Protocol):
             self.transport.abort()
         self.waits_since_s = self._loop.time()  # The client has yet to read the buffered data.
         self.transport.close()
+        if self._on_end is not None:
+            self._on_end(self)
 
     async def _exchange(self) -> bool:
         """Serve one request, and return whether the connection stays open.

@@ -15,7 +15,7 @@ from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import LISTING_ENTRIES
 from loggos.files.maintenance import trash
 from loggos.files.namespace import acls, checks, paths
-from loggos.files.namespace.records import Directory, File, Inode, usage
+from loggos.files.namespace.records import Directory, File, Inode, name_prefix, usage
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.webhdfs import json_objects
@@ -46,7 +46,26 @@ def _page(call: WebHdfsCall, after: str) -> tuple[Inode, list[json_objects.JsonO
     if isinstance(node, File):
         return node, [_status(call, node)]
     checks.check_access(call.by, node, call.path, checks.READ | checks.EXECUTE)
-    return node, [_status(call, each, name) for name, each in _listing_source(call).page(node, after, LISTING_ENTRIES)]
+    is_filtered = call.session is not None and _is_filtered(call)
+    entries = _visible_page(call, node, after) if is_filtered else _listing_source(call).page(node, after, LISTING_ENTRIES)
+    return node, [_status(call, each, name) for name, each in entries]
+
+
+def _is_filtered(call: WebHdfsCall) -> bool:
+    return call.grants is not None and _listing_source(call) is call.machine.tree
+
+
+def _visible_page(call: WebHdfsCall, directory: Directory, after: str) -> list[tuple[str, Inode]]:
+    """Return one page of the entries that the caller's grants let it see. The work does not grow with the directory."""
+    assert call.grants is not None
+    names, is_allowlist = call.grants.listing_filter(call.path)
+    if is_allowlist:
+        find = call.machine.snapshots.find
+        later = [name for name in sorted(names, key=name_prefix) if name_prefix(name) > name_prefix(after)]
+        found = [(name, find(call.by, paths.child(call.path, name))) for name in later]
+        return [(name, node) for name, node in found if node is not None][:LISTING_ENTRIES]
+    page = call.machine.tree.page(directory, after, LISTING_ENTRIES + len(names))
+    return [(name, node) for name, node in page if name not in names][:LISTING_ENTRIES]
 
 
 def _listing_source(call: WebHdfsCall) -> SnapshotManager | InodeTree:
@@ -82,7 +101,8 @@ async def list_batch(call: WebHdfsCall) -> HttpResponse:
     """LISTSTATUS_BATCH: return one page of a listing, and the number of remaining entries."""
     await call.files.read_barrier()
     node, page = _page(call, call.text("startafter"))
-    left = _listing_source(call).count_after(node, page[-1]["pathSuffix"]) if page and isinstance(node, Directory) else 0
+    is_last = not page or (len(page) < LISTING_ENTRIES and _is_filtered(call))  # Hidden entries may remain.
+    left = _listing_source(call).count_after(node, page[-1]["pathSuffix"]) if isinstance(node, Directory) and not is_last else 0
     return json({"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": page}}, "remainingEntries": left}})
 
 

@@ -16,9 +16,18 @@ from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import HTTP_IDLE_TIMEOUT_MS
 from loggos.files.namespace import checks, paths, traversal
 from loggos.files.service import FileService
-from loggos.files.webhdfs import admin, attributes, reads, snapshots, transfers, unsupported, writes
+from loggos.files.webhdfs import admin, attributes, reads, snapshots, tokens, transfers, unsupported, writes
 from loggos.files.webhdfs.authentication import Authenticator
-from loggos.files.webhdfs.call import PREFIX, Operations, WebHdfsCall, error_reply, invalid_parameter
+from loggos.files.webhdfs.authorization import Authorizer, make_shared_ancestors
+from loggos.files.webhdfs.call import (
+    PREFIX,
+    Operations,
+    WebHdfsCall,
+    error_reply,
+    invalid_parameter,
+    parameters,
+    unknown_operation,
+)
 from loggos.files.webhdfs.http import HttpConnection, HttpRequest, HttpResponse, HttpTraffic
 from loggos.node.metrics import Histogram
 from loggos.node.origin_check import OriginCheck
@@ -27,11 +36,19 @@ logger = logging.getLogger(__name__)
 
 OPERATIONS: Final[Operations] = {
     **reads.OPERATIONS, **writes.OPERATIONS, **transfers.OPERATIONS, **attributes.OPERATIONS, **snapshots.OPERATIONS,
-    **admin.OPERATIONS, **unsupported.OPERATIONS,
+    **admin.OPERATIONS, **tokens.OPERATIONS, **unsupported.OPERATIONS,
 }  # fmt: skip
 _METHODS: Final = "HEAD, DELETE, POST, GET, OPTIONS, PUT"
 _ABSOLUTE: Final = re.compile(r"https?://([^/?]*)(.*)", re.IGNORECASE)
 _BY_ID: Final = re.compile(r"/\.reserved/\.inodes/([0-9]{1,19})(/.*)?")
+_SECRET_PARAMETERS: Final = ("delegation", "token")
+
+
+def redacted(target: str) -> str:
+    """Return a request's path and query for a log, without the values of tokens, however their names are spelled."""
+    path, mark, query = target.partition("?")
+    pairs = [(name, "REDACTED" if name in _SECRET_PARAMETERS else value) for name, value in parameters(query).items()]
+    return path + mark + "&".join([f"{name}={value}" for name, value in reversed(pairs)]) if query else path
 
 
 class _RejectedConnection(asyncio.Protocol):
@@ -46,6 +63,7 @@ class WebHdfsServer:
         self._files = files
         self._connections_max = connections_max
         self._authenticator = Authenticator(files.context.section, files.superuser.user)
+        self._authorizer = Authorizer(files, self._authenticator) if files.context.access.is_enabled else None
         self._origins = OriginCheck(files.context.config)
         self.connections: dict[HttpConnection, None] = {}
         self.calls = Counter[str]()
@@ -66,7 +84,8 @@ class WebHdfsServer:
                 return _RejectedConnection()
             self._close(min(waiting, key=lambda each: (not each.is_idle, each.waits_since_s)))
         reject = lambda reason: error_reply(FilesError(ErrorKind.ARGUMENT, reason))
-        return HttpConnection(self._files.env, self._handle, reject, self.connections, self.traffic)
+        on_end = self._authorizer.sessions.end if self._authorizer else None
+        return HttpConnection(self._files.env, self._handle, reject, self.connections, self.traffic, on_end)
 
     def _close(self, connection: HttpConnection) -> None:
         del self.connections[connection]
@@ -92,7 +111,7 @@ class WebHdfsServer:
             raise
         except Exception as error:  # A request must not crash the process, which also serves other clients' files and topics.
             self.errors[ErrorKind.UNKNOWN.class_name] += 1
-            logger.exception("WebHDFS request failed: %s %.200r", request.method, request.target)
+            logger.exception("WebHDFS request failed: %s %.200r", request.method, redacted(request.target))
             return error_reply(FilesError(ErrorKind.UNKNOWN, f"Internal error ({error!r}): report it with this node's log"))
 
     async def _route(self, request: HttpRequest) -> HttpResponse:
@@ -115,10 +134,15 @@ class WebHdfsServer:
         if request.method == "OPTIONS":
             return HttpResponse(200, [_METHODS.encode()], "text/plain", f"Allow: {_METHODS.replace(' ', '')}\r\n")
         call = WebHdfsCall(self._files, request, path[len(PREFIX) :], query)
+        if self._authorizer is not None:
+            return await self._authorizer.serve(call, self._dispatch)
         call.by = self._authenticator.authenticate(request.connection.peer, call.text("user.name"), call.text("doas"))
-        method = "GET" if request.method == "HEAD" and transfers.SECOND_STEP not in call.params else request.method
+        return await self._dispatch(call)
+
+    async def _dispatch(self, call: WebHdfsCall) -> HttpResponse:
+        method = call.method
         if (operation := OPERATIONS.get((method, call.op))) is None:
-            raise _unknown_operation(call, method)
+            raise unknown_operation(call)
         self.calls[call.op] += 1
         began_s = self._monotonic()
         try:
@@ -127,6 +151,8 @@ class WebHdfsServer:
             if by_id := _BY_ID.fullmatch(call.path):
                 checks.check_superuser(call.by, "findInode")
                 call.path = paths.validate((await self._path_of(int(by_id[1]))).removesuffix("/") + (by_id[2] or "/"))
+            if call.session is not None and call.op in ("CREATE", "MKDIRS"):
+                await make_shared_ancestors(call)
             return await operation(call)
         finally:
             self.durations[call.op].observe(self._monotonic() - began_s)
@@ -145,11 +171,3 @@ class WebHdfsServer:
             if node.id == inode_id:
                 return path
         raise FilesError(ErrorKind.NOT_FOUND, f"File for given inode path does not exist: /.reserved/.inodes/{inode_id}")
-
-
-def _unknown_operation(call: WebHdfsCall, method: str) -> FilesError:
-    if not call.op:
-        return FilesError(ErrorKind.UNSUPPORTED, "op=NULL is not supported")
-    if transfers.SECOND_STEP in call.params:
-        return FilesError(ErrorKind.ARGUMENT, f"Invalid operation {call.op}")
-    return invalid_parameter("op", f"{call.op} is not a valid {method} operation.")

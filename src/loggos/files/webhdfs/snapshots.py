@@ -81,7 +81,8 @@ async def list_snapshottable(call: WebHdfsCall) -> HttpResponse:
     found = []
     for path in sorted(allowed.path for allowed in snapshots.snapshottable):
         directory = checks.require_directory(call.machine.tree.resolve(paths.split(path)))
-        if call.by.is_super or directory.owner == call.by.user:
+        is_visible = call.grants is None or call.grants.may_see(path)
+        if is_visible and (call.by.is_super or directory.owner == call.by.user):
             fields = {"dirStatus": json_objects.status(directory, path.rpartition("/")[2]), "parentFullPath": paths.parent(path)}
             found.append({**fields, "snapshotNumber": snapshots.by_directory.count(directory.id), "snapshotQuota": SNAPSHOTS_MAX})
     return json({"SnapshottableDirectoryList": found})

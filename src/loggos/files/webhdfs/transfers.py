@@ -2,7 +2,8 @@
 
 In Hadoop each takes two requests, the first to the NameNode and the second to a DataNode. Here the first request redirects to the
 same node, under the host name that the client used. The parameter `namenoderpcaddress` identifies the second request, as at a
-DataNode. `data=true` skips the first request, as in HttpFS.
+DataNode. `data=true` skips the first request, as in HttpFS. Because the host and port stay the same, clients send their
+Basic credentials again. A delegation token is passed on in the URL.
 
 The second request repeats every check, so the first may use stale local state. It catches up with the leader only before it
 returns an error.
@@ -24,12 +25,11 @@ from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_PARSE_CACHE_SIZE
 from loggos.files.namespace import checks
 from loggos.files.namespace.records import File
 from loggos.files.uploads import Upload
-from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SHORT_MAX, Operations, WebHdfsCall, json, parameters
+from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SECOND_STEP, SHORT_MAX, Operations, WebHdfsCall, json, parameters
 from loggos.files.webhdfs.checksum import CHUNK_BYTES, FileChecksum
 from loggos.files.webhdfs.http import HttpResponse
 from loggos.files.webhdfs.writes import replication
 
-SECOND_STEP: Final = "namenoderpcaddress"
 _CREATE_FLAGS: Final = (
     "CREATE", "OVERWRITE", "APPEND", "SYNC_BLOCK", "LAZY_PERSIST", "NEW_BLOCK", "NO_LOCAL_WRITE", "SHOULD_REPLICATE",
     "IGNORE_CLIENT_LOCALITY", "NO_LOCAL_RACK",
@@ -46,9 +46,10 @@ _PASSED_ON: Final[dict[str, dict[str, str | None]]] = {  # the parameters that a
 
 
 @lru_cache(HTTP_PARSE_CACHE_SIZE)
-def _second_query(query: str, op: str, host: str) -> str:
+def _second_query(query: str, op: str, host: str, is_signed_in: bool) -> str:
     given = parameters(query)
-    defaults = {"doas": None, "user.name": None, SECOND_STEP: host, **_PASSED_ON[op]}
+    identity = ("delegation",) if is_signed_in else ("doas", "user.name")
+    defaults = {**dict.fromkeys(identity), SECOND_STEP: host, **_PASSED_ON[op]}
     values = [(name, given.get(name, default)) for name, default in defaults.items()]
     return f"op={op}" + "".join([f"&{name}={quote(value, safe=':')}" for name, value in values if value is not None])
 
@@ -72,8 +73,9 @@ async def _in_two_steps(
         await call.files.read_barrier()
         check(call)
     host = call.request.headers["host"]
-    scheme = "https" if call.request.headers.get("x-forwarded-proto") == "https" else "http"
-    location = f"{scheme}://{host}{PREFIX}{_quoted(call.path)}?{_second_query(call.query, call.op, host)}"
+    scheme = "https" if call.is_encrypted or call.request.headers.get("x-forwarded-proto") == "https" else "http"
+    is_signed_in = call.session is not None and call.session.caller is not None
+    location = f"{scheme}://{host}{PREFIX}{_quoted(call.path)}?{_second_query(call.query, call.op, host, is_signed_in)}"
     return json({"Location": location}) if call.flag("noredirect") else HttpResponse(307, headers=f"Location: {location}\r\n")
 
 
@@ -130,7 +132,8 @@ async def create(call: WebHdfsCall) -> HttpResponse:
     unmasked = call.mode("unmaskedpermission", None)
     creation = CreateOptions(mode, replication(call), _block_size(call), overwrite, parents, unmasked)
     await Upload(call.files, call.by, call.path, creation).run(call.request)
-    return HttpResponse(201, headers=f"Location: webhdfs://{call.request.headers['host']}{_quoted(call.path)}\r\n")
+    scheme = "swebhdfs" if call.is_encrypted else "webhdfs"
+    return HttpResponse(201, headers=f"Location: {scheme}://{call.request.headers['host']}{_quoted(call.path)}\r\n")
 
 
 async def append(call: WebHdfsCall) -> HttpResponse:

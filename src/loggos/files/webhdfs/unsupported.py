@@ -25,7 +25,6 @@ _UNSUPPORTED: Final = {
         "GET GETECPOLICIES", "GET GETECCODECS", "PUT ENABLEECPOLICY", "PUT DISABLEECPOLICY", "PUT SETECPOLICY",
         "POST UNSETECPOLICY",
     ),
-    "Delegation tokens are not supported: there is no authentication": ("PUT RENEWDELEGATIONTOKEN", "PUT CANCELDELEGATIONTOKEN"),
     # On this error, Hadoop's Java client falls back to GETSNAPSHOTDIFF.
     "GETSNAPSHOTDIFFLISTING is not supported: use GETSNAPSHOTDIFF": ("GET GETSNAPSHOTDIFFLISTING",),
 }  # fmt: skip
@@ -54,6 +53,5 @@ OPERATIONS: Operations = {
     ("GET", "GETSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicy": _HOT}),
     ("GET", "GETALLSTORAGEPOLICY"): partial(_of_any_path, {"BlockStoragePolicies": {"BlockStoragePolicy": [_HOT]}}),
     ("GET", "GETECPOLICY"): partial(_of_any_path, None),
-    ("GET", "GETDELEGATIONTOKEN"): partial(_of_any_path, {"Token": None}),
     ("GET", "GETLINKTARGET"): _link_target,
 }

@@ -27,6 +27,27 @@ def _other_path(name: str, text: str) -> str:
     return paths.validate(text)
 
 
+def rename_target(call: WebHdfsCall) -> str:
+    """Return the destination of a RENAME."""
+    return _other_path("destination", paths.collapse_slashes(call.required("destination")))
+
+
+def rename_options(call: WebHdfsCall) -> list[str]:
+    """Return the options of a RENAME, in upper case."""
+    return call.words("renameoptions", ("NONE", "OVERWRITE", "TO_TRASH"))
+
+
+def concat_sources(call: WebHdfsCall) -> tuple[str, ...]:
+    """Return the sources of a CONCAT."""
+    sources = tuple([_other_path("sources", text) for text in call.required("sources").split(",")])
+    if len(sources) > CONCAT_SOURCES_MAX:
+        raise FilesError(
+            ErrorKind.HADOOP_ARGUMENT,
+            f"concat: {len(sources)} sources, and the limit is {CONCAT_SOURCES_MAX}: use several calls",
+        )
+    return sources
+
+
 async def make_directories(call: WebHdfsCall) -> HttpResponse:
     """MKDIRS: create a directory and its missing parents."""
     change = MakeDirectories(call.by, call.path, call.mode("permission", 0o755), call.mode("unmaskedpermission", None))
@@ -35,8 +56,8 @@ async def make_directories(call: WebHdfsCall) -> HttpResponse:
 
 async def rename(call: WebHdfsCall) -> HttpResponse:
     """RENAME: move a file or directory. With `renameoptions`, a failure is an error instead of the result false."""
-    target = _other_path("destination", paths.collapse_slashes(call.required("destination")))
-    options = call.words("renameoptions", ("NONE", "OVERWRITE", "TO_TRASH"))
+    target = rename_target(call)
+    options = rename_options(call)
     if "TO_TRASH" in options or "/.Trash/" in target:  # The trash is emptied with the superuser's permissions.
         await _check_deletable(call)
     if call.flag("ascreate"):
@@ -64,7 +85,7 @@ async def delete(call: WebHdfsCall) -> HttpResponse:
 async def _check_deletable(call: WebHdfsCall) -> None:
     """Check that the caller may delete a whole subtree.
 
-    The caller needs full access to every non-empty directory in it, and no sticky bit may protect an entry.
+    The caller needs full access to every non-empty directory in it, and no entry may be protected by a sticky bit or by its mode.
     """
     if call.by.is_super:
         return
@@ -75,8 +96,9 @@ async def _check_deletable(call: WebHdfsCall) -> None:
         async for path, node in paced(traversal.descendants(call.machine.tree, call.path, resolved.node, directories_only=True)):
             if isinstance(node, Directory) and node.children:
                 checks.check_access(call.by, node, path, checks.READ | checks.WRITE | checks.EXECUTE)
-                async for name, child in paced(traversal.children(call.machine.tree, node) if node.mode & STICKY else ()):
-                    checks.check_sticky_bit(call.by, node, child, paths.child(path, name))
+                protects_entries = node.mode & STICKY or checks.writes_by_grant(call.by, node)
+                async for name, child in paced(traversal.children(call.machine.tree, node) if protects_entries else ()):
+                    checks.check_removable(call.by, node, child, paths.child(path, name))
 
 
 async def truncate(call: WebHdfsCall) -> HttpResponse:
@@ -89,13 +111,7 @@ async def truncate(call: WebHdfsCall) -> HttpResponse:
 
 async def concat(call: WebHdfsCall) -> HttpResponse:
     """CONCAT: move the contents of other files to the end of a file."""
-    sources = tuple([_other_path("sources", text) for text in call.required("sources").split(",")])
-    if len(sources) > CONCAT_SOURCES_MAX:
-        raise FilesError(
-            ErrorKind.HADOOP_ARGUMENT,
-            f"concat: {len(sources)} sources, and the limit is {CONCAT_SOURCES_MAX}: use several calls",
-        )
-    await call.files.sender.submit(Concat(call.by, call.path, sources))
+    await call.files.sender.submit(Concat(call.by, call.path, concat_sources(call)))
     return EMPTY
 
 

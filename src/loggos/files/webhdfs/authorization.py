@@ -1,0 +1,109 @@
+"""Admits the WebHDFS requests of a secured node: it identifies the caller, checks the grants, and writes the audit lines."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.files.commands import MakeDirectories
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.namespace import checks, paths
+from loggos.files.service import FileService
+from loggos.files.webhdfs.authentication import Authenticator
+from loggos.files.webhdfs.call import WebHdfsCall, unknown_operation
+from loggos.files.webhdfs.http import HttpResponse
+from loggos.files.webhdfs.path_grants import PathGrants
+from loggos.files.webhdfs.rights import RIGHTS, MissingRight, administrator
+from loggos.files.webhdfs.session import Session
+from loggos.files.webhdfs.sign_in import Sessions
+from loggos.security.grants import Operation, ResourceType
+from loggos.security.lock_rights import may_use_lock
+
+_AUDITED_PARAMETERS: Final = ("node", "mode", "namespacequota", "storagespacequota")
+
+
+class Authorizer:
+    """Guards the operations of one node. `simple` identifies anonymous clients, which exist until security is enforced."""
+
+    def __init__(self, files: FileService, simple: Authenticator) -> None:
+        self._files = files
+        self._access = files.context.access
+        self._simple = simple
+        self.sessions = Sessions(files.context)
+
+    async def serve(self, call: WebHdfsCall, dispatch: Callable[[WebHdfsCall], Awaitable[HttpResponse]]) -> HttpResponse:
+        """Return `dispatch(call)` if the request's user has the rights for it. Raises FilesError."""
+        session = call.session = await self.sessions.authenticate(call)
+        if call.op not in RIGHTS:
+            raise unknown_operation(call)
+        if self._missing_right(call, session) or not self._may_fence(call, session):
+            # The grant may just have been made on another node.
+            session.is_catching_up = True
+            await self._access.catch_up()
+            session.is_catching_up = False
+            session = call.session = await self.sessions.authenticate(call)
+            self._check_rights(call, session)
+        if session.caller is None:
+            call.by = self._simple.authenticate(session.client.host, call.text("user.name"), call.text("doas"))
+            return await dispatch(call)
+        call.by = session.caller
+        try:
+            if call.text("doas") not in ("", call.by.user):
+                reason = f"User: {call.by.user} is not allowed to impersonate another user: sign in as that user"
+                raise FilesError(ErrorKind.IMPERSONATION, reason)
+            response = await dispatch(call)
+        except FilesError as error:
+            if error.kind in (ErrorKind.ACCESS_DENIED, ErrorKind.IMPERSONATION):
+                self._access.record_denial(session.principal, call.op.lower(), call.path, session.client)
+            raise
+        if RIGHTS[call.op] is administrator:
+            details = {name: call.text(name)[:64] for name in _AUDITED_PARAMETERS if call.text(name)}
+            self._access.record_administration(session.principal, call.op.lower(), session.client, path=call.path, **details)
+        return response
+
+    def _missing_right(self, call: WebHdfsCall, session: Session) -> MissingRight | None:
+        return next(RIGHTS[call.op](call, session.grants), None) if session.grants is not None else None
+
+    def _may_fence(self, call: WebHdfsCall, session: Session) -> bool:
+        lock = call.text("lock")
+        return not lock or session.principal.allows(Operation.CREATE, ResourceType.ZNODE, lock)
+
+    def _check_rights(self, call: WebHdfsCall, session: Session) -> None:
+        principal = session.principal
+        lock = call.text("lock")
+        if missing := self._missing_right(call, session):
+            self._access.record_denial(principal, call.op.lower(), missing.path, session.client)
+            needs = missing.needs
+        elif lock and not may_use_lock(self._access, principal, lock.encode(), session.client):
+            needs = f"the right CREATE on the lock's znode {lock}"
+        else:
+            return
+        reason = f"Permission denied: user={principal.name} needs {needs}: ask an administrator for `loggos grant`"
+        raise FilesError(ErrorKind.ACCESS_DENIED, reason)
+
+
+async def make_shared_ancestors(call: WebHdfsCall) -> None:
+    """Before a user creates a path, create its missing ancestors that lie outside the user's grants, as the superuser.
+
+    Otherwise the first user of /teams/a would own /teams, and could shut out the users of /teams/b by the mode that it asks for.
+    """
+    grants = call.grants
+    tree = call.machine.tree
+    if grants is None or (call.op == "CREATE" and not call.flag("createparent", True)):
+        return
+    shared = _nearest_outside(grants, call.path)
+    if tree.resolve(paths.split(shared)).node is not None:
+        return
+    await call.files.read_barrier()
+    resolved = checks.resolve_for_write(tree, call.by, shared)
+    if resolved.node is None:
+        call.machine.names.check_new(call.by, resolved, 0)
+        await call.files.sender.submit(MakeDirectories(replace(call.files.superuser, token=call.by.token), shared))
+
+
+def _nearest_outside(grants: PathGrants, path: str) -> str:
+    while path != "/" and grants.allows(Operation.CREATE, path):
+        path = paths.parent(path)
+    return path

@@ -1,0 +1,113 @@
+"""Decides what one user's grants allow on paths. HDFS permissions are checked separately, and must allow the operation too.
+
+A path inside a snapshot has two names: its own, and the one that it has in the live tree. The grants on both apply, so a snapshot
+is no way around a deny.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from loggos.files.maintenance import trash
+from loggos.files.namespace import paths
+from loggos.security.grants import Grant, Operation, Principal, ResourceType, user_subject
+
+
+class ListingFilter(NamedTuple):
+    """Which entries of a directory a user sees: with `is_allowlist` only those in `names`, and otherwise all others."""
+
+    names: frozenset[str]
+    is_allowlist: bool
+
+
+def _names_of(path: str) -> tuple[str, ...]:
+    """Return the path and, if it is inside a snapshot, also the path without `.snapshot/NAME`."""
+    if paths.SNAPSHOTS not in path or paths.SNAPSHOTS not in (parts := paths.split(path)):
+        return (path,)
+    at = parts.index(paths.SNAPSHOTS)
+    return path, paths.join(parts[:at] + parts[at + 2 :])
+
+
+class PathGrants:
+    """The grants on files of a user who is not an administrator. A user who may delete something also gets its own trash."""
+
+    def __init__(self, principal: Principal) -> None:
+        grants = [grant for grant in principal.grants if grant.resource is ResourceType.FILE]
+        if any(not grant.is_deny and grant.applies_to(Operation.DELETE) for grant in grants):
+            own_trash = trash.root(principal.name)
+            grants.append(Grant(user_subject(principal.name), ResourceType.FILE, own_trash, Operation.ALL, is_prefix=True))
+        self._by_path: dict[str, list[Grant]] = {}
+        for grant in grants:
+            self._by_path.setdefault(grant.name, []).append(grant)
+
+    def _covering(self, path: str) -> Iterator[Grant]:
+        """Yield the grants on the path, and the prefix grants on its ancestors."""
+        for name in _names_of(path):
+            yield from self._by_path.get(name, ())
+            while name != "/":
+                name = paths.parent(name)
+                yield from (grant for grant in self._by_path.get(name, ()) if grant.is_prefix)
+
+    def _below(self, path: str) -> Iterator[Grant]:
+        """Yield the grants on the path's descendants."""
+        for name in _names_of(path):
+            for granted, grants in self._by_path.items():
+                if granted != name and paths.is_within(granted, name):
+                    yield from grants
+
+    def allows(self, operation: Operation, path: str) -> bool:
+        """Return whether a grant allows the operation on the path, and none denies it."""
+        denies = [grant.is_deny for grant in self._covering(path) if grant.applies_to(operation)]
+        return bool(denies) and not any(denies)
+
+    def allows_tree(self, operation: Operation, path: str) -> bool:
+        """Return whether the operation is allowed on the path and on everything that could be below it."""
+        return (
+            self.allows(operation, path)
+            and any(grant.is_prefix and grant.applies_to(operation) for grant in self._covering(path))
+            and not any(grant.is_deny and grant.applies_to(operation) for grant in self._below(path))
+        )
+
+    def allows_part_of_tree(self, operation: Operation, path: str) -> bool:
+        """Return False if the operation is certainly allowed neither on the path nor on anything below it."""
+        covering = [grant for grant in self._covering(path) if grant.applies_to(operation)]
+        if any(grant.is_deny and grant.is_prefix for grant in covering):
+            return False
+        return any(not grant.is_deny and grant.applies_to(operation) for grant in (*covering, *self._below(path)))
+
+    def leads_to(self, operation: Operation, path: str) -> bool:
+        """Return whether the operation is not denied on the path, and a grant allows it there or somewhere below."""
+        denies = [grant.is_deny for grant in self._covering(path) if grant.applies_to(operation)]
+        if denies:
+            return not any(denies)
+        return any(not grant.is_deny and grant.applies_to(operation) for grant in self._below(path))
+
+    def may_see(self, path: str) -> bool:
+        """Return whether the user may know of the path: it has any grant on it or below it, and DESCRIBE is not denied."""
+        covering = list(self._covering(path))
+        if any(grant.is_deny and grant.applies_to(Operation.DESCRIBE) for grant in covering):
+            return False
+        return any(not grant.is_deny for grant in covering) or any(not grant.is_deny for grant in self._below(path))
+
+    def escaped_deny(self, source: str, target: str) -> Grant | None:
+        """Return a deny that would stop applying to something if `source` were renamed to `target`, or None."""
+        kept = {grant for grant in self._covering(target) if grant.is_prefix}
+        lost = [grant for grant in self._covering(source) if grant not in kept]
+        return next((grant for grant in (*lost, *self._below(source)) if grant.is_deny), None)
+
+    def listing_filter(self, directory: str) -> ListingFilter:
+        """Return which entries the user may see of a directory that it may see. The rule is that of `may_see`."""
+        allowed: set[str] = set()
+        denied: set[str] = set()
+        for name in _names_of(directory):
+            depth = len(paths.split(name))
+            for granted, grants in self._by_path.items():
+                if granted != name and paths.is_within(granted, name):
+                    entry, *deeper = paths.split(granted)[depth:]
+                    allowed.update(entry for grant in grants if not grant.is_deny)
+                    if not deeper:
+                        denied.update(entry for grant in grants if grant.is_deny and grant.applies_to(Operation.DESCRIBE))
+        if any(grant.is_prefix and not grant.is_deny for grant in self._covering(directory)):
+            return ListingFilter(frozenset(denied), is_allowlist=False)
+        return ListingFilter(frozenset(allowed - denied - {paths.SNAPSHOTS}), is_allowlist=True)

@@ -1,0 +1,129 @@
+"""The table of the rights that each WebHDFS operation needs on a secured cluster (safety rule 36).
+
+A right follows from the request alone, never from the state of the namespace. So no concurrent change can make a request touch
+more than was checked. The price is that an operation that could affect a subtree needs its right on the whole subtree, even if
+the path turns out to be a file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from loggos.files.webhdfs import writes
+from loggos.files.webhdfs.call import WebHdfsCall
+from loggos.files.webhdfs.path_grants import PathGrants
+from loggos.security.grants import ADMIN_ROLE, Operation
+
+READ, WRITE, CREATE, DELETE = Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE
+ALTER, DESCRIBE = Operation.ALTER, Operation.DESCRIBE
+
+
+class MissingRight(NamedTuple):
+    """What a user lacks: `needs` completes the sentence "the user needs ...", and is about `path`."""
+
+    needs: str
+    path: str
+
+
+Rule = Callable[[WebHdfsCall, PathGrants], Iterator[MissingRight]]  # yields what is missing; may raise for an invalid parameter
+
+
+def _path(grants: PathGrants, operation: Operation, path: str) -> Iterator[MissingRight]:
+    if not grants.allows(operation, path):
+        yield MissingRight(f"the right {operation.name} on {path}", path)
+
+
+def _tree(grants: PathGrants, operation: Operation, path: str) -> Iterator[MissingRight]:
+    if not grants.allows_tree(operation, path):
+        yield MissingRight(f"the right {operation.name} on {path} and everything below it", path)
+
+
+def _on_path(operation: Operation) -> Rule:
+    return lambda call, grants: _path(grants, operation, call.path)
+
+
+def _on_tree(operation: Operation) -> Rule:
+    return lambda call, grants: _tree(grants, operation, call.path)
+
+
+def any_user(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    """The rule for an operation that needs only a sign-in."""
+    return iter(())
+
+
+def administrator(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    """The rule for an operation that no grant allows."""
+    yield MissingRight(f"the role {ADMIN_ROLE}", call.path)
+
+
+def _see(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    if not grants.may_see(call.path):
+        yield MissingRight(f"the right DESCRIBE on {call.path}", call.path)
+
+
+def _check_access(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    yield from _see(call, grants)
+    for letter, operation in (("r", READ), ("w", WRITE)):
+        if letter in call.text("fsaction"):
+            yield from _path(grants, operation, call.path)
+
+
+def _make_directories(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    if not grants.leads_to(CREATE, call.path):
+        yield from _path(grants, CREATE, call.path)
+
+
+def _create(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    yield from _path(grants, CREATE, call.path)
+    if call.flag("overwrite") or "OVERWRITE" in call.text("createflag").upper():
+        yield from _path(grants, WRITE, call.path)
+
+
+def _delete(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    return (_tree if call.flag("recursive") else _path)(grants, DELETE, call.path)
+
+
+def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    """A rename must neither make data readable that was not, nor move data out from under a deny."""
+    target = writes.rename_target(call)
+    yield from _tree(grants, DELETE, call.path)
+    yield from _tree(grants, CREATE, target)
+    if "OVERWRITE" in writes.rename_options(call):
+        yield from _path(grants, WRITE, target)
+    if grants.allows_part_of_tree(READ, target):
+        yield from _tree(grants, READ, call.path)
+    if deny := grants.escaped_deny(call.path, target):
+        yield MissingRight(f"the right {deny.operation.name} on {deny.name}, to move it", deny.name)
+
+
+def _concat(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+    yield from _path(grants, WRITE, call.path)
+    is_readable = grants.allows(READ, call.path)
+    for source in writes.concat_sources(call):
+        yield from _path(grants, DELETE, source)
+        if is_readable:
+            yield from _path(grants, READ, source)
+
+
+_OPERATIONS_BY_RULE: Final[tuple[tuple[Rule, str], ...]] = (
+    (any_user, "GETHOMEDIRECTORY GETTRASHROOT GETTRASHROOTS GETSERVERDEFAULTS GETSTATUS GETNODES GETSNAPSHOTTABLEDIRECTORYLIST"),
+    (any_user, "GETDELEGATIONTOKEN RENEWDELEGATIONTOKEN CANCELDELEGATIONTOKEN"),
+    (_see, "GETFILESTATUS GETFILELINKSTATUS GETLINKTARGET LISTSTATUS LISTSTATUS_BATCH GETACLSTATUS GETSNAPSHOTLIST"),
+    (_see, "GETSTORAGEPOLICY GETALLSTORAGEPOLICY GETECPOLICY GETECPOLICIES GETECCODECS"),
+    (_check_access, "CHECKACCESS"),
+    (_on_tree(DESCRIBE), "GETCONTENTSUMMARY GETQUOTAUSAGE FSCK GETSNAPSHOTDIFF GETSNAPSHOTDIFFLISTING"),
+    (_on_path(READ), "OPEN GETFILECHECKSUM GETFILEBLOCKLOCATIONS GET_BLOCK_LOCATIONS GETXATTRS LISTXATTRS"),
+    (_make_directories, "MKDIRS"),
+    (_create, "CREATE CREATESYMLINK"),
+    (_on_path(WRITE), "APPEND TRUNCATE SETREPLICATION SETTIMES SETXATTR REMOVEXATTR"),
+    (_on_path(WRITE), "SETSTORAGEPOLICY UNSETSTORAGEPOLICY SATISFYSTORAGEPOLICY SETECPOLICY UNSETECPOLICY"),
+    (_delete, "DELETE"),
+    (_rename, "RENAME"),
+    (_concat, "CONCAT"),
+    (_on_path(ALTER), "SETPERMISSION SETOWNER SETACL MODIFYACLENTRIES REMOVEACLENTRIES REMOVEDEFAULTACL REMOVEACL"),
+    (_on_tree(ALTER), "CREATESNAPSHOT RENAMESNAPSHOT DELETESNAPSHOT"),
+    (administrator, "ALLOWSNAPSHOT DISALLOWSNAPSHOT SETQUOTA SETQUOTABYSTORAGETYPE ENABLEECPOLICY DISABLEECPOLICY"),
+    (administrator, "SETNODE SCRUB BALANCE"),
+)
+RIGHTS: Final[dict[str, Rule]] = {op: rule for rule, ops in _OPERATIONS_BY_RULE for op in ops.split()}
