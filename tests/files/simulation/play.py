@@ -9,6 +9,7 @@ from loggos.app.build import Components
 from loggos.app.data_process import KIND
 from loggos.files.blocks import extents
 from loggos.files.namespace import paths
+from loggos.node.config import SecurityConfig
 from loggos.node.registrations.state_machine import Location
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.recorder import LogRecorder
@@ -61,12 +62,13 @@ class Play(Client):
         return [each[key] for each in (await self.do("GET", "/", "GETNODES")).json]
 
 
-def story(nodes=3, racks="", **section):
-    """`racks`: a letter for each node."""
+def story(nodes=3, racks="", security="", kind=Play, **section):
+    """`racks`: a letter for each node. `security`: the mode of a secured cluster. `kind`: the class of the client."""
 
     class Cluster(FilesCluster):
         def config(self, host):
             config = replace(super().config(host), services={"files": SECTION | section})
+            config = replace(config, security=SecurityConfig(security)) if security else config
             return replace(config, place=Location(rack=racks[config.id - 1 : config.id]))
 
     def decorate(tell):
@@ -75,7 +77,7 @@ def story(nodes=3, racks="", **section):
                 cluster = Cluster(world, nodes, Components(services=(SmallFiles,)), LogRecorder(world.loop.time))
 
                 async def client(ports):
-                    play = Play(ports, cluster)
+                    play = kind(ports, cluster)
                     await play.until(lambda: cluster.machine() and len(play.machine.blocks.stores) == nodes)
                     await tell(play)
 
