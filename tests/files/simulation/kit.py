@@ -43,12 +43,16 @@ class SmallFiles(FilesNodeService):
         return files, cls.KEEPER(files)
 
 
+def files_machine(node):
+    return next(service.machine for service in node.services if isinstance(service, FilesNodeService))
+
+
 class FilesCluster(ServiceCluster):
     section = {FilesNodeService.NAME: SECTION}
 
     def machine(self):
         """Of a node that has all of the log, if one has."""
-        return next((self.nodes[host.name].services[2].machine for host in self.hosts if self.is_caught_up(host)), None)
+        return next((files_machine(self.nodes[host.name]) for host in self.hosts if self.is_caught_up(host)), None)
 
 
 def shelf_of(host):

@@ -14,7 +14,7 @@ from loggos.node.registrations.state_machine import Location
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.recorder import LogRecorder
 from tests.files.simulation.disks import Disks
-from tests.files.simulation.kit import SECTION, Client, FilesCluster, SmallFiles
+from tests.files.simulation.kit import SECTION, Client, FilesCluster, SmallFiles, files_machine
 
 
 def data(size, seed=0):
@@ -30,7 +30,7 @@ class Play(Client):
 
     @property
     def machine(self):
-        return self.cluster.nodes["n1"].services[2].machine
+        return files_machine(self.cluster.nodes["n1"])
 
     def host(self, node):
         return self.cluster.hosts[node - 1]
