@@ -73,6 +73,8 @@ async def test_one_grant_is_enough_and_chmod_still_protects(play):
     assert not await play.may("bob", "OPEN", "/data/private")
     assert not await play.may("bob", "DELETE", "/data/private")
     assert not await play.may("bob", "DELETE", "/data/tree", recursive="true")
+    assert await play.may("bob", "MKDIRS", "/user/bob/.Trash")
+    assert not await play.may("bob", "RENAME", "/data/tree", destination="/user/bob/.Trash")
     assert not await play.may("bob", "RENAME", "/data/private", destination="/data/taken")
     assert not await play.may("bob", "RENAME", "/data/bobs", destination="/data/private", renameoptions="OVERWRITE")
     for mode in ("700", "711", "555"):

@@ -58,7 +58,7 @@ async def rename(call: WebHdfsCall) -> HttpResponse:
     """RENAME: move a file or directory. With `renameoptions`, a failure is an error instead of the result false."""
     target = rename_target(call)
     options = rename_options(call)
-    if "TO_TRASH" in options or "/.Trash/" in target:  # The trash is emptied with the superuser's permissions.
+    if "TO_TRASH" in options or "/.Trash/" in f"{target}/":  # The trash is emptied with the superuser's permissions.
         await _check_deletable(call)
     if call.flag("ascreate"):
         await _check_overwritable(call, target)
