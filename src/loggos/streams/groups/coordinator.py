@@ -26,6 +26,7 @@ from loggos.streams.groups.consumers.patterns import PatternCache
 from loggos.streams.groups.offset_commits import OffsetCommitBatcher
 from loggos.streams.groups.records import GroupType, Member
 from loggos.streams.groups.rules import OffsetCommit
+from loggos.streams.topics.records import TopicId
 
 if TYPE_CHECKING:
     from loggos.streams.broker import BrokerContext
@@ -157,6 +158,22 @@ class GroupCoordinator(BaseLogListener):
             if self.groups.get(group.name) is group:
                 group.topics_changed(self.now_ms())
             del self._to_match[group]
+
+    async def topics_matched_for(self, name: str) -> set[TopicId]:
+        """Return the ids of the topics that the members of a group subscribe to by regular expression.
+
+        For a pattern that this broker cannot evaluate, these are the topics that are assigned to its members.
+        """
+        found: set[TopicId] = set()
+        members = [member for member in self.tables.consumers.members_in(name) if member.pattern]
+        for pattern in dict.fromkeys([member.pattern for member in members]):
+            with suppress(KafkaError):
+                await self._match_pattern(pattern)
+            matched = self._patterns.topics_of(pattern)
+            if matched is None:
+                matched = {each.topic for member in members if member.pattern == pattern for each in member.target}
+            found |= matched
+        return found
 
     async def _match_pattern(self, pattern: str) -> None:
         """Match a consumer's subscription regex against the topics that it has not been tested on, and cache the results.

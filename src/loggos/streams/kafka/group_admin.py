@@ -129,6 +129,7 @@ async def delete_offsets(broker: Broker, request: Request) -> Response:
         return {"error_code": error}
     read = {topic for member in members for topic in subscribed_topics(member.metadata)}
     read |= {topic for consumer in tables.consumers.members_in(name) for topic in consumer.topics}
+    matched = await broker.groups.topics_matched_for(name)
     topics = []
     found = []
     for entry in request.message.topics:
@@ -139,7 +140,7 @@ async def delete_offsets(broker: Broker, request: Request) -> Response:
             code = Code.NONE
             if topic is None or not 0 <= one.partition_index < topic.partitions:
                 code = Code.UNKNOWN_TOPIC_OR_PARTITION
-            elif entry.name in read:
+            elif entry.name in read or topic.id in matched:
                 code = Code.GROUP_SUBSCRIBED_TO_TOPIC
             elif offset is not None:
                 found.append(offset)
