@@ -21,6 +21,7 @@ from loggos.app.services.base import DataService, NodeService, ServiceContext
 from loggos.app.services.coordination import CoordinationNodeService
 from loggos.app.services.members import MembersNodeService
 from loggos.app.services.membership import MembershipService
+from loggos.app.services.placement import PlacementService
 from loggos.app.services.registry import SERVICES
 from loggos.app.services.security import SecurityNodeService
 from loggos.base.errors import StorageError
@@ -95,9 +96,11 @@ class Node:
         data_services = [kind(context) for kind in components.services]
         members = MembersNodeService(context)
         self.security = SecurityNodeService(context, security)
-        self.services: list[NodeService] = [self.coordination, members, self.membership, *data_services, self.security]
+        self.services: list[NodeService] = [self.coordination, members, *data_services, self.membership, self.security]
         self.backups = BackupsNodeService(context)
         self.services.append(self.backups)
+        self.placement = PlacementService(context, data_services)
+        self.services.append(self.placement)
         served = [service for service in data_services if service.NAME in config.services]
         if served:
             # Imported late, so that a node without a data process starts faster.

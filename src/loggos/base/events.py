@@ -82,6 +82,19 @@ class NodeRemoved(Event, frozen=True, tag="NodeRemoved"):
     node: int
 
 
+class NodeDataAbandoned(Event, frozen=True, tag="NodeDataAbandoned"):
+    """Follows `NodeRemoved` if the operator has accepted the loss of the data that only this node had (safety rule 42)."""
+
+    node: int
+
+
+class NodeDrainChanged(Event, frozen=True, tag="NodeDrainChanged"):
+    """An operator has started to move all data off a node, or has cancelled that."""
+
+    node: int
+    is_draining: bool
+
+
 def signature(kind: EventType) -> str:
     """Return an event type's tag and fields as text, so that two releases can check that they define the event alike."""
     types = get_type_hints(kind)

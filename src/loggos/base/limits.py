@@ -222,6 +222,9 @@ WATCHES_PER_CONNECTION_MAX: Final = 200_000
 # --- streams -----------------------------------------------------------------------------------------------------------------
 TOPIC_NAME_CHARACTERS_MAX: Final = 249  # as in Apache Kafka: with the partition number it still fits in a file name
 LEADERS_REVIEW_MS: Final = 60_000  # how often leadership returns to the preferred replicas
+PARTITION_MOVES_MAX: Final = 8  # partitions that the rebalancer copies at a time, so that clients keep most of the bandwidth
+REBALANCE_PAUSE_MS: Final = 250  # between two rounds of the rebalancer
+REBALANCE_PARTITIONS_PER_MS: Final = 5  # the pause grows with the partitions, because a round reads them all
 ELECTIONS_PER_COMMAND_MAX: Final = 200  # partitions that get a leader by one entry: about 2 ms to apply
 OFFSET_COMMIT_BYTES_MAX: Final = 100 << 10  # offsets committed by one entry: about 1,000
 GROUP_OFFSETS_PER_COMMAND_MAX: Final = 1_000  # offsets deleted by one entry

@@ -324,6 +324,12 @@ class MoveReplica(Command, frozen=True, tag=51):
     target: int
 
 
+class SetFilling(Command, frozen=True, tag=53):
+    """Records whether the sending node is taking its share of the replicas. It needs feature level 5."""
+
+    is_filling: bool
+
+
 class RelocateExtents(Command, frozen=True, tag=52):
     """Points a file at another copy of the same bytes, after compaction has rewritten them.
 

@@ -69,6 +69,8 @@ COPY_TRIES: Final = 3  # After this many local disk errors a node reports itself
 # how long the node then reports itself full; also the delay before retrying a failed deletion
 DISK_ERROR_BACKOFF_MS: Final = 30_000
 MOVES_MAX: Final = 64  # balancer moves in progress
+SHARE_CHECK_MS: Final = 1_000  # between two batches of moves to a node that has joined
+SHARE_BLOCKS_PER_MS: Final = 20  # That pause grows with the blocks, because planning a batch reads them all.
 SCRUB_CHECKPOINT_MS: Final = 60_000  # how often the scrubber saves its position
 COMPACTION_MS: Final = 5_000  # between two compaction rounds while a disk is full; must exceed DELETION_DELAY_MS
 COMPACTION_BLOCKS_MAX: Final = 16  # per round; their extents are held in memory

@@ -17,7 +17,17 @@ from typing import Any, ClassVar, Final, Union
 import msgspec
 from msgspec.structs import replace
 
-from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import (
+    Event,
+    LockBound,
+    LockReleased,
+    NodeDataAbandoned,
+    NodeDrainChanged,
+    NodeRemoved,
+    RegistrationDraining,
+    RegistrationFenced,
+    RegistrationLive,
+)
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
@@ -70,7 +80,10 @@ class FilesStateMachine(TableStateMachine):
 
     ID = FILES
     LEVEL = 4
-    CONSUMES = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
+    CONSUMES = (
+        *(RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased),
+        *(NodeDrainChanged, NodeRemoved, NodeDataAbandoned),
+    )
 
     BLOCKS: ClassVar[type[BlockManager]] = BlockManager
     TREE: ClassVar[type[InodeTree]] = InodeTree
@@ -154,8 +167,8 @@ class FilesStateMachine(TableStateMachine):
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
         """React to an event from another state machine, and return whether it concerned the files service.
 
-        The events report that a lock for fenced writes is held or was released, or that a node has registered, is shutting down
-        or was fenced.
+        The events report that a lock for fenced writes is held or was released, or that a node has registered, is shutting down,
+        was fenced, is being drained or was removed.
         """
         match event:
             case LockReleased(czxid=token) if token in self.bound_locks:
@@ -171,6 +184,10 @@ class FilesStateMachine(TableStateMachine):
                 self.receipts.put(replace(self.receipts[node], epoch=0))
                 self.blocks.leave(node)
                 self.leases.abandon_all(lambda lease: lease.node == node, stamps.wall_ms)
+            case NodeDrainChanged(node, is_draining):
+                self.blocks.set_draining(node, is_draining=is_draining)
+            case NodeRemoved(node) | NodeDataAbandoned(node):
+                self.blocks.drop_node(node, accepts_loss=isinstance(event, NodeDataAbandoned))
             case _:
                 return False
         return True

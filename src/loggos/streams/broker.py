@@ -7,7 +7,7 @@ log, and holds the replication connections to the other brokers. Kafka's request
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar, Protocol
 
 from loggos.base.addresses import split_address
@@ -18,12 +18,12 @@ from loggos.base.limits import LEADER_CHANGE_MS, PARTITION_REVIEW_MS, STREAMS_RE
 from loggos.base.state_machine import Command, Outcome
 from loggos.node.config import NodeConfig
 from loggos.node.log_listeners import BaseLogListener
-from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.remote.client import RemoteLog
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.groups.coordinator import GroupCoordinator
+from loggos.streams.layout import REPLICAS, broker_layout
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.machine import STREAMS, StreamsMachine
 from loggos.streams.replicas.follower import FollowerConnection
@@ -33,14 +33,12 @@ from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.throttle import ReplicationThrottle, throttle_rates
 from loggos.streams.replicas.wire import PROTOCOL, BrokerHello
 from loggos.streams.topics.broker_settings import topic_defaults
-from loggos.streams.topics.creation import TopicSpec, plan_topic
+from loggos.streams.topics.creation import Assignment, TopicSpec, plan_partitions, plan_topic, with_goal
 from loggos.streams.topics.records import TOPIC_ID_BYTES, PartitionKey, Replica, Topic
-from loggos.streams.topics.rules import DATA, CreateTopic
+from loggos.streams.topics.rules import DATA, REBALANCE_LEVEL, CreateTopic
 from loggos.streams.topics.settings import settings_of
 from loggos.streams.traffic import TrafficByTopic
 from loggos.streams.transactions.coordinator import TransactionCoordinator
-
-REPLICAS = "replicas"  # the name of the replication protocol among a registration's addresses
 
 
 class LockBinder(Protocol):
@@ -391,14 +389,9 @@ class Broker(BaseLogListener):
 
     # --- changing topics --------------------------------------------------------------------------------------------------------
 
-    def racks(self) -> dict[int, str]:
-        """Return the rack of every broker of the cluster, including those that are down or shutting down."""
-        nodes = {info.node for info in current_nodes(self.context.config, self.context.members)}
-        racks = {broker.node: "" for broker in self.topics.brokers}
-        for registration in self.context.members.registrations:
-            if registration.kind == DATA and (registration.node in nodes or registration.node in racks):
-                racks[registration.node] = registration.place.rack if registration.place is not None else ""
-        return racks
+    def racks(self) -> Mapping[int, str]:
+        """Return the rack of every broker that takes replicas: also those that are down, but none that is being drained."""
+        return broker_layout(self.context.config, self.context.members, self.topics).racks
 
     async def create_topic(self, spec: TopicSpec, *, validate_only: bool = False) -> CreateTopic:
         """Create a topic and return the command that created it.
@@ -409,12 +402,23 @@ class Broker(BaseLogListener):
         racks = self.racks()
         partitions = section.partitions if spec.partitions is None else spec.partitions
         replication_factor = min(section.replication, len(racks)) if spec.replication_factor is None else spec.replication_factor
+        is_capped = spec.replication_factor is None and not spec.assignment and replication_factor < section.replication
         spec = spec._replace(partitions=partitions, replication_factor=replication_factor)
         commands = plan_topic(self.topics, racks, spec, self.context.env.entropy.token(TOPIC_ID_BYTES))
+        if (is_capped or spec.assignment) and self.level >= REBALANCE_LEVEL:
+            commands = with_goal(commands, section.replication if is_capped else 0, is_pinned=bool(spec.assignment))
         if not validate_only:
             await self.execute(commands, Code.TOPIC_ALREADY_EXISTS)
         assert isinstance(commands[0], CreateTopic)
         return commands[0]
+
+    def plan_partitions(self, topic: Topic, count: int, assignment: Assignment | None = None) -> list[Command]:
+        """Return the commands that extend a topic to `count` partitions, or raise KafkaError."""
+        commands = plan_partitions(self.topics, self.racks(), topic, count, assignment)
+        if self.level < REBALANCE_LEVEL:
+            return commands
+        replication_factor = 0 if assignment else self.topics.partitions[topic.id, 0].replication_factor
+        return with_goal(commands, replication_factor, is_pinned=bool(assignment))
 
     async def execute(self, commands: Sequence[Command], rejection_code: Code) -> None:
         """Propose the commands to the metadata log one after another, and wait until each is applied.

@@ -9,12 +9,22 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from loggos.base.events import Event, LockBound, LockReleased, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import (
+    Event,
+    LockBound,
+    LockReleased,
+    NodeDataAbandoned,
+    NodeRemoved,
+    RegistrationDraining,
+    RegistrationFenced,
+    RegistrationLive,
+)
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandHandler, TableStateMachine
 from loggos.streams.groups.rules import Groups
 from loggos.streams.quotas.rules import Quotas
 from loggos.streams.topics.changes import TopicChanges
+from loggos.streams.topics.removal import drop_node
 from loggos.streams.topics.rules import DropTopic, Topics
 from loggos.streams.transactions.rules import Transactions
 
@@ -27,7 +37,15 @@ class StreamsMachine(TableStateMachine):
 
     ID = STREAMS
     LEVEL = LEVEL
-    CONSUMES = (RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased)
+    CONSUMES = (
+        RegistrationLive,
+        RegistrationDraining,
+        RegistrationFenced,
+        LockBound,
+        LockReleased,
+        NodeRemoved,
+        NodeDataAbandoned,
+    )
 
     GROUPS: ClassVar[type[Groups]] = Groups
 
@@ -50,8 +68,11 @@ class StreamsMachine(TableStateMachine):
         return dropped
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
-        """Apply an event of another state machine about a broker's registration or a lock.
+        """Apply an event of another state machine about a broker's registration, a removed node or a lock.
 
         Return whether it changed the state.
         """
+        if isinstance(event, NodeRemoved | NodeDataAbandoned):
+            drop_node(self.topics, event.node, accepts_loss=isinstance(event, NodeDataAbandoned))
+            return True
         return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, cast
 
 import msgspec
@@ -14,14 +15,17 @@ from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.interfaces import Environment
 from loggos.base.limits import GROUP_SESSION_MS
+from loggos.base.state_machine import Command
 from loggos.node.config import Ports, is_host, parse_address
-from loggos.node.controller import Controller
+from loggos.node.controller import Changed, Controller
 from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
 from loggos.streams import diagnostics
+from loggos.streams.layout import REPLICAS, broker_layout
 from loggos.streams.log.file_cache import files_max
 from loggos.streams.machine import STREAMS, StreamsMachine
 from loggos.streams.topics.controller import LeaderBalancer, elections
+from loggos.streams.topics.rebalancing import Rebalancer
 from loggos.streams.transactions.controller import overdue
 
 if TYPE_CHECKING:
@@ -82,17 +86,28 @@ class StreamsNodeService(DataService):
     MACHINE = StreamsMachine
 
     def attach(self, replica: Replica) -> None:
-        """Start the controllers that elect partition leaders, end overdue transactions and balance leadership."""
+        """Start the controllers that elect partition leaders, end overdue transactions, and balance leaders and replicas."""
         machine = cast(StreamsMachine, self.machine)
         env = self.context.env
         topics = machine.topics
         transactions = machine.transactions
         elect = lambda changed, cluster_ms: (elections(topics, changed), None)
         end_overdue = lambda changed, cluster_ms: overdue(transactions, changed, cluster_ms)
+        members = self.context.members
+        leaders = LeaderBalancer(topics)
+        replicas = Rebalancer(
+            topics, lambda: broker_layout(self.context.config, members, topics) if members.has_changed else None
+        )
+
+        def balance(changed: Changed, cluster_ms: int) -> tuple[Sequence[Command], int]:
+            preferred, leaders_due_ms = leaders.steps(changed, cluster_ms)
+            moves, moves_due_ms = replicas.steps(cluster_ms)
+            return [*preferred, *moves], min(leaders_due_ms, moves_due_ms or leaders_due_ms)
+
         self._controllers = (
             Controller(env, replica, STREAMS, (topics.brokers, topics.partitions, topics.topics, topics.broker_settings), elect),
             Controller(env, replica, STREAMS, (transactions.ids,), end_overdue),
-            Controller(env, replica, STREAMS, (), LeaderBalancer(topics).steps),
+            Controller(env, replica, STREAMS, (topics.brokers, topics.partitions, members.nodes, members.drains), balance),
         )
 
     def explain(self, what: list[str]) -> list[str]:
@@ -153,8 +168,7 @@ class StreamsNodeService(DataService):
     @classmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         """Open the broker's partitions, and return its addresses for Kafka clients and for replication."""
-        from loggos.streams.backup import PartitionSource
-        from loggos.streams.broker import REPLICAS  # imported late: the control process does not need it
+        from loggos.streams.backup import PartitionSource  # imported late: the control process does not need it
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
         from loggos.streams.kafka.server import KafkaServer
         from loggos.streams.metrics import METRICS, BrokerMetrics

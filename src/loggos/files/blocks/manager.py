@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from loggos.base.table import Table
 from loggos.files.blocks import extents, placement
-from loggos.files.blocks.records import Block, DataNode, DataNodes
+from loggos.files.blocks.records import AdminState, Block, DataNode, DataNodes
 from loggos.files.commands import (
     ChangeHandlers,
     ChangeOrigin,
@@ -24,6 +24,7 @@ from loggos.files.commands import (
     ReplicaCopied,
     ReportCorrupt,
     SealBlock,
+    SetFilling,
     SetFull,
     SetMode,
     TrimReplicas,
@@ -51,6 +52,7 @@ class BlockManager:
             ReplicaCopied: self.add_replica,
             TrimReplicas: self.trim,
             MoveReplica: self.move,
+            SetFilling: self.set_filling,
             SetFull: self.set_full,
             SetMode: self.set_mode,
         }
@@ -161,12 +163,41 @@ class BlockManager:
 
     def join(self, node: int, epoch: int, rack: str) -> None:
         """Mark a data node as live, and register it if it is unknown."""
-        self.stores.put(replace(self.stores.get(node) or DataNode(node, epoch), epoch=epoch, rack=rack, is_live=True))
+        self.stores.put(replace(self.member(node) or DataNode(node, epoch), epoch=epoch, rack=rack, is_live=True))
+
+    def member(self, node: int) -> DataNode | None:
+        """Return the data node with this id, or None if it has never joined or has been removed."""
+        store = self.stores.get(node)
+        return None if store is None or store.is_removed else store
+
+    def set_draining(self, node: int, *, is_draining: bool) -> None:
+        """Decommission a node that is to leave the cluster, or return it to service and let it take its share again."""
+        if (store := self.member(node)) is not None:
+            mode = AdminState.DECOMMISSION if is_draining else AdminState.SERVICE
+            self.stores.put(replace(store, mode=mode, is_filling=not is_draining))
+
+    def drop_node(self, node: int, *, accepts_loss: bool) -> None:
+        """Drop a node that has left the cluster, and its replicas. Last copies stay recorded unless `accepts_loss` is true.
+
+        Either way, fsck reports the files that need such a block.
+        """
+        if node not in self.stores:
+            return
+        self.stores.put(DataNode(node, self.stores[node].epoch, mode=AdminState.DECOMMISSION, is_removed=True))
+        for block in [each for each in self.all if node in each.holders or node in each.damaged]:
+            if accepts_loss or not placement.is_last_copy(block, node):
+                holders = _without(block.holders, node)
+                self.all.put(replace(block, holders=holders, damaged=_without(block.damaged, node), move=None, is_sealed=True))
 
     def leave(self, node: int) -> None:
         """Mark a data node as not live."""
         if node in self.stores:
             self.stores.put(replace(self.stores[node], is_live=False))
+
+    def set_filling(self, change: SetFilling, origin: ChangeOrigin) -> int:
+        """Record whether the sending node is taking its share of the replicas."""
+        self.stores.put(replace(self._store(origin.node), is_filling=change.is_filling))
+        return 0
 
     def set_full(self, change: SetFull, origin: ChangeOrigin) -> int:
         """Record whether the sending node's disk is full."""
@@ -179,9 +210,10 @@ class BlockManager:
         return 0
 
     def _store(self, node: int) -> DataNode:
-        if node not in self.stores:
-            raise FilesError(ErrorKind.ARGUMENT, f"Node {node} stores no files: name one of {sorted(self.stores.keys())}")
-        return self.stores[node]
+        if (store := self.member(node)) is None:
+            nodes = sorted([each.node for each in self.stores if not each.is_removed])
+            raise FilesError(ErrorKind.ARGUMENT, f"Node {node} stores no files: name one of {nodes}")
+        return store
 
 
 def _block_closed(block: int) -> FilesError:

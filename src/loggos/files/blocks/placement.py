@@ -48,6 +48,11 @@ def in_service_holders(block: Block, data_nodes: DataNodes) -> list[int]:
     return [node for node in block.holders if data_nodes[node].is_in_service]
 
 
+def is_last_copy(block: Block, node: int) -> bool:
+    """Return whether the node has the block's only intact replica or, if none is intact, a corrupt one that may be repaired."""
+    return block.holders == (node,) or (not block.holders and node in block.damaged)
+
+
 def is_moving(block: Block, data_nodes: DataNodes) -> bool:
     """Return whether the balancer has requested a move of this block that is unfinished and still possible."""
     if (

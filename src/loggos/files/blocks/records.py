@@ -21,7 +21,11 @@ class AdminState(IntEnum):
 
 
 class DataNode(Record, frozen=True):
-    """A node that stores blocks. `epoch` identifies the process that last joined from it, like a Kafka broker epoch."""
+    """A node that stores blocks. `epoch` identifies the process that last joined from it, like a Kafka broker epoch.
+
+    `is_filling` means that it is taking its share of the replicas. A node that has left the cluster keeps a record with
+    `is_removed`, so that a copy of a block's metadata from before the removal still refers only to known nodes.
+    """
 
     node: int
     epoch: int
@@ -29,6 +33,8 @@ class DataNode(Record, frozen=True):
     is_live: bool = False
     is_full: bool = False
     mode: AdminState = AdminState.SERVICE
+    is_filling: bool = False
+    is_removed: bool = False
 
     @property
     def is_in_service(self) -> bool:

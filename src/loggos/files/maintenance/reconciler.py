@@ -21,7 +21,7 @@ from loggos.base.state_machine import Command
 from loggos.files.blocks import placement
 from loggos.files.blocks.records import Block
 from loggos.files.blocks.statistics import BlockStatistics
-from loggos.files.commands import JoinStore, ReplicaCopied, SealBlock, SetFull, TrimReplicas
+from loggos.files.commands import JoinStore, ReplicaCopied, SealBlock, SetFilling, SetFull, TrimReplicas
 from loggos.files.context import paced
 from loggos.files.errors import FilesError
 from loggos.files.limits import (
@@ -33,6 +33,7 @@ from loggos.files.limits import (
     DISK_ERROR_BACKOFF_MS,
     RECONCILE_INTERVAL_MS,
 )
+from loggos.files.maintenance.share import take_share
 from loggos.files.service import FileService
 from loggos.files.state_machine import FILES, ChangeResult
 from loggos.node.log_listeners import BaseLogListener
@@ -67,6 +68,7 @@ class BlockReconciler(BaseLogListener):
         self._failed: dict[int, tuple[int, float]] = {}  # (failed attempts, time of the next attempt)
         self._backoff_until_s = 0.0
         self.is_held: Callable[[], bool] = lambda: False  # whether a running backup forbids deleting replicas
+        self._filling: asyncio.Task[None] | None = None
         files.context.log.subscribe(FILES, self)
 
     def batch_done(self, index: Index) -> None:
@@ -100,7 +102,10 @@ class BlockReconciler(BaseLogListener):
                 async for block in paced(self._blocks.walk()):
                     self.report_if_missing(block)
                 rack = "/".join([name for name in (location.region, location.zone, location.rack) if name])
-                await files.sender.send(JoinStore(rack, files.superuser.user))
+                joined = files.sender.send(JoinStore(rack, files.superuser.user))
+                if files.context.members.has_changed and files.machine.blocks.member(self._node) is None:
+                    files.sender.send(SetFilling(is_filling=True))
+                await joined
                 files.has_joined.set()
 
     def report_if_missing(self, block: Block) -> None:
@@ -117,6 +122,8 @@ class BlockReconciler(BaseLogListener):
             is_full = self._block_store.is_full or self._loop.time() < self._backoff_until_s
             if is_full != self._stores[self._node].is_full:
                 await files.sender.send(SetFull(is_full))
+            if self._stores[self._node].is_filling and (self._filling is None or self._filling.done()):
+                self._filling = files.env.spawner.spawn(take_share(files), "take-share")
             for packer in files.packers.values():
                 packer.close_if_idle()
             last: asyncio.Future[ChangeResult] | None = None

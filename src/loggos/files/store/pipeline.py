@@ -203,7 +203,7 @@ class PipelineFactory:
         reason |= {
             store.node: f"it is in {store.mode.name.lower()}" for store in self._stores if store.mode is not AdminState.SERVICE
         }
-        return reason
+        return {node: text for node, text in reason.items() if node not in self._stores or not self._stores[node].is_removed}
 
     def not_enough_nodes(self, replication: int) -> FilesError:
         """Return the error for a write that reached too few nodes, with the reason for each unavailable node."""

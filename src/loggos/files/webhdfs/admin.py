@@ -58,7 +58,7 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
     counts = await _count_blocks(call)
     statuses = await call.files.peers.statuses()
     found = []
-    for node in sorted(call.machine.blocks.stores.keys()):
+    for node in sorted([store.node for store in call.machine.blocks.stores if not store.is_removed]):
         store = call.machine.blocks.stores[node]
         identity = {
             "node": node,

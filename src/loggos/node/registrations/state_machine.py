@@ -15,7 +15,14 @@ from typing import Final
 from msgspec import field
 from msgspec.structs import replace
 
-from loggos.base.events import NodeRemoved, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import (
+    NodeDataAbandoned,
+    NodeDrainChanged,
+    NodeRemoved,
+    RegistrationDraining,
+    RegistrationFenced,
+    RegistrationLive,
+)
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import REGISTRATION_ADDRESSES_MAX
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError, TableStateMachine
@@ -23,6 +30,7 @@ from loggos.base.table import Record, Table
 
 MEMBERS: Final = 2  # the state machine's id
 LEVEL: Final = 4
+DRAIN_LEVEL: Final = 5  # the feature level from which nodes can be drained
 
 RegistrationKey = tuple[int, str]  # node, kind
 
@@ -102,6 +110,19 @@ class NodeInfo(Record, frozen=True):
     wants_vote: bool  # False for a node that only holds data
 
 
+class Drain(Record, frozen=True):
+    """An operator's request to move all partitions and blocks off a node.
+
+    `reduces_replication` allows fewer nodes to remain than a replication factor. `accepts_loss` allows the node's removal to
+    discard last copies. A cancelled drain keeps its record, so that the node gets its share of the data back.
+    """
+
+    node: int
+    reduces_replication: bool = False
+    accepts_loss: bool = False
+    is_cancelled: bool = False
+
+
 class Register(Command, frozen=True, tag=1):
     """The command that registers a broker or block store process. Its result is the registration's epoch.
 
@@ -148,23 +169,48 @@ class ChangeNodes(Command, frozen=True, tag=4):
     removed: tuple[int, ...]
 
 
+class StartDrain(Command, frozen=True, tag=10):
+    """The command that starts the drain of a node, or changes its terms. It needs DRAIN_LEVEL."""
+
+    drain: Drain
+
+
+class CancelDrain(Command, frozen=True, tag=11):
+    """The command that returns a draining node to service. It needs DRAIN_LEVEL."""
+
+    node: int
+
+
 class MembersStateMachine(TableStateMachine):
     """The table of registered broker and block store processes, by node and kind of process. Fenced ones stay in it."""
 
     ID = MEMBERS
     LEVEL = LEVEL
-    EMITS = (RegistrationLive, RegistrationDraining, RegistrationFenced, NodeRemoved)
+    EMITS = (RegistrationLive, RegistrationDraining, RegistrationFenced, NodeRemoved, NodeDataAbandoned, NodeDrainChanged)
 
     def __init__(self) -> None:
         self.registrations: Table[RegistrationKey, Registration] = Table(Registration, lambda registration: registration.key)
         self.nodes: Table[int, NodeInfo] = Table(NodeInfo, lambda info: info.node)  # empty until the members first change
+        self.drains: Table[int, Drain] = Table(Drain, lambda drain: drain.node)
         handlers: dict[type[Command], CommandHandler] = {
             Register: self._register,
             ChangeState: self._change,
             Fence: self._fence,
             ChangeNodes: self._change_nodes,
+            StartDrain: self._start_drain,
+            CancelDrain: self._cancel_drain,
         }
-        super().__init__((self.registrations, self.nodes), handlers)
+        super().__init__((self.registrations, self.nodes, self.drains), handlers)
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether a node has ever joined, left or been drained. Until then, no data is moved for the sake of balance."""
+        return bool(len(self.nodes) or len(self.drains))
+
+    def drain_of(self, node: int) -> Drain | None:
+        """Return the drain of a node, or None if it is not being drained."""
+        drain = self.drains.get(node)
+        return None if drain is None or drain.is_cancelled else drain
 
     def current(self, node: int, kind: str, epoch: int) -> Registration | None:
         """Return the registration if it has this epoch and is not fenced, otherwise None."""
@@ -233,6 +279,23 @@ class MembersStateMachine(TableStateMachine):
             if not registration.is_fenced:
                 self.emit(RegistrationFenced(node, registration.kind, registration.epoch))
         self.emit(NodeRemoved(node))
+        if node in self.drains and self.drains.drop(node).accepts_loss:
+            self.emit(NodeDataAbandoned(node))
+
+    def _start_drain(self, command: StartDrain, index: Index, stamps: Stamps) -> int:
+        node = command.drain.node
+        if len(self.nodes) and node not in self.nodes:
+            raise CommandRejectedError(f"node {node} is not a member of the cluster")
+        self.drains.put(command.drain)
+        self.emit(NodeDrainChanged(node, is_draining=True))
+        return 0
+
+    def _cancel_drain(self, command: CancelDrain, index: Index, stamps: Stamps) -> int:
+        if self.drain_of(command.node) is None:
+            raise CommandRejectedError(f"node {command.node} is not being drained")
+        self.drains.put(Drain(command.node, is_cancelled=True))
+        self.emit(NodeDrainChanged(command.node, is_draining=False))
+        return 0
 
     def _require_current(self, command: ChangeState | Fence) -> Registration:
         registration = self.current(command.node, command.kind, command.epoch)

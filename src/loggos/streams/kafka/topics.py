@@ -11,7 +11,7 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.config_entries import topic_configs
 from loggos.streams.kafka.throttling import MUTATIONS
-from loggos.streams.topics.creation import TopicSpec, plan_partitions
+from loggos.streams.topics.creation import TopicSpec
 from loggos.streams.topics.records import Topic
 from loggos.streams.topics.rules import DropTopic
 
@@ -74,7 +74,7 @@ async def _extend(broker: Broker, request: Request, entry: Any, times: int) -> d
             raise KafkaError(Code.INVALID_REQUEST, f"the request names topic {entry.name} {times} times")
         topic = named(broker, entry.name)
         nodes = None if entry.assignments is None else tuple([tuple(each.broker_ids) for each in entry.assignments])
-        commands = plan_partitions(broker.topics, broker.racks(), topic, entry.count, nodes)
+        commands = broker.plan_partitions(topic, entry.count, nodes)
         if not request.message.validate_only:
             await broker.execute(commands, Code.INVALID_PARTITIONS)
     except KafkaError as failure:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.streams.topics.records import BrokerSettings, PartitionRow, Setting, Stall, Topic, TopicId
-from loggos.streams.topics.rules import IN_MEMORY, Topics
+from loggos.streams.topics.rules import IN_MEMORY, REBALANCE_LEVEL, Topics
 
 STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be proposed
 
@@ -30,6 +30,13 @@ class AddPartitions(Command, frozen=True, tag=6):
     assignment: tuple[tuple[int, ...], ...]
 
 
+class AddPartitionsWithGoal(AddPartitions, frozen=True, tag=15):
+    """Add partitions, and record for the rebalancer their full replication factor and whether a user chose the assignment."""
+
+    replication_factor: int = 0
+    is_pinned: bool = False
+
+
 class ChangeSettings(Command, frozen=True, tag=7):
     """Replace a topic's settings, if they still equal `expected`."""
 
@@ -43,12 +50,18 @@ class ReassignPartition(Command, frozen=True, tag=8):
 
     Adding a node starts a new leader epoch, even though the leader stays. The node may have had the partition before and deleted
     it since, so its earlier acknowledgements must not count.
+
+    This is a user's choice. From REBALANCE_LEVEL on, it pins the partition, and `nodes` set its replication factor.
     """
 
     topic: TopicId
     number: int
     epoch: int
     nodes: tuple[int, ...]
+
+
+class MovePartition(ReassignPartition, frozen=True, tag=16):
+    """A reassignment by the rebalancer. It keeps the replication factor, and elects the preferred leader if it can."""
 
 
 class ElectPreferred(Command, frozen=True, tag=9):
@@ -101,9 +114,11 @@ class TopicChanges:
         self._topics = topics
         self.rules: Mapping[type[Command], CommandHandler] = {
             AddPartitions: self._add_partitions,
+            AddPartitionsWithGoal: self._add_partitions_with_goal,
             ChangeSettings: self._change_settings,
             ChangeBrokerSettings: self._change_broker_settings,
             ReassignPartition: self._reassign,
+            MovePartition: self._move,
             ElectPreferred: self._elect_preferred,
             ElectUnclean: self._elect_unclean,
             DeleteBefore: self._delete_before,
@@ -131,6 +146,12 @@ class TopicChanges:
         self._topics.create_partitions(topic.id, topic.partitions, command.assignment)
         return topic.partitions + len(command.assignment)
 
+    def _add_partitions_with_goal(self, command: AddPartitionsWithGoal, index: Index, stamps: Stamps) -> int:
+        count = self._add_partitions(command, index, stamps)
+        numbers = range(command.previous_count, count)
+        self._topics.set_goal(command.topic, numbers, command.replication_factor, is_pinned=command.is_pinned)
+        return count
+
     def _change_settings(self, command: ChangeSettings, index: Index, stamps: Stamps) -> int:
         topic = self._topic(command.topic)
         if topic.settings != command.expected:
@@ -151,6 +172,21 @@ class TopicChanges:
         return 0
 
     def _reassign(self, command: ReassignPartition, index: Index, stamps: Stamps) -> int:
+        changed = self._reassigned(command)
+        if stamps.level >= REBALANCE_LEVEL:
+            changed = replace(changed, wanted_replicas=0, is_pinned=True)
+        self._topics.partitions.put(changed)
+        return 0
+
+    def _move(self, command: MovePartition, index: Index, stamps: Stamps) -> int:
+        changed = self._reassigned(command)
+        changed = changed.with_factor(self._topics.partitions[changed.key].replication_factor)
+        if self._topics.can_elect_preferred(changed):
+            changed = self._topics.with_leader(changed, changed.replicas[0], changed.isr)
+        self._topics.partitions.put(changed)
+        return 0
+
+    def _reassigned(self, command: ReassignPartition) -> PartitionRow:
         partition = self._partition(command.topic, command.number, command.epoch)
         if not command.nodes and not partition.is_reassigning:
             raise CommandRejectedError("the partition has no reassignment in progress")
@@ -170,8 +206,7 @@ class TopicChanges:
         changed = self._topics.elect(changed) or changed
         if changed.leader and changed.leader not in replicas:
             raise CommandRejectedError("none of the remaining replicas can lead")
-        self._topics.partitions.put(changed)
-        return 0
+        return changed
 
     def _elect_preferred(self, command: ElectPreferred, index: Index, stamps: Stamps) -> int:
         changed = 0

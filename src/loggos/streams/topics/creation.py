@@ -11,10 +11,10 @@ from typing import NamedTuple
 from loggos.base.limits import PARTITIONS_PER_COMMAND_MAX, PARTITIONS_PER_TOPIC_MAX
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code, KafkaError
-from loggos.streams.topics.changes import AddPartitions
+from loggos.streams.topics.changes import AddPartitions, AddPartitionsWithGoal
 from loggos.streams.topics.placement import count_replicas, place_replicas
 from loggos.streams.topics.records import Topic, TopicId
-from loggos.streams.topics.rules import CreateTopic, Topics, topic_name_error
+from loggos.streams.topics.rules import CreateTopic, CreateTopicWithGoal, Topics, topic_name_error
 from loggos.streams.topics.settings import InvalidSettingError, check_topic_settings
 
 Assignment = tuple[tuple[int, ...], ...]  # the nodes of each partition, the preferred leader first
@@ -37,7 +37,8 @@ class TopicSpec(NamedTuple):
 def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic: TopicId) -> list[Command]:
     """Return the commands that create a topic, or raise KafkaError.
 
-    `racks` covers all brokers, live or not. `spec` must have an assignment, or both a partition count and a replication factor.
+    `racks` covers all brokers that take replicas, live or not. `spec` must have an assignment, or both a partition count and a
+    replication factor.
     """
     name, partitions, replication_factor, assignment, settings = spec
     if reason := topic_name_error(name):
@@ -62,6 +63,22 @@ def _add_partition_commands(topic: TopicId, previous_count: int, assignment: Ass
     return [AddPartitions(topic, previous_count + at, assignment[at : at + step]) for at in range(0, len(assignment), step)]
 
 
+def with_goal(commands: Sequence[Command], replication_factor: int, *, is_pinned: bool) -> list[Command]:
+    """Return the commands of `plan_topic` or `plan_partitions` in a form that also informs the rebalancer.
+
+    `replication_factor` is the number of replicas to reach when the cluster has enough brokers, and `is_pinned` means that a user
+    chose the assignment. The result needs REBALANCE_LEVEL.
+    """
+    found: list[Command] = []
+    for each in commands:
+        if isinstance(each, CreateTopic):
+            found.append(CreateTopicWithGoal(each.id, each.name, each.assignment, each.settings, replication_factor, is_pinned))
+        else:
+            assert isinstance(each, AddPartitions)
+            found.append(AddPartitionsWithGoal(each.topic, each.previous_count, each.assignment, replication_factor, is_pinned))
+    return found
+
+
 def plan_partitions(
     topics: Topics, racks: Mapping[int, str], topic: Topic, count: int, assignment: Assignment | None = None
 ) -> list[Command]:
@@ -73,9 +90,8 @@ def plan_partitions(
         )
     _check_count(count)
     if assignment is None:
-        first = topics.partitions[topic.id, 0]
-        # During a reassignment a partition has both its old and its new replicas.
-        replication_factor = len(first.replicas) - len(first.removing)
+        # While nodes drain, fewer brokers may take replicas than the existing partitions use.
+        replication_factor = max(min(topics.partitions[topic.id, 0].replication_factor, len(racks)), 1)
         return _add_partition_commands(topic.id, topic.partitions, _place(topics, racks, more, replication_factor))
     if len(assignment) != more:
         raise KafkaError(

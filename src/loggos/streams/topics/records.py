@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from msgspec import field
+from msgspec.structs import replace
 
 from loggos.base.table import Record
 
@@ -91,6 +92,8 @@ class PartitionRow(Record, frozen=True):
     - `start` is the offset set by DeleteRecords. Every replica's log starts there or later.
     - `reported_ends` collects the replicas' log end offsets while there is no leader because all ISR members have lost their
       unsynced records.
+    - `wanted_replicas` is the replication factor while the partition is assigned to fewer nodes than that, and otherwise 0.
+    - `is_pinned` means that a user has chosen the replicas, so they are not moved for the sake of balance.
     """
 
     topic: TopicId
@@ -106,6 +109,22 @@ class PartitionRow(Record, frozen=True):
     start: int = 0
     reported_ends: tuple[ReportedLogEnd, ...] = field(default=(), name="offered")
     stalls: tuple[Stall, ...] = ()  # reported by the current leader
+    wanted_replicas: int = 0
+    is_pinned: bool = False
+
+    @property
+    def assigned(self) -> tuple[int, ...]:
+        """The nodes that have the replicas once any reassignment in progress is complete."""
+        return tuple([node for node in self.replicas if node not in self.removing]) if self.removing else self.replicas
+
+    @property
+    def replication_factor(self) -> int:
+        """The number of replicas that the partition should have. It has fewer while the cluster has too few brokers."""
+        return self.wanted_replicas or len(self.assigned)
+
+    def with_factor(self, replication_factor: int) -> PartitionRow:
+        """Return the partition with this replication factor as its goal, if it has fewer replicas. This needs feature level 5."""
+        return replace(self, wanted_replicas=replication_factor if replication_factor > len(self.assigned) else 0)
 
     @property
     def is_reassigning(self) -> bool:

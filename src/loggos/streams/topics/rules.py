@@ -42,6 +42,7 @@ from loggos.streams.topics.records import (
 DATA: Final = "data"  # the kind of registration that brokers have
 UNCLEAN: Final = Setting("unclean.leader.election.enable", "true")
 IN_MEMORY: Final = Setting("loggos.durability", "replicated")
+REBALANCE_LEVEL: Final = 5  # the feature level from which partitions record their replication factor and explicit assignments
 PRODUCER_ID_BLOCK: Final = 1_000  # how many producer ids a broker reserves at a time
 
 
@@ -52,6 +53,13 @@ class CreateTopic(Command, frozen=True, tag=1):
     name: str
     assignment: tuple[tuple[int, ...], ...]
     settings: tuple[Setting, ...] = ()
+
+
+class CreateTopicWithGoal(CreateTopic, frozen=True, tag=14):
+    """Create a topic, and record for the rebalancer its full replication factor and whether a user chose the assignment."""
+
+    replication_factor: int = 0
+    is_pinned: bool = False
 
 
 class DropTopic(Command, frozen=True, tag=2):
@@ -127,6 +135,7 @@ class Topics:
         self.led_by = self.partitions.group(lambda partition: partition.leader)
         self.rules: Mapping[type[Command], CommandHandler] = {
             CreateTopic: self._create,
+            CreateTopicWithGoal: self._create_with_goal,
             DropTopic: self._drop,
             ElectLeaders: self._elect,
             ChangeIsr: self._change_isr,
@@ -273,6 +282,16 @@ class Topics:
         self.topics.put(Topic(command.id, command.name, len(command.assignment), command.settings))
         self.create_partitions(command.id, 0, command.assignment)
         return len(command.assignment)
+
+    def _create_with_goal(self, command: CreateTopicWithGoal, index: Index, stamps: Stamps) -> int:
+        count = self._create(command, index, stamps)
+        self.set_goal(command.id, range(count), command.replication_factor, is_pinned=command.is_pinned)
+        return count
+
+    def set_goal(self, topic: TopicId, numbers: range, replication_factor: int, *, is_pinned: bool) -> None:
+        """Record the full replication factor of partitions that were just created, and whether a user chose their replicas."""
+        for number in numbers:
+            self.partitions.put(replace(self.partitions[topic, number].with_factor(replication_factor), is_pinned=is_pinned))
 
     def check_assignment(self, assignment: Sequence[tuple[int, ...]]) -> None:
         """Raise CommandRejectedError unless each partition of a replica assignment has distinct replicas, at least one live."""

@@ -1,0 +1,170 @@
+"""Decides which partitions to move when nodes join and leave the cluster. This module does no I/O.
+
+*Repairs* come first: they replace the replicas of nodes that are draining or gone, and add those that a partition lacks. When
+none is left and all brokers are up, *balancing* makes moves that each lower the first of these measures that they change:
+
+1. how crowded each partition's replicas are in zones, and then in racks;
+2. the sum of the squares of the brokers' replica counts;
+3. the same for their counts of preferred leaders.
+
+The measures cannot fall for ever, so balancing ends and never oscillates. They do not depend on which brokers are live, so a
+restart moves nothing. Balancing leaves a partition alone if a user has assigned its replicas.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import chain, islice
+from typing import NamedTuple
+
+from loggos.base.limits import PARTITION_MOVES_MAX, REBALANCE_PARTITIONS_PER_MS, REBALANCE_PAUSE_MS
+from loggos.base.state_machine import Command
+from loggos.streams.topics.changes import MovePartition
+from loggos.streams.topics.placement import crowding
+from loggos.streams.topics.records import PartitionRow
+from loggos.streams.topics.rules import Topics
+
+Nodes = tuple[int, ...]
+
+
+class BrokerLayout(NamedTuple):
+    """Where replicas belong.
+
+    `racks` has the rack of each broker that stays in the cluster, whether it is live or not. `must_replace` lists the draining
+    nodes whose replicas may not be dropped, even if no broker is left to take them.
+    """
+
+    racks: Mapping[int, str]
+    must_replace: frozenset[int] = frozenset()
+
+
+class MovePlan:
+    """One round of planning. Each decision assumes that the moves in progress, and the earlier ones of this round, succeed."""
+
+    def __init__(self, topics: Topics, layout: BrokerLayout) -> None:
+        self._topics = topics
+        self._layout = layout
+        self._racks = layout.racks
+        self._live = sorted([broker.node for broker in topics.brokers if broker.node in layout.racks and not broker.is_draining])
+        self._load = Counter([node for row in topics.partitions for node in row.assigned])
+        self._leads = Counter([row.replicas[0] for row in topics.partitions])
+
+    def moves(self) -> list[MovePartition]:
+        """Return the moves to start, so that at most PARTITION_MOVES_MAX partitions are being copied."""
+        moving = [row for row in self._topics.partitions if row.is_reassigning]
+        resting = [row for row in self._topics.partitions if not row.is_reassigning]
+        # A move that waits for a broker to return must not hold up the others.
+        copying = [row for row in moving if self._topics.has_leader(row) and set(row.adding) & set(self._live)]
+        budget = max(PARTITION_MOVES_MAX - len(copying), 0)
+        redirected = islice(self._plan(moving, self.repaired), PARTITION_MOVES_MAX)
+        repairs = list(chain(redirected, islice(self._plan(resting, self.repaired), budget)))
+        if repairs or len(self._live) < len(self._racks):
+            return repairs
+        # Partitions with few replicas go first, because only a move can shift their leadership.
+        movable = sorted(filter(self._is_movable, resting), key=lambda row: len(row.replicas))
+        spare = max(budget - PARTITION_MOVES_MAX // 2, 0)  # so that slow moves for balance never hold up a repair
+        copies = list(islice(self._plan(movable, self._better_replicas), spare))
+        return copies if copies or copying else list(islice(self._plan(movable, self._better_leader), budget))
+
+    def _plan(self, rows: Sequence[PartitionRow], decide: Callable[[PartitionRow], Nodes]) -> Iterator[MovePartition]:
+        for row in rows:
+            nodes = decide(row)
+            if nodes != row.assigned:
+                self._load.subtract(row.assigned)
+                self._load.update(nodes)
+                self._leads[row.replicas[0]] -= 1
+                self._leads[nodes[0]] += 1
+                yield MovePartition(row.topic, row.number, row.epoch, nodes)
+
+    # --- repairs ----------------------------------------------------------------------------------------------------------------
+
+    def repaired(self, row: PartitionRow) -> Nodes:
+        """Return the nodes that the partition should have: without those that leave, and as many as its replication factor.
+
+        A replica that nothing can replace yet stays in the result.
+        """
+        unwanted = [node for node in row.assigned if node not in self._racks]
+        if any(node not in self._racks for node in row.removing):  # a drain does not wait for a target that went down
+            unwanted += [node for node in row.adding if node in self._racks and node not in self._live]
+        if not (unwanted or row.wanted_replicas) or not self._topics.has_leader(row):
+            return row.assigned
+        nodes = list(row.assigned)
+        free = [node for node in self._live if node not in nodes]
+        while free and (unwanted or len(nodes) < row.replication_factor):
+            kept = [node for node in nodes if node not in unwanted]
+            best = min(free, key=lambda node: (self._crowding([*kept, node]), self._load[node], node))
+            free.remove(best)
+            if unwanted:
+                nodes[nodes.index(unwanted.pop(0))] = best
+            else:
+                nodes.append(best)
+        return self._reduced(row, nodes)
+
+    def _reduced(self, row: PartitionRow, nodes: Sequence[int]) -> Nodes:
+        """Return `nodes` without the leaving ones that no broker can replace, as far as that is allowed and safe."""
+        staying = [node for node in nodes if node in self._racks]
+        has_every_broker = bool(staying) and len(staying) == len(self._racks)
+        # Otherwise the smaller ISR could stop acks=all writes, or be a single disk.
+        is_healthy = all(node in self._live and (node in row.in_sync or node not in row.replicas) for node in staying)
+        dropped = set(nodes) - self._layout.must_replace if has_every_broker and is_healthy else set()
+        if staying and not row.removing:
+            dropped.update(row.adding)  # these replicas were additional, so the partition loses none
+        return tuple([node for node in nodes if node in self._racks or node not in dropped])
+
+    # --- balancing --------------------------------------------------------------------------------------------------------------
+
+    def _is_movable(self, row: PartitionRow) -> bool:
+        is_healthy = len(row.isr) == len(row.replicas) and self._topics.has_leader(row)
+        return is_healthy and not row.is_pinned and all(node in self._racks for node in row.replicas)
+
+    def _crowding(self, nodes: Sequence[int]) -> tuple[int, int]:
+        return crowding([self._racks[node] for node in nodes])
+
+    def _better_replicas(self, row: PartitionRow) -> Nodes:
+        """Return the partition's nodes after the best exchange of one replica, or unchanged if none is an improvement."""
+        load = self._load
+        racks = self._racks
+        best = row.replicas
+        best_score = None
+        for target in [node for node in self._live if node not in row.replicas]:
+            for source in reversed(row.replicas):  # on a tie, the preferred leader stays
+                load_change = load[target] + 1 - load[source]
+                if load_change >= 0 and racks[source] == racks[target]:
+                    continue
+                best_score = best_score or (self._crowding(row.replicas), 0)
+                nodes = tuple([target if node == source else node for node in row.replicas])
+                if (score := (self._crowding(nodes), load_change)) < best_score:
+                    best = nodes
+                    best_score = score
+        return best
+
+    def _better_leader(self, row: PartitionRow) -> Nodes:
+        """Return the partition's nodes with another one first, if that evens out the preferred leaders."""
+        best = min(row.replicas, key=self._leads.__getitem__)
+        if self._leads[row.replicas[0]] - self._leads[best] < 2:
+            return row.replicas
+        return (best, *[node for node in row.replicas if node != best])
+
+
+class Rebalancer:
+    """Paces the planning of moves for a controller, because each round reads all partitions.
+
+    `layout` returns None while the cluster's members have never changed, and then nothing is moved.
+    """
+
+    def __init__(self, topics: Topics, layout: Callable[[], BrokerLayout | None]) -> None:
+        self._topics = topics
+        self._layout = layout
+        self._due_ms = 0
+
+    def steps(self, cluster_ms: int) -> tuple[Sequence[Command], int | None]:
+        """Return the moves to propose, and when to be called again even if no metadata changes, on the clock of `cluster_ms`."""
+        layout = self._layout()
+        if layout is None:
+            return [], None
+        if cluster_ms < self._due_ms:
+            return [], self._due_ms
+        self._due_ms = cluster_ms + REBALANCE_PAUSE_MS + len(self._topics.partitions) // REBALANCE_PARTITIONS_PER_MS
+        moves = MovePlan(self._topics, layout).moves()
+        return moves, self._due_ms if moves else None

@@ -1,0 +1,129 @@
+"""Clusters that grow, shrink and lose nodes while clients write records and files. Nothing that was acknowledged is lost."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from loggos.base.state_machine import CommandRejectedError
+from tests.sim.services.growing import simulate, until
+
+pytestmark = pytest.mark.slow
+
+
+def replica_counts(site):
+    return Counter(node for row in site.topics.partitions for node in row.replicas)
+
+
+def stored_bytes(site):
+    used = Counter()
+    for block in site.blocks.all:
+        used.update(dict.fromkeys(block.holders, block.length))
+    return used
+
+
+async def grow_and_shrink(site):
+    await site.init()
+    await site.create_topic("default", 4)
+    await site.create_topic("single", 3, 1)
+    for number in range(6):
+        await site.put(f"/three/{number}", 20_000)
+        await site.put(f"/one/{number}", 20_000, replication=1)
+    site.single_copies = (0,)
+    site.start_load("default", "single")
+    await site.join()
+    await site.join()
+    await site.settle()
+    assert sorted(len(row.isr) for row in site.topics.partitions) == [1, 1, 1, 3, 3, 3, 3]
+    await site.join()
+    await site.join()
+    await until(lambda: replica_counts(site) == dict.fromkeys(range(1, 6), 3), "the partitions are balanced")
+    await site.settle()
+    await until(lambda: all(site.topics.led_by.count(node) for node in range(1, 6)), "every node leads")
+    used = stored_bytes(site)
+    assert min(used[node] for node in range(1, 6)) > used.total() / 5 * 0.7, used
+    await site.drain(1)
+    leader = next(machine for machine in site.machines.values() if machine.node.is_leader)
+    leader.host.crash()  # the drain is on the log, so the next leader continues it
+    await asyncio.sleep(2)
+    leader.start()
+    await site.remove(1)
+    await site.drain(4)
+    await site.remove(4)
+    with pytest.raises(CommandRejectedError, match=r"replication factor 3, but only 2 node.*--reduce-replication"):
+        await site.drain(2)
+    for node in (2, 3):
+        await site.drain(node, reduce_replication=True)
+        await site.remove(node)
+        await site.settle()
+    with pytest.raises(CommandRejectedError, match="no other node can store"):
+        await site.drain(5, reduce_replication=True)
+    assert list(replica_counts(site)) == list(stored_bytes(site)) == [5]
+    await site.verify()
+
+
+@pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 8)]])
+def test_one_node_grows_to_five_and_shrinks_to_one_under_load(seed):
+    simulate(grow_and_shrink, seed)
+
+
+def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
+    async def scenario(site):
+        await site.configure(4)
+        await site.create_topic("t", 4)
+        site.start_load("t")
+        await site.settle()
+        site.machines[3].host.crash()
+        await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
+        await site.replace(3)
+        await site.settle()
+        await site.create_topic("alone", 1, replicas=(1,))
+        await site.put("/alone", 5_000, replication=1)
+        site.machines[1].host.crash()
+        await until(lambda: 1 not in site.topics.brokers, "the broker is fenced")
+        progress = await site.progress(1)
+        assert (progress.lost_partitions, progress.lost_blocks, progress.under_replicated_partitions) == (("alone-0",), 1, 3)
+        with pytest.raises(CommandRejectedError, match=r"has the last copy of partition alone-0.*--accept-loss"):
+            await site.drain(1)
+        await site.drain(1, accept_loss=True)
+        await site.remove(1)
+
+        async def delete_missing(_, web):
+            assert [each["path"] for each in (await web.ask("GET", "/", "FSCK")).json["missing"]] == ["/alone"]
+            assert [each["node"] for each in (await web.ask("GET", "/", "GETNODES")).json] == [2, 3, 4]
+            assert (await web.ask("DELETE", "/alone", "DELETE")).is_done
+            del site.files["/alone"]
+
+        await site.as_client(delete_missing)
+        await site.settle()
+        await site.join(number=1)
+        await until(lambda: replica_counts(site)[1] == 3 and stored_bytes(site)[1], "the node takes its share")
+        await site.verify()
+
+    simulate(scenario)
+
+
+def test_a_cluster_with_fixed_voters_moves_nothing_until_a_node_is_drained():
+    async def scenario(site):
+        await site.configure(3)
+        site.machines[3].host.crash()
+        await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
+        await site.create_topic("t", 6, 1)
+        await site.put("/f", 100_000, replication=1)
+        before = stored_bytes(site)
+        site.machines[3].start()
+        await until(lambda: site.blocks.stores[3].is_live, "the node is back")
+        await asyncio.sleep(4)
+        assert (replica_counts(site), stored_bytes(site)) == ({1: 3, 2: 3}, before)
+        await site.drain(1)
+        await until(lambda: replica_counts(site) == {2: 3, 3: 3} and not stored_bytes(site)[1], "the node is empty")
+        await site.create_topic("during", 3)
+        assert not replica_counts(site)[1]
+        await site.first.call(lambda node: node.placement.cancel_drain(1))
+        await until(lambda: replica_counts(site) == {1: 5, 2: 5, 3: 5} and stored_bytes(site)[1], "the node has its share")
+        with pytest.raises(CommandRejectedError, match="node 1 is not being drained"):
+            await site.first.call(lambda node: node.placement.cancel_drain(1))
+        with pytest.raises(CommandRejectedError, match="no node 9: its nodes are 1, 2, 3"):
+            await site.drain(9)
+
+    simulate(scenario)
