@@ -130,7 +130,17 @@ def test_only_the_owner_and_administrators_can_read_or_append_to_a_ledger(secure
         foreign.delete("zk-other-job")
 
 
+def test_a_job_does_not_start_under_a_znode_that_another_user_prepared(secured):
+    user = user_of(secured, "zk-job-late", ROOT)
+    with stock_kazoo(secured, f"{secured.admin.user}:{secured.admin.secret}") as client:
+        client.ensure_path(f"{ROOT}/zk-prepared")
+    with closing(ClusterBackend(user.cluster[0], WAIT_S, user)) as backend, pytest.raises(LedgerAccessError, match="another id"):
+        backend.write("zk-prepared", 0, b"started")
+
+
 def test_a_ledger_names_a_wrong_secret_as_the_cause(secured):
     wrong = replace(secured.admin, secret="0" * 32)
     with pytest.raises(JobError, match="refused the secret"), closing(ClusterBackend(wrong.cluster[0], WAIT_S, wrong)) as backend:
-        backend.jobs()
+        with pytest.raises(JobError, match="refused the secret"):
+            backend.jobs()
+        backend.jobs()  # kazoo has closed by now, and reports only that

@@ -338,7 +338,7 @@ class SecuredHandshake(Handshake):
             if owner not in ("", NODE_USER) and owner not in connection.access.users.users:
                 self._must_end_session = True  # or a removed user could keep its locks by reconnecting
             elif owner and self._must_end_session:
-                # The client has not proven to be the owner. It is told that the session is over, but the session only times out.
+                # The client has not proven to be the owner. It gets the reply for an expired session, which is left to time out.
                 result = result._replace(session=NO_SESSION)
         super().attached(result)
 

@@ -53,7 +53,7 @@ def read_credentials(frame: bytes) -> Credentials | None:
 
 
 class UnclaimedSessions:
-    """Limits the connect requests that a node proposes to the log for clients that do not go on to sign in.
+    """Limits the connect requests that a node proposes to the log for clients that never sign in.
 
     A client gets its session before it can send credentials. Each request takes a ticket, which is returned at sign-in, or else
     after `lifetime_s`, when the session has expired. Closing the connection does not return it, so this also limits the rate.

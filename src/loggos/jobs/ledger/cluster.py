@@ -16,16 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from kazoo.client import KazooClient
-from kazoo.exceptions import (
-    AuthFailedError,
-    ConnectionLoss,
-    KazooException,
-    NoAuthError,
-    NodeExistsError,
-    NoNodeError,
-    SessionExpiredError,
-)
+from kazoo.exceptions import ConnectionLoss, KazooException, NoAuthError, NodeExistsError, NoNodeError, SessionExpiredError
 from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.protocol.states import KeeperState
 from kazoo.security import ACL, make_acl
 
 from loggos.jobs.limits import CLUSTER_TIMEOUT_S, POLL_INTERVAL_S
@@ -54,16 +47,28 @@ class ClusterBackend:
         self._running: tuple[str, object] | None = None  # the job, and the session of its ephemeral znode
         self._profile = find_profile(profile)
         self._acl: tuple[str, list[ACL]] | None = None  # the job that was last written to, and the ACL of its znode
+        self._is_refused = False
         options = kazoo_options(self._profile) if self._profile else {}
         try:
             self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET, **options)
+            self._client.add_listener(self._on_state_change)
             self._client.start(connect_s)
         except (KazooTimeoutError, ValueError):
+            self._check_not_refused()
             if options and (error := options["handler"].last_error):
                 raise JobError(f"TLS with the cluster at {cluster} failed: {error}: check that the profile is its own") from None
             raise JobError(
                 f"cannot connect to a cluster at {cluster}: start one with `loggos up`, or name yours with --cluster"
             ) from None
+
+    def _on_state_change(self, _: str) -> None:
+        # kazoo closes after AuthFailed, and from then on reports only that it is closed.
+        self._is_refused |= self._client.client_state == KeeperState.AUTH_FAILED
+
+    def _check_not_refused(self) -> None:
+        if self._is_refused and self._profile:
+            what = f"the cluster at {self.cluster} refused the secret of {self._profile.user}"
+            raise JobError(f"{what}: check the profile, or ask for `loggos user rotate`") from None
 
     def _call(self, request: Callable[..., Any], *given: Any, **named: Any) -> Any:
         until_s = time.monotonic() + CLUSTER_TIMEOUT_S
@@ -71,12 +76,12 @@ class ClusterBackend:
             try:
                 return request(*given, **named).get(timeout=left_s)
             except (ConnectionLoss, SessionExpiredError, KazooTimeoutError):
+                self._check_not_refused()
                 time.sleep(POLL_INTERVAL_S)
             except (NodeExistsError, NoNodeError):
                 raise
             except KazooException as error:
-                if self._profile and isinstance(error, AuthFailedError):
-                    raise JobError(f"the cluster refused the secret of {self._profile.user}: check the profile") from None
+                self._check_not_refused()
                 if self._profile and isinstance(error, NoAuthError):
                     why = f"the job belongs to another user, or the grant on the znodes under {ROOT} is missing"
                     raise LedgerAccessError(f"{self._profile.user} may not use {given[0]}: {why}: ask an administrator") from None
@@ -108,13 +113,16 @@ class ClusterBackend:
         if self._profile is None:
             self._call(self._client.create_async, path, data, makepath=may_add_job, **options)
             return
+        own_acl = [make_acl("sasl", self._profile.user, all=True)]
         if may_add_job:
             self._call(self._client.ensure_path_async, ROOT)  # all users share it, so it must not get the owner's ACL
             with suppress(NodeExistsError):
-                self._call(self._client.create_async, f"{ROOT}/{job}", acl=[make_acl("sasl", self._profile.user, all=True)])
+                self._call(self._client.create_async, f"{ROOT}/{job}", acl=own_acl)
         # An entry takes the job's ACL, so that the owner can read what an administrator appends.
         if may_add_job or self._acl is None or self._acl[0] != job:
             self._acl = job, self._call(self._client.get_acls_async, f"{ROOT}/{job}")[0]
+        if name == "0" and self._acl[1] != own_acl:  # the user who created the znode could read and kill the job
+            raise LedgerAccessError(f"{ROOT}/{job} already exists and belongs to another user: give the job another id")
         self._call(self._client.create_async, path, data, acl=self._acl[1], **options)
 
     def read(self, job: str, first: int) -> list[bytes]:
