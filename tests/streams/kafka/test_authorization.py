@@ -14,6 +14,8 @@ from loggos.protocols.kafka.errors import Code
 from loggos.security.grants import CLUSTER_NAME, Grant, Operation, Principal, ResourceType
 from loggos.security.indexed_rights import IndexedRights
 from loggos.security.state_machine import ChangeGrants
+from loggos.streams.groups.consumers.group import ConsumerGroup
+from loggos.streams.groups.consumers.patterns import PatternCache
 from loggos.streams.kafka import sasl
 from loggos.streams.kafka.apis import Api
 from loggos.streams.kafka.authorization import RULES
@@ -423,6 +425,16 @@ def test_a_pattern_matches_only_the_topics_that_each_member_may_describe(broker)
     broker.change(ChangeGrants((grant("ann", DESCRIBE, TOPIC, "t2", True),)))
     ann.client = broker.signed_in("ann")
     assert ann.topics() == {TOPIC_ID}
+
+
+def test_another_coordinator_assigns_no_hidden_topic_before_it_knows_the_rights(broker):
+    broker.add_topic("hidden")
+    assert Member(broker.client((READ, GROUP, "g"), (READ, TOPIC, "t")), "ann").topics() == {TOPIC_ID}
+    topics, tables = broker.broker.topics, broker.broker.groups.tables
+    for is_secured in (True, False):
+        proposed = []
+        ConsumerGroup("g", tables, proposed.append, 0, topics, PatternCache(topics), is_secured).topics_changed(0)
+        assert len(proposed) == (0 if is_secured else 1)
 
 
 # --- other things ---------------------------------------------------------------------------------------------------------------
