@@ -6,9 +6,12 @@ import os
 import pickle
 import random
 import shutil
+import signal
 import subprocess
+import sys
+import time
 import uuid
-from contextlib import closing
+from contextlib import closing, suppress
 from http.client import HTTPSConnection, IncompleteRead
 from pathlib import Path
 from typing import NamedTuple
@@ -19,16 +22,21 @@ import requests
 from msgspec.structs import replace
 
 from loggos.base.errors import ClientError, ConfigError
+from loggos.bench.clusters import free_base_port
 from loggos.cli.fs.main import main
+from loggos.client.admin_api import AdminClient, node_profile
 from loggos.client.errors import ConnectError
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.hadoop_credentials import write_hadoop_credentials
+from loggos.client.listeners import read_listeners
 from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority
-from loggos.security.grants import Operation, ResourceType
+from loggos.security.grants import Grant, Operation, ResourceType
 from loggos.security.profile import Profile
+from loggos.security.secrets_directory import SecretsDirectory
 from tests.cli.kit import LOGGOS, environment
 from tests.client.files.servers import hadoop_in
+from tests.security.secured import secured_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
 DATA = random.Random(3).randbytes(1_500_000)
@@ -182,6 +190,88 @@ def test_fsspecs_webhdfs(user):
         assert fs.cat_file(f"{user.top}/{name}") == DATA
     with pytest.raises((PermissionError, RuntimeError), match="Authentication required"):
         connect(user=user.profile.user).ls(user.top)
+
+
+@pytest.fixture
+def mixed(tmp_path):
+    """A node in mixed mode that keeps a trash: its WebHDFS address, and the profile of a user with a grant on /data."""
+    port = free_base_port()
+    secrets = SecretsDirectory(tmp_path / "secrets")
+    secrets.create("test", time.time())
+    security = f'[security]\nmode = "mixed"\nsecrets = "{secrets.path}"\n'
+    (tmp_path / "node.toml").write_text(f"{security}[files]\nport = {port + 2}\ntrash_minutes = 1440\n")
+    words = f"node --config node.toml --id 1 --data data --base-port {port} --voter 1=127.0.0.1:{port + 4}".split()
+    with subprocess.Popen([*LOGGOS, *words], cwd=tmp_path, env=environment()) as node:
+        try:
+            while node.poll() is None:
+                with suppress(ConnectError):
+                    LoggosFileSystem(webhdfs=f"127.0.0.1:{port + 2}").ls("/")
+                    break
+                time.sleep(0.05)
+            admin = node_profile(secrets, [f"127.0.0.1:{port}"], ())
+            listeners = dict(line.split("=", 1) for line in read_listeners("127.0.0.1", port, admin, 60, 60).splitlines())
+            api = AdminClient([f"127.0.0.1:{listeners['consolePort']}"], admin)
+            secret = api.call("users/add", name="alice", roles=())["secret"]
+            api.call("grants/change", add=[Grant("user:alice", ResourceType.FILE, "/data", Operation.ALL, is_prefix=True)])
+            yield listeners["webhdfs"], replace(admin, user="alice", secret=secret)
+        finally:
+            node.terminate()
+
+
+def test_in_mixed_mode_plain_clients_work_but_may_send_no_credentials(mixed, tmp_path):
+    address, alice = mixed
+    LoggosFileSystem(webhdfs=address).pipe_file("/data/f", b"plain")
+    alice.save(tmp_path / "alice.toml")
+    fs = LoggosFileSystem(profile=alice)
+    token = fs.api.get("GETDELEGATIONTOKEN")["urlString"]
+    with requests.Session() as session:
+        session.trust_env = False
+        url = f"http://{address}/webhdfs/v1/data/f?op=OPEN"
+        assert session.get(url).content == b"plain"
+        for refused in (session.get(url, auth=(alice.user, alice.secret)), session.get(url, params={"delegation": token})):
+            assert refused.status_code == 403 and "only over TLS" in refused.text
+    assert main(["rm", "/data/f", "--profile", str(tmp_path / "alice.toml")]) == 0
+    assert fs.cat_file("/user/alice/.Trash/Current/data/f") == b"plain"
+
+
+JOB = """
+import sys
+import loggos
+
+@loggos.job
+class words:
+    def map_keys(self, line):
+        return line.split()
+
+    combine = sum
+
+if __name__ == "__main__":
+    words.run(*sys.argv[1:], workers=1)
+"""
+
+
+@pytest.mark.full
+def test_a_grant_on_a_directory_is_enough_for_a_jobs_files(user, secured, tmp_path):
+    ledgers = Grant(f"user:{user.profile.user}", ResourceType.ZNODE, "/loggos/jobs", Operation.ALL, is_prefix=True)
+    secured.api.call("grants/change", add=[ledgers])
+    user.fs.pipe_file(f"{user.top}/in", b"a b a\n")
+    (tmp_path / "words.py").write_text(JOB)
+    command = [sys.executable, "words.py", f"loggos://{user.top}/in", f"loggos://{user.top}/out"]
+    variables = {**environment(), "LOGGOS_PROFILE": str(user.file), "LOGGOS_CLUSTER": user.profile.cluster[0]}
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert sorted(b"".join(user.fs.cat(f"{user.top}/out/part-*").values()).split(b"\n")) == [b"", b"a\t2", b"b\t1"]
+
+
+@pytest.mark.full
+def test_our_file_system_signs_in_again_after_a_fail_over(tmp_path):
+    with secured_cluster(tmp_path, nodes=3) as cluster:
+        alice = cluster.add_user("alice", (Operation.ALL, ResourceType.FILE, "/data"))
+        fs = LoggosFileSystem(cluster.nodes[0]["zookeeper"], profile=alice, timeout=120)
+        fs.pipe_file("/data/f", DATA)
+        os.kill(cluster.nodes[0]["pid"], signal.SIGKILL)
+        fs.pipe_file("/data/g", b"after")
+        assert fs.cat(["/data/f", "/data/g"]) == {"/data/f": DATA, "/data/g": b"after"}
 
 
 @pytest.mark.full
