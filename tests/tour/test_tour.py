@@ -57,7 +57,7 @@ def test_a_small_chapter_of_decisions_proves_itself(tmp_path: Path, capsys: pyte
     assert said.count("✓") == 4 and "✗" not in said and "Prequal" in said
     page = report.read_text(encoding="utf-8")
     assert page.count('class="holds"') >= 4 and "Prequal" in page
-    assert page.count("<h1>") == 3 and page.count("<svg") >= 4, "decisions, advice and plan, with their plots"
+    assert page.count("<h1>") == 4 and page.count("<svg") >= 4, "summary, decisions, advice and plan, with their plots"
 
 
 def heed_interrupts() -> None:

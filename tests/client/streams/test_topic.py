@@ -140,6 +140,11 @@ def test_close_stops_the_producer(cluster: Cluster, name: str) -> None:
         topic.send(2)
 
 
+def test_an_empty_group_is_refused(cluster: Cluster, name: str) -> None:
+    with cluster.connect() as connected, pytest.raises(ClientError, match="consumer group is empty"):
+        next(connected.topic(name, int).read(""))
+
+
 def test_a_closed_cluster_reads_but_starts_no_producer(cluster: Cluster, name: str) -> None:
     with cluster.connect() as connected:
         connected.topic(name, int).send(1)

@@ -78,6 +78,8 @@ class TopicReader(Generic[T]):
         start: str,
         settings: Mapping[str, Any],
     ) -> None:
+        if group == "":  # librdkafka would abort the process
+            raise ClientError("the consumer group is empty: name one, or pass None to read without a group")
         if start not in STARTS:
             raise ClientError(f"invalid start {start!r}: use 'earliest' or 'latest'")
         self._topic = topic
