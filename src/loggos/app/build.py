@@ -196,8 +196,8 @@ class Node:
     def scrub(self) -> dict[str, Any]:
         """Start computing a checksum of the whole replicated state in the background, for comparison with other nodes.
 
-        Return the current log position as `slot`, with the fields of `full_digest`. The caller polls until `full_slot` reaches
-        it.
+        Return a dict in which `slot` is the current log position and `full_slot` is that of the latest finished checksum. The
+        caller polls the node's status until `full_slot` reaches `slot`.
         """
         replica = self.member.replica
         if replica is None or replica.stopped:

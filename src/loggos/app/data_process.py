@@ -125,7 +125,10 @@ class DataProcess:
             await asyncio.sleep(METRICS_REPORT_MS / 1000)
 
     def _connection_limits(self, services: Sequence[type[DataService]]) -> dict[str, int]:
-        """Return the connection limit of each service."""
+        """Return how many connections the Kafka broker and the file service may each accept, by service name.
+
+        The limits are derived from the number of file descriptors that this process may open.
+        """
         descriptors = self._env.descriptors()
         files = sum([service.files_max(self._env) for service in services])
         wanted = {service.NAME: service.CONNECTIONS_MAX for service in services}

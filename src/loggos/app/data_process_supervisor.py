@@ -62,7 +62,7 @@ class DataProcessService(NodeService):
         self._path = os.path.join(context.config.data, SOCKET)
 
     def attach(self, replica: Replica) -> None:
-        """Create the child process's supervisor, and the server that streams the replicated log to it.
+        """Create the supervisor of the child process for streams and files, and the server that sends it the replicated log.
 
         `MembersNodeService` must be attached first, because the supervisor uses its failure detector.
         """

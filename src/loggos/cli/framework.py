@@ -101,7 +101,7 @@ class CommandGroup(TyperGroup):
 
 
 def command_group(help: str, cls: type[CommandGroup] = CommandGroup) -> typer.Typer:
-    """Return an empty group of commands."""
+    """Return a Typer application without commands yet, for a group of subcommands such as `loggos topic`."""
     return typer.Typer(cls=cls, help=help, no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
 
 

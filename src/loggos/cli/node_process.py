@@ -63,7 +63,7 @@ class StartupReporter:
             self.send({"error": reason, "exit_code": exit_code})
 
     def send(self, message: dict[str, Any]) -> None:
-        """Send a message to the parent, if there is one."""
+        """Write `message` as a line of JSON to the pipe to this node's parent process, such as `loggos up`, if there is one."""
         if self._pipe is not None:
             try:
                 os.write(self._pipe, json.dumps(message).encode() + b"\n")

@@ -121,7 +121,7 @@ class ChildNode:
         return warnings
 
     def close_pipe(self) -> None:
-        """Close the pipe from the node, if it is open."""
+        """Close the pipe on which a node's process reports its status to `loggos up`, if the pipe is open."""
         if self.pipe >= 0:
             os.close(self.pipe)
             self.pipe = -1
@@ -191,7 +191,7 @@ class ClusterSupervisor:
             self.fork(child)
 
     def fork(self, child: ChildNode) -> None:
-        """Start a process for the node, and forget what its previous process reported."""
+        """Fork the process of the node `child`, with a pipe for its status, and reset the status from any earlier run."""
         read_end, write_end = os.pipe()
         sys.stdout.flush()
         sys.stderr.flush()
@@ -278,7 +278,10 @@ class ClusterSupervisor:
             self.notify(f"the cluster is read-only: {reason}" if reason else "the cluster accepts writes again")
 
     def _check_start_failure(self, child: ChildNode) -> None:
-        """Handle a node's failure during the first start. Raises an error if that must stop the whole cluster."""
+        """Report it if the node `child` has failed while `loggos up` was starting the cluster.
+
+        Raises ConfigError if the node's configuration is at fault, and NoQuorumError if too few nodes are left for a quorum.
+        """
         if not child.error:
             return
         if child.is_config_error:

@@ -185,7 +185,10 @@ class AsyncCluster(BaseCluster):
         return AsyncQueue(self._context, checked_path(path), self._contender_data(None), kind)
 
     def lease(self, path: str, seconds: float, *, identifier: str | None = None) -> AsyncLease:
-        """Return an `AsyncLease` that lasts `seconds`. The arguments are those of `Cluster.lease`."""
+        """Return an `AsyncLease`: a claim on `path` that lasts `seconds`, even if its holder disconnects or exits.
+
+        The arguments are those of `Cluster.lease`.
+        """
         return AsyncLease(self._context, checked_path(path), seconds, identifier or socket.gethostname())
 
     def election(self, path: str, *, identifier: str | None = None, names: str = "kazoo") -> AsyncElection:

@@ -50,7 +50,7 @@ class DistributedLock:
         _INSTANCES.add(self)
 
     def _reset(self) -> None:
-        """Reset to the state of not connected and not held."""
+        """Initialize the lock object as having no ZooKeeper connection and no holder."""
         self._connecting: list[threading.Lock] = []  # holds at most one lock: see `_connect_lock`
         self._cluster: Cluster | None = None
         self._held_by_owner: dict[Caller, Held] = {}  # by the thread or pool job that acquired the lock
@@ -158,9 +158,10 @@ class DistributedLock:
         return self._held_by_owner.pop(self._owner())
 
     def _owner(self) -> Caller:
-        """Return the thread or thread-pool job whose acquisition of the lock the caller may use or release.
+        """Return the thread or thread-pool job that holds this lock and on whose behalf the caller may release it.
 
-        That is the caller itself, or else a pool job or a thread that has ended. Raises NotHeld if there is none.
+        That is the caller itself if it holds the lock. Otherwise it is a holder that cannot be expected to release the lock
+        itself: a thread-pool job, or a thread that has ended. Raises NotHeld if there is none.
         """
         caller = current_caller()
         if caller in self._held_by_owner:

@@ -80,7 +80,10 @@ class LockRefused(LockError, Refused):
 
 
 def combined_error(own_class: type[R], kind: type[KazooException], message: str) -> R:
-    """Create an exception that is an instance of both `own_class` and kazoo's `kind`."""
+    """Create an exception that is an instance of both the Loggos exception `own_class` and the kazoo exception `kind`.
+
+    An `except` clause for either class then catches it.
+    """
     rebuild = (combined_error, (own_class, kind, message))  # pickle cannot find a dynamically created class by its name
     both = type(own_class.__name__, (own_class, kind), {"__module__": __name__, "__reduce__": lambda _: rebuild})
     error: R = both(message)

@@ -164,7 +164,7 @@ def offsets(kafka: Kafka, partitions: Iterable[tuple[str, int]], timestamp: int)
 
 
 def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
-    """Return lines of text that describe a partition's leader and the state of its replicas, from Kafka's metadata."""
+    """Return lines of text that describe the leader and the replicas of partition `number` of the Kafka topic `name`."""
     (found,) = _describe_topics(kafka, [name])
     one = next((one for one in found.partitions if str(one.partition_index) == number), None)
     if one is None:

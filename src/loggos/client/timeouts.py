@@ -27,7 +27,7 @@ def now_s() -> float:
 
 
 class BoundTimeoutMethod(Protocol[P, R_co]):
-    """The type of a bound method that accepts `timeout_s` as well as `timeout`."""
+    """The type of a bound method whose `timeout` argument may also be spelled `timeout_s`, for type checkers."""
 
     @overload
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...

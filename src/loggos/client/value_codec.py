@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class ValueCodec(Generic[T]):
-    """Encodes and decodes values of the type `kind`."""
+    """Converts a user's values of the type `kind` to and from stored bytes: `str` and `bytes` as they are, others as JSON."""
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind

@@ -56,7 +56,10 @@ class Acceptor(Core):
         self.election_due_ms = self.now + self.election_timeout_ms
 
     def favor_candidate(self, candidate: NodeId) -> None:
-        """For a grace period, grant pre-votes to no node but `candidate`, which holds the highest known ballot."""
+        """For a grace period, support no node but `candidate` in leader elections, because it has the highest known ballot.
+
+        Other nodes are denied their pre-vote, the trial vote that precedes an election.
+        """
         self.favored_candidate = candidate
         self.granted_until_ms = self.now + self.grace_ms()
 
@@ -162,7 +165,10 @@ class Acceptor(Core):
 
     @abstractmethod
     def reset_for_new_leader(self) -> None:
-        """Forget the votes and catch-up requests that refer to the previous leader. `Learner` implements this."""
+        """Forget which log slots the previous leader had stored, and any pending request for missing log entries.
+
+        This is called when another node becomes the leader. The subclass `Learner` implements it.
+        """
         raise NotImplementedError
 
 

@@ -69,14 +69,18 @@ class PendingWrite(NamedTuple):
 
 
 def with_waiters(message: Message) -> Message:
-    """Return a HeartbeatReply marked to show that clients on this node wait for commits, and any other message unchanged."""
+    """Return `message`, with the flag `has_waiters` set if it is a follower's reply to a heartbeat.
+
+    The flag asks the leader to announce each commit at once, because clients on this node are waiting for it.
+    """
     return message._replace(has_waiters=True) if isinstance(message, HeartbeatReply) else message
 
 
 class AppliedState(NamedTuple):
-    """The consensus state that a snapshot at `slot` stores.
+    """The consensus state that a snapshot at the log slot `slot` stores, including the cluster's membership.
 
-    `origin_applied` is the ballot of the leader whose entries take effect after that slot, or 0 (see learner.py).
+    `origin_applied` is the ballot of the leader whose proposals were being applied at that slot. It is 0 if one of them was lost,
+    so that its later ones must be skipped.
     """
 
     slot: Slot
@@ -183,10 +187,10 @@ class Core:
         return self.membership.voters[self.node].vouches_from
 
     def vouches_from(self, sender: NodeId, claimed: Slot) -> Slot:
-        """Return the first slot from which a gap in the sender's Promise proves that the sender accepted nothing there.
+        """Return the first log slot for which the Paxos promise of the voter `sender` can be trusted to be complete.
 
-        A voter that lost its data cannot speak for earlier slots. The result is the slot that the voter has `claimed`, but never
-        less than what the membership records.
+        A voter that lost its disk has forgotten what it accepted in earlier slots. The result is the slot that the voter has
+        `claimed`, but never less than the one that the cluster's membership records for it.
         """
         return max(claimed, self.membership.voters[sender].vouches_from)
 
@@ -205,7 +209,7 @@ class Core:
     # --- effects ----------------------------------------------------------------------------------------------------------------
 
     def send(self, to: NodeId, message: Message) -> None:
-        """Queue a message that may be sent at once."""
+        """Queue a consensus message for the node `to`. It may be sent at once, without waiting for pending disk writes."""
         self.messages.append(Outgoing(to, message))
 
     def send_after(self, to: NodeId, message: Message) -> None:
@@ -236,7 +240,10 @@ class Core:
         self.has_waiters = on
 
     def may_store(self) -> bool:
-        """Return False while too many writes are waiting for the disk. Skipped entries are retransmitted or fetched later."""
+        """Return whether this node may add log entries, which it may not while too many writes are waiting for its disk.
+
+        Entries that it skips meanwhile are retransmitted or fetched later.
+        """
         return not self.has_backpressure
 
     def store(self, entry: Entry) -> None:
@@ -266,7 +273,7 @@ class Core:
     # --- ballots -------------------------------------------------------------------------------------------------------------
 
     def see_ballot(self, ballot: Ballot) -> None:
-        """Record a ballot, so that this node's next ballot is higher."""
+        """Remember a Paxos ballot that this node has seen, so that it picks a higher one when it next runs for leader."""
         if ballot > self.ballot_seen:
             self.ballot_seen = ballot
 

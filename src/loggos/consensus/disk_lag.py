@@ -21,9 +21,10 @@ class DiskLag:
         self.late_ms = 0
 
     def update(self, own: Slot, chosen: Slot, now_ms: int) -> None:
-        """Update the lag, given that the leader's disk has all slots up to `own` and that all slots up to `chosen` are chosen.
+        """Update for how long the leader's own disk has lagged behind the committed log, as of the time `now_ms`.
 
-        The measurement restarts when the disk catches up.
+        The disk has all log slots up to `own`, and all slots up to `chosen` are committed. The measurement restarts when the disk
+        catches up.
         """
         if own >= self._slot:
             self._slot = chosen

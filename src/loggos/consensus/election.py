@@ -144,7 +144,10 @@ class Election(Learner):
         self.count_grant(campaign, self.node)
 
     def on_pre_vote(self, sender: NodeId, incarnation: Incarnation, message: PreVote) -> None:
-        """Reply to a pre-vote. Granting it postpones this node's own campaign."""
+        """Reply to a pre-vote, in which a peer asks whether this node would support it in a leader election.
+
+        Granting it postpones this node's own campaign.
+        """
         check_owner(sender, message.ballot)
         self.fetch_if_behind(sender, message.chosen)
         granted = self.may_vote() and self.grants_pre_vote(sender, incarnation, message)
@@ -165,7 +168,10 @@ class Election(Learner):
         return self.now >= self.granted_until_ms or self.favored_candidate == sender
 
     def on_pre_vote_reply(self, sender: NodeId, incarnation: Incarnation, message: PreVoteReply) -> None:
-        """Count a granted pre-vote. During phase 1, such a reply instead shows that the voter is still writing its promise."""
+        """Count a voter's reply to this node's pre-vote, the trial vote that precedes a leader election.
+
+        If Paxos phase 1 has already begun, the reply instead shows that the voter is alive and still writing its promise to disk.
+        """
         self.see_ballot(message.promised)
         self.fetch_if_behind(sender, message.chosen)
         campaign = self.campaign
@@ -210,7 +216,7 @@ class Election(Learner):
         self.send_after(to, prepare)
 
     def own_promise_durable(self, ballot: Ballot) -> None:
-        """Count this node's own promise, which has just become durable."""
+        """Count this candidate's own Paxos promise for `ballot` towards its election, once that promise is on its disk."""
         campaign = self.campaign
         if campaign is not None and campaign.preparing and campaign.ballot == ballot:
             campaign.prepared_ms = self.now
@@ -270,7 +276,10 @@ class Election(Learner):
                 best[entry.slot] = entry
 
     def promise_count(self, campaign: Campaign, slot: int) -> int:
-        """Return how many voters have reported what they accepted in this slot, or that they accepted nothing (safety rule 6)."""
+        """Return how many voters' Paxos promises to this candidate cover the log slot `slot` (safety rule 6).
+
+        Such a promise reports what the voter accepted in that slot, or that it accepted nothing.
+        """
         if self.may_void_promises(slot):
             return 0
         return sum(1 for promise in campaign.promises.values() if promise.is_complete and self.covers_slot(promise, slot))
@@ -284,7 +293,10 @@ class Election(Learner):
         return self.log.has_config_between(self.delivered, slot)
 
     def covers_slot(self, promise: VoterPromise, slot: int) -> bool:
-        """Return whether a voter's promise counts for `slot`. After data loss, it counts only for slots after the readmission."""
+        """Return whether a voter's Paxos promise counts towards a quorum for the log slot `slot`.
+
+        A voter that lost its disk has forgotten what it accepted, so its promise counts only for slots after it rejoined.
+        """
         return slot >= promise.vouches_from
 
     def has_promise_quorum(self, campaign: Campaign) -> bool:
@@ -332,5 +344,8 @@ class Election(Learner):
 
     @abstractmethod
     def promises_changed(self, campaign: Campaign) -> None:
-        """Continue after a Promise has arrived: become leader on a quorum, or propose the slots that waited for that Promise."""
+        """React to a voter's Paxos promise (phase 1b): become the leader if a quorum has promised.
+
+        A node that already leads proposes again any undecided log slots for which it lacked a quorum of promises.
+        """
         raise NotImplementedError

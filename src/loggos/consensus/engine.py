@@ -196,10 +196,10 @@ class Paxos(ReadBarriers):
         return hard_state, entries
 
     def must_save_config(self) -> bool:
-        """Return whether the chosen prefix must be written to disk at once, because it has passed a membership change.
+        """Return whether the commit index must be written to disk at once, because a membership change has been committed.
 
-        Otherwise, after a crash of all nodes, a readmitted voter would not know that it may vote, and losing one more voter would
-        leave no quorum.
+        Otherwise, after a crash of all nodes, a voter that this change readmitted after data loss would not know that it may
+        vote, and losing one more voter would leave no quorum.
         """
         return self.saved.chosen < self.config_slot <= self.durable_chosen
 
@@ -220,7 +220,11 @@ class Paxos(ReadBarriers):
             self.own_votes = None
 
     def status_key(self) -> StatusKey:
-        """Return the status fields whose change `ready` reports: role, leader, readiness, promised ballot and reachability."""
+        """Return the values that are compared to detect a change of this node's consensus status.
+
+        They are its role, its leader, whether it is a leader that accepts proposals, its promised ballot, and whether it can
+        serve clients through the leader.
+        """
         return self.role, self.leader, self.lead is not None and self.lead.settled, self.promised, self.is_leader_usable()
 
     def is_leader_usable(self) -> bool:

@@ -86,7 +86,10 @@ class Leader(Follower):
     # --- start of a term --------------------------------------------------------------------------------------------------------
 
     def promises_changed(self, campaign: Campaign) -> None:
-        """Become the leader if a quorum has promised. A leader proposes the slots that waited for a further Promise."""
+        """React to a voter's Paxos promise (phase 1b): become the leader if a quorum has promised.
+
+        A node that already leads proposes again any undecided log slots for which it lacked a quorum of promises.
+        """
         if self.lead is None:
             if self.has_promise_quorum(campaign):
                 self.begin_term(campaign)
@@ -139,7 +142,7 @@ class Leader(Follower):
         return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def window_end(self) -> int:
-        """Return the last slot that may be proposed: a fixed number of slots after the chosen prefix (safety rule 4)."""
+        """Return the last slot that the leader may propose: a fixed number of slots after its commit index (safety rule 4)."""
         return self.log.chosen + self.bounds.window_slots
 
     # --- proposing -----------------------------------------------------------------------------------------------------------
@@ -157,7 +160,10 @@ class Leader(Follower):
         return lead.next - 1 - self.log.chosen if lead is not None else 0
 
     def can_propose_config(self, lead: Leadership) -> bool:
-        """Return whether a membership change may be proposed. It ignores the in-flight limit, so that load cannot starve it."""
+        """Return whether this leader may propose a membership change at this moment.
+
+        The limit on uncommitted proposals does not apply, so that heavy load cannot postpone the change forever.
+        """
         return lead.settled and self.may_store() and lead.next <= self.window_end()
 
     def propose(self, payload: bytes, kind: EntryKind = EntryKind.DATA) -> bool:
@@ -170,7 +176,10 @@ class Leader(Follower):
         return True
 
     def propose_entry(self, lead: Leadership, entry: Entry) -> None:
-        """Propose an entry. Accepts are sent in parallel with the leader's own write, but its own vote waits for that write."""
+        """As the leader, append `entry` to the log, and queue it for the followers (Paxos phase 2a).
+
+        It is sent in parallel with the leader's own disk write. The leader's own vote counts only after that write.
+        """
         assert entry.slot == lead.next, (entry.slot, lead.next)
         assert entry.ballot == lead.ballot == self.promised, (entry.ballot, lead.ballot, self.promised)
         self.store(entry)
@@ -214,14 +223,17 @@ class Leader(Follower):
             self.count_votes(lead, self.voter_bit[sender], message.first, message.last)
 
     def count_votes(self, lead: Leadership, bit: int, first: Slot, last: Slot) -> None:
-        """Add the votes of one voter, given as its `bit` in a bit set, for slots `first` to `last`. Advance the chosen prefix."""
+        """Record on the leader that one voter has accepted the log slots `first` to `last`, and commit those with a quorum.
+
+        `bit` identifies the voter in each slot's bit set of votes.
+        """
         votes = lead.votes
         for slot in range(max(first, self.log.chosen + 1), min(last, lead.next - 1) + 1):
             votes[Slot(slot)] |= bit
         self.advance(lead)
 
     def advance(self, lead: Leadership) -> None:
-        """Extend the chosen prefix over the slots that have a quorum of votes."""
+        """Advance the leader's commit index over the consecutive log slots that a quorum of voters has accepted."""
         log = self.log
         while self.is_chosen(lead, Slot(log.chosen + 1)):
             log.choose_next()
@@ -271,7 +283,7 @@ class Leader(Follower):
     # --- replication ------------------------------------------------------------------------------------------------------------
 
     def flush_leader(self, lead: Leadership) -> None:
-        """Send the followers an Accept with the entries not sent yet. If there are none, announce any newly chosen slots."""
+        """Send the followers the log entries that the leader has not sent yet, or else announce any newly committed slots."""
         if lead.campaign is not None:
             self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
         chosen = self.log.chosen
@@ -290,14 +302,14 @@ class Leader(Follower):
             self.announce(lead)
 
     def is_in_window(self, peer: PeerProgress, slot: int) -> bool:
-        """Return whether `slot` is close enough to a follower's chosen prefix for the follower to accept an entry there."""
+        """Return whether `slot` is close enough to the commit index of the follower `peer` for it to accept an entry there."""
         return slot <= peer.chosen + self.bounds.window_slots or not peer.incarnation
 
     def send_own_vote(self, lead: Leadership) -> None:
-        """If two voters are a quorum, send the leader's own vote to each follower whose clients are waiting for commits.
+        """Notify followers with waiting clients that the leader has accepted its pending log entries, once they are on its disk.
 
-        Such a follower then learns that a slot is chosen at the same time as the leader does. Each vote covers all undecided
-        slots, so a lost or skipped vote leaves no gap.
+        This is done only if two voters form a quorum. Such a follower then knows that an entry that it also holds is committed,
+        without waiting for an announcement. Each message covers all uncommitted slots, so a lost one leaves no gap.
         """
         if self.two_are_a_quorum():
             vote = Accepted(lead.ballot, Slot(self.log.chosen + 1), Slot(lead.next - 1), self.log.chosen)
@@ -308,7 +320,10 @@ class Leader(Follower):
                     self.send_after(node, vote)
 
     def announce(self, lead: Leadership) -> None:
-        """Send the chosen prefix to each follower whose clients wait for commits, unless it can derive it from the votes."""
+        """Send the leader's commit index to each follower whose clients are waiting for commits.
+
+        A follower is skipped if it can infer the commit from its own and the leader's acceptance of the entries.
+        """
         chosen = lead.announced = self.log.chosen
         announcement = Accept(lead.ballot, (), chosen)
         for node, peer in lead.peers.items():
@@ -392,7 +407,7 @@ class Leader(Follower):
             self.admit_caught_up(lead)
 
     def disk_late_ms(self) -> int:
-        """Return how long this leader's disk has lagged behind the chosen prefix, or 0 if it does not lag.
+        """Return for how many milliseconds this leader's disk has lacked committed log entries, or 0 if it does not lag.
 
         Twice the write time of the quorum's disks is subtracted, so that a leader is not blamed when all disks are slow.
         """
@@ -480,7 +495,10 @@ class Leader(Follower):
                 self.lead.votes[slot] &= bit
 
     def config_delivered(self) -> None:
-        """After a membership change, resume recovering earlier leaders' slots, and request again any promises that it voided."""
+        """Resume a new leader's recovery of undecided log slots after a membership change has taken effect.
+
+        Paxos promises that the change has invalidated are requested again.
+        """
         lead = self.lead
         if lead is not None and lead.campaign is not None:
             self.election_due_ms = self.now
@@ -490,7 +508,7 @@ class Leader(Follower):
 
     @abstractmethod
     def read_round(self) -> int:
-        """Return the sequence number of the latest leadership check for linearizable reads. Heartbeats carry it."""
+        """Return the number of the latest round of heartbeats that confirms this node's leadership for linearizable reads."""
         raise NotImplementedError
 
     @abstractmethod

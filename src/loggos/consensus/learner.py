@@ -65,7 +65,10 @@ class Learner(Acceptor):
     # --- learning ------------------------------------------------------------------------------------------------------------
 
     def learn_upto(self, sender: NodeId, ballot: Ballot, upto: Slot) -> None:
-        """Advance the chosen prefix to `upto`, as reported by the leader of `ballot`. Fetch missing or outdated entries."""
+        """Advance this node's commit index to `upto`, as announced by `sender`, the leader with `ballot`.
+
+        Log entries that are missing here, or were accepted at another ballot, are first requested from the leader.
+        """
         log = self.log
         while log.chosen < upto:
             entry = log.get(log.chosen + 1)
@@ -93,7 +96,7 @@ class Learner(Acceptor):
             self.learn_by_votes()
 
     def learn_by_votes(self) -> None:
-        """Learn the slots that both this voter and the leader hold durably, if the two form a quorum."""
+        """On a follower, commit the log slots that are on both its own disk and the leader's, if two voters form a quorum."""
         upto = min(self.held_here, self.held_by_leader)
         if upto > self.log.chosen and self.two_are_a_quorum() and self.may_vote():
             self.learn_upto(self.leader, self.leader_ballot, upto)
@@ -132,9 +135,10 @@ class Learner(Acceptor):
         return tuple([self.deliver_one(entry) for entry in entries])
 
     def deliver_one(self, entry: Entry) -> Entry:
-        """Return the next chosen entry as the state machine must see it, and apply any membership change in it.
+        """Return the next committed log entry as the state machine must see it, and apply any membership change in it.
 
-        The entry becomes a no-op if an earlier proposal of the leader that first proposed it was lost.
+        As in ZooKeeper, only a prefix of each leader's proposals may take effect. So the entry is replaced by a no-op if an
+        earlier proposal of the same leader was lost.
         """
         assert entry.slot == self.delivered + 1, (entry.slot, self.delivered)
         self.delivered = entry.slot
@@ -169,7 +173,7 @@ class Learner(Acceptor):
     # --- fetching ---------------------------------------------------------------------------------------------------------------
 
     def fetch_if_behind(self, sender: NodeId, chosen: Slot) -> None:
-        """Fetch entries from a peer whose chosen prefix is ahead of this node's."""
+        """Request the missing log entries from the peer `sender` if its commit index, `chosen`, is ahead of this node's."""
         if chosen > self.log.chosen:
             self.fetch(sender)
 
@@ -203,7 +207,7 @@ class Learner(Acceptor):
         return max(backoff_ms, min(3 * self.fetch_response_ms, bounds.fetch_timeout_ms))
 
     def record_fetch_reply(self) -> None:
-        """Record that a request for missing entries has advanced the log, so that the next request may be sent at once."""
+        """Record the response time of a peer that has supplied missing log entries, and allow the next request at once."""
         if self.fetch_sent_ms != _NEVER:
             self.fetch_response_ms = max(self.now - self.fetch_began_ms, self.fetch_response_ms * 3 // 4)
         self.fetch_from = NO_NODE
@@ -244,7 +248,10 @@ class Learner(Acceptor):
                 self.fetch_from = NO_NODE  # a peer that is still ahead will report that again
 
     def reset_for_new_leader(self) -> None:
-        """Forget the votes and catch-up requests that refer to the previous leader."""
+        """Forget which log slots the previous leader had stored, and any pending request for missing log entries.
+
+        This is called when another node becomes the leader.
+        """
         self.held_here = self.held_by_leader = NO_SLOT
         self.supplier = NO_NODE
         self.reset_fetch()
@@ -284,7 +291,7 @@ class Learner(Acceptor):
         self.send(to, Learn(entries, self.log.chosen))
 
     def offer_snapshot(self, to: NodeId) -> None:
-        """Announce a snapshot to a lagging peer, and request its transfer unless one is already in progress."""
+        """Notify the lagging peer `to` that it will get a snapshot, and have one sent unless a transfer is in progress."""
         if to not in self.sending:
             self.sending[to] = self.log.compacted
             self.snapshots_wanted.append(to)
@@ -297,7 +304,7 @@ class Learner(Acceptor):
     # --- snapshots and compaction --------------------------------------------------------------------------------------------
 
     def snapshot_wanted(self, slot: Slot) -> bool:
-        """Return whether a snapshot at `slot` is ahead of this node's chosen prefix, and so worth receiving."""
+        """Return whether a peer's snapshot at log slot `slot` is ahead of this node's commit index, and so worth receiving."""
         return slot > self.log.chosen
 
     def snapshot_arriving(self) -> None:
@@ -317,7 +324,11 @@ class Learner(Acceptor):
                 self.lose_leader()
 
     def snapshot_installed(self, slot: Slot, membership: Membership, origin_applied: Ballot, sender: NodeId = NO_NODE) -> None:
-        """Continue from a durable snapshot at `slot`. Entries accepted above it are kept, because they may be chosen."""
+        """Make the Paxos engine continue after the log slot `slot`, once a snapshot from the peer `sender` is installed.
+
+        `membership` and `origin_applied` are the consensus state that the snapshot stores. Accepted entries in later slots are
+        kept, because they may be committed.
+        """
         if slot <= self.delivered:
             return
         if slot > self.log.chosen:

@@ -53,13 +53,16 @@ class SlotLog:
         return any(after < slot < before for slot in self._configs)
 
     def choose_next(self) -> None:
-        """Extend the chosen prefix by one slot, which must hold an entry."""
+        """Mark the next log slot as chosen (committed). The slot must hold an entry."""
         slot = Slot(self.chosen + 1)
         assert slot in self.entries, slot
         self.chosen = slot
 
     def held_at(self, ballot: Ballot) -> Slot:
-        """Return the last slot up to which all slots after the chosen prefix hold an entry of `ballot`. Takes amortised O(1)."""
+        """Return the last slot of the unbroken run of entries accepted at `ballot` that follows the last committed slot.
+
+        If there is no such entry, the result is the last committed slot. Takes amortised O(1).
+        """
         if ballot != self._run_ballot or self._run_last < self.chosen:
             self._run_ballot = ballot
             self._run_last = self.chosen
@@ -90,7 +93,10 @@ class SlotLog:
         self._configs = [slot for slot in self._configs if slot > upto]
 
     def skip_to(self, slot: Slot) -> None:
-        """Continue from a snapshot at `slot`, which is beyond the chosen prefix. Entries accepted above it are kept."""
+        """Move the commit index forward to `slot`, and drop the log entries up to it, because a snapshot covers them.
+
+        Accepted entries in later slots are kept.
+        """
         assert slot > self.chosen, (slot, self.chosen)
         for old in sorted(self.entries):
             if old <= slot:

@@ -51,7 +51,10 @@ class PeerProgress:
             self.vote_timed = None
 
     def record_reply(self, now_ms: int) -> None:
-        """Update the timers and the response time if the follower's latest reply shows progress."""
+        """Update the leader's estimate of a follower's response time, and restart the timer for retransmitting to it.
+
+        Does nothing unless the follower's latest reply shows that it has received further log entries.
+        """
         furthest = max(self.held, self.chosen)
         if furthest <= self.furthest:
             return

@@ -84,7 +84,10 @@ class ReadBarriers(Leader):
             self.queue_read(sender, message.context)
 
     def queue_read(self, requester: NodeId, context: int) -> None:
-        """Queue a linearizable read request for the next leadership check with a quorum, or reject it if the queue is full."""
+        """On the leader, queue a linearizable read until the next round of heartbeats confirms that this node still leads.
+
+        `requester` is the node that asked, and `context` is its id for the request. If the queue is full, the read is rejected.
+        """
         if len(self.waiting) >= self.bounds.read_waiting:
             self.answer([(requester, context)], REFUSED)
             return
@@ -115,14 +118,14 @@ class ReadBarriers(Leader):
         self.complete_confirmed_reads(lead)
 
     def last_acknowledgeable_slot(self, lead: Leadership) -> Slot:
-        """Return the last slot that any node may know to be chosen.
+        """Return the highest log slot that may already have been acknowledged to a client by any node.
 
-        A follower may know before the leader does, but not before the entry is on the leader's disk (learner.py).
+        A follower may learn of a commit before the leader does, but not before the entry is on the leader's disk (learner.py).
         """
         return max(self.log.chosen, lead.voted) if self.two_are_a_quorum() else self.log.chosen
 
     def read_round(self) -> int:
-        """Return the sequence number of the latest leadership check for linearizable reads. Heartbeats carry it."""
+        """Return the number of the latest round of heartbeats that confirms this node's leadership for linearizable reads."""
         return self.round_number
 
     def complete_confirmed_reads(self, lead: Leadership) -> None:
@@ -133,7 +136,10 @@ class ReadBarriers(Leader):
             self.answer(done.requests, done.slot)
 
     def is_confirmed(self, lead: Leadership, number: int) -> bool:
-        """Return whether a quorum, counting the leader, has answered the leadership check numbered `number` or a later one."""
+        """Return whether a quorum, counting the leader, has replied to the heartbeat round `number` or a later one.
+
+        That proves that this node still leads, so the linearizable reads that waited for the round may proceed.
+        """
         confirmed = 1
         for node in self.other_voters:
             peer = lead.peers[node]

@@ -121,22 +121,22 @@ class ServiceOptions:
 
 
 class Flushable(Protocol):
-    """A connection with queued output."""
+    """A ZooKeeper client's connection, whose replies and watch events are queued until `flush` sends them."""
 
     def flush(self) -> None:
-        """Send the queued output."""
+        """Send the replies and watch events that are queued for the ZooKeeper client."""
         ...
 
 
 class ClientConnection(Flushable, Protocol):
-    """What the service needs from a client connection."""
+    """The interface through which the coordination service sends replies and watch events to one ZooKeeper client."""
 
     session: SessionId
     generation: int
     heartbeat_pending: bool
 
     def flush_writes(self) -> bool:
-        """Propose the client's collected writes. Return False if the log is full or has no leader; the service retries."""
+        """Propose the client's buffered writes to the replicated log. Return False if it is overloaded or has no leader."""
         ...
 
     def queue_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
@@ -155,7 +155,7 @@ class ClientConnection(Flushable, Protocol):
         """Receive the result of the client's connect request, once the log has opened or resumed its session, or refused to."""
 
     def notify(self, event: int, path: bytes, index: int) -> None:
-        """Queue a watch event."""
+        """Queue a watch event of type `event` on the znode `path` for the client. `index` is the zxid of the change."""
 
     def has_writes_in_flight(self) -> bool:
         """Return whether the client has a proposal whose outcome is not known yet."""
@@ -166,7 +166,7 @@ class ClientConnection(Flushable, Protocol):
         ...
 
     def close(self, reason: str) -> None:
-        """Close the connection."""
+        """Close the ZooKeeper client's connection, and log `reason`."""
 
 
 class CoordinationService:
@@ -356,7 +356,7 @@ class CoordinationService:
             self._stalled.pop(client, None)
 
     def propose(self, command: bytes) -> bool:
-        """Propose a command. Return False if the log is full or there is no leader, in which case nothing was proposed."""
+        """Propose a command to the replicated log. Return False, having proposed nothing, if it is overloaded or leaderless."""
         if self.log.leader == NO_NODE:
             return False
         try:
@@ -380,7 +380,7 @@ class CoordinationService:
     # --- log listener -----------------------------------------------------------------------------------------------------------
 
     def wants_reply(self, command: bytes) -> bool:
-        """Return whether a client of this node waits for the command's replies."""
+        """Return whether this log command came from a client of this node, so that replies must be encoded when it is applied."""
         kind = command[0]
         if kind == REQUESTS:
             _, session, generation, _, _ = REQUESTS_HEADER.unpack_from(command)
@@ -457,7 +457,7 @@ class CoordinationService:
         return session is not None and permits(acl, PERM_READ, session.identities)
 
     def replies_before(self, event: TreeEvent) -> int:
-        """Return how many replies the writing client must get before this watch event: one per earlier write in its batch."""
+        """Return how many of a client's pipelined writes precede the one that caused `event`; their replies are sent first."""
         return event.position
 
     def _attached(self, result: Attached) -> None:
@@ -537,7 +537,7 @@ class CoordinationService:
         self.close_all("this node is restoring a snapshot")
 
     def restored(self) -> None:
-        """Disconnect all clients, because restoring a snapshot skipped their watch events."""
+        """Disconnect all clients after this node has installed a peer's snapshot, since they missed the watch events in it."""
         self.index = self.log.index
         self.close_all("this node has restored a snapshot, which skipped watch events")
 

@@ -70,7 +70,7 @@ class ApplyTimeline:
         self._marks = [(Index(0), 0)]  # (index, time in ms), ascending in both
 
     def begin(self, index: Index, now_ms: int) -> None:
-        """Discard the history, and treat every log entry up to `index` as applied at `now_ms`."""
+        """Reset the history of when each zxid was applied: every zxid up to `index` counts as applied at the time `now_ms`."""
         self._marks = [(index, now_ms)]
 
     def record(self, index: Index, now_ms: int) -> None:
@@ -173,7 +173,10 @@ class SessionTracker:
             self._timeline.trim(now_ms - longest_ms)
 
     def relay_heartbeats(self) -> None:
-        """Send the collected heartbeats to the leader. They are kept while no leader is known."""
+        """Send the leader the ids of the sessions whose clients were active on this node, so that it restarts their timeouts.
+
+        The ids are kept for later while no leader is known.
+        """
         leader = self._log.leader
         if not self._pending_heartbeats or (leader == NO_NODE and not self.leading):
             return

@@ -263,10 +263,10 @@ class CoordinationStateMachine:
         return outcome
 
     def _check_sequence(self, session: Session, outcome: Outcome) -> bool:
-        """Return whether to apply a batch of writes whose sequence number does not directly follow the session's last write.
+        """Return whether to apply a session's batch of writes that is not the next in the session's numbering of writes.
 
-        It is applied if it only repeats earlier writes at its start. If it comes from an older connection or leaves a gap,
-        `outcome` is marked as refused with SessionMoved.
+        A batch that merely starts with repeats of applied writes is accepted. If it comes from an older connection or skips a
+        number, `outcome` is marked as refused with SessionMoved.
         """
         if self.is_other_generation(session, outcome.generation) or self.is_gap(session, outcome.first_sequence):
             outcome.refused = SESSION_MOVED
@@ -326,7 +326,10 @@ class CoordinationStateMachine:
         return OK
 
     def _apply_operation(self, context: ApplyContext, opcode: int, xid: int, command: bytes, at: int, end: int) -> int:
-        """Decode and execute any operation except multi, and encode its reply."""
+        """Decode and apply the ZooKeeper write request in `command[at:end]`, encode its reply, and return its error code.
+
+        This handles every opcode except multi.
+        """
         decode = DECODERS.get(opcode)
         if decode is None:
             return self._fail(context, xid, UNIMPLEMENTED)
@@ -527,7 +530,10 @@ class CoordinationStateMachine:
     # --- containers ---------------------------------------------------------------------------------------------------------
 
     def may_reap(self, path: bytes, pzxid: int) -> bool:
-        """Return whether the path is an emptied container that has had no child since the leader saw it with this pzxid."""
+        """Return whether the container znode at `path` may be deleted: it is empty, and its pzxid still equals `pzxid`.
+
+        `pzxid` is the value that the leader saw when it proposed the deletion, so a child that came and went since prevents it.
+        """
         node = self.tree.nodes.get(path)
         return node is not None and path in self.tree.empty_containers and node.pzxid == pzxid
 

@@ -43,7 +43,7 @@ class TreeView(Protocol):
 
     @property
     def tree(self) -> Tree:
-        """The current tree."""
+        """The node's current tree of znodes."""
 
 
 class _SubtreeWalk:

@@ -192,7 +192,7 @@ class Tree:
         return self.nodes[parent_of(path) or ROOT]
 
     def link(self, path: bytes, parent: Znode) -> None:
-        """Add a path to its parent's children."""
+        """Add the znode `path` to the set of children of the znode `parent`."""
         children = parent.children
         if children is None:
             children = parent.children = ChildSet()
@@ -201,7 +201,7 @@ class Tree:
             self.empty_containers.pop(parent_of(path) or ROOT, None)
 
     def unlink(self, path: bytes, parent: Znode) -> None:
-        """Remove a path from its parent's children."""
+        """Remove the znode `path` from the set of children of the znode `parent`."""
         children = parent.children
         assert children is not None, path
         children.remove(path)

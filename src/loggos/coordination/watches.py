@@ -146,7 +146,10 @@ class WatchTable(Generic[W]):
     # --- firing ----------------------------------------------------------------------------------------------------------
 
     def fire(self, kind: int, path: bytes) -> list[WatchFiring]:
-        """Return the notifications for a CREATED, DELETED or CHANGED of `path`, in order. One-shot watches are consumed."""
+        """Return, in order, the watch notifications to send because the znode `path` was created, deleted or changed.
+
+        `kind` is CREATED, DELETED or CHANGED. The one-shot watches that fire are removed.
+        """
         firings: list[WatchFiring] = []
         if not self._count:
             return firings

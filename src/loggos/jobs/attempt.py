@@ -76,7 +76,7 @@ class Step(ABC):
 
     @abstractmethod
     def map(self, attempt: Attempt) -> None:
-        """Run one map task."""
+        """Run one map task of this job step. `attempt` supplies the task's input and receives its output."""
 
     @abstractmethod
     def reduce(self, attempt: Attempt, runs: list[Run]) -> None:

@@ -69,9 +69,10 @@ class Job:
 
     @property
     def stages_to_run(self) -> tuple[Stage, ...]:
-        """The job's groups of map-reduce steps, with an extra step at the end if the job ends in `repeat(until=…)`.
+        """The job's map-reduce steps, grouped into stages that each run once or repeatedly.
 
-        That step writes the final output, because an iteration cannot know while it runs that it is the last.
+        If the job ends in `repeat(until=…)`, an extra step is added to write the final output, because an iteration cannot know
+        while it runs that it is the last.
         """
         if self.stages[-1].until is None:
             return self.stages

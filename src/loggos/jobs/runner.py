@@ -81,9 +81,10 @@ def _canonical_url(url: str, backend: Any) -> str:
 
 
 def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], settings: dict[str, Any]) -> JobSpec:
-    """Build the JobSpec of a new job, or of a resumed one after checking that its inputs, output and fixed settings are the same.
+    """Return the description (code, inputs, output and settings) with which the job `name` is started or resumed.
 
-    `urls` holds the inputs, followed by the output.
+    `urls` holds the inputs, followed by the output. If `ledger`, the job's progress log, shows an earlier run, the inputs, the
+    output and the settings that cannot change must be the same as then.
     """
     *inputs, output = [_canonical_url(url, ledger.backend) for url in urls]
     side = {each: _canonical_url(os.fspath(url), ledger.backend) for each, url in settings.get("side_files", {}).items()}

@@ -83,7 +83,7 @@ class TaskScheduler:
         return list(self._running)
 
     def is_running(self, key: AttemptKey) -> bool:
-        """Return whether the attempt is still running, and so whether its result is wanted."""
+        """Return whether the task attempt with `key`, (task name, attempt number), is running, so that its result is wanted."""
         return key in self._running
 
     def done(self, key: AttemptKey, now_s: float) -> list[AttemptKey]:

@@ -75,9 +75,10 @@ def decode_stamps(payload: bytes) -> Stamps:
 
 
 def parse_runs(data: bytes, offset: int = 0) -> list[Run]:
-    """Return (state machine id, proposing node, proposal epoch, start, end) for each command in `data` from `offset` on.
+    """Split `data`, the commands of one log entry, from `offset` on. Raises InternalError if a command is truncated.
 
-    Raises InternalError if a command is truncated, which the leader has ruled out.
+    Return (state machine id, proposing node, epoch, start offset, end offset) for each command. The epoch is a counter by which
+    the proposing node recognises whether it still waits for the command.
     """
     end = len(data)
     unpack = RUN_HEADER.unpack_from

@@ -64,7 +64,10 @@ class BulkFrameReader:
             self._keep_partial(data)
 
     def _keep_partial(self, data: memoryview) -> None:
-        """Copy `data` into a buffer that is large enough for the rest of its frame, or of the frame's header."""
+        """Save `data`, the start of an incompletely received network frame, in a buffer with space for the rest of it.
+
+        If even the frame's header is incomplete, the buffer has space only for the header.
+        """
         partial = self._allocate(self._size_of(data) if len(data) >= HEAD.size else HEAD.size)
         partial[: len(data)] = data
         self._partial = memoryview(partial)

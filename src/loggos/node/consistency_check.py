@@ -115,7 +115,10 @@ class ConsistencyChecker:
     # --- scrubs --------------------------------------------------------------------------------------------------------------
 
     def scrub(self) -> None:
-        """Start a background checksum of the whole state, unless this slot has one, or a checksum or snapshot is in progress."""
+        """Start computing a checksum of this node's whole replicated state in the background, to compare with its peers'.
+
+        Does nothing if the current log position already has one, or if a checksum or a snapshot is in progress.
+        """
         registry = self._replica.registry
         newest = self.full.newest
         if self._walk is not None or (newest is not None and newest[0] == registry.slot):
@@ -149,7 +152,7 @@ class ConsistencyChecker:
         self._replica.mesh.flush()
 
     def record_preempted(self) -> None:
-        """Count, as a metric, a checksum of the whole state that had to be abandoned. The next one runs as scheduled."""
+        """Increment the metric for background checksums of the replicated state that were abandoned, as for a snapshot."""
         self._replica.metrics.count("scrubs_given_up")
 
     async def _run_walk(self, walk: DigestSteps) -> int | None:

@@ -28,9 +28,11 @@ PlanFunction = Callable[[Changed, int], tuple[Sequence[Command], int | None]]
 
 
 class Controller(BaseLogListener):
-    """On the leader, calls a service's `plan` function with the changed table rows, and proposes the commands it returns.
+    """A reconciliation loop for one service's metadata, like a Kubernetes controller. It runs only on the leader.
 
-    All rows count as changed when this node becomes the leader, and at any time for which `plan` has asked to be called.
+    It calls `plan` with the keys of the changed rows in the service's metadata `tables`, and proposes the commands that `plan`
+    returns to the replicated log. All rows count as changed when this node becomes the leader, and at any time for which `plan`
+    has asked to be called.
     """
 
     def __init__(self, env: Environment, log: Log, machine: int, tables: Sequence[Table[Any, Any]], plan: PlanFunction) -> None:
@@ -47,17 +49,23 @@ class Controller(BaseLogListener):
         log.subscribe(machine, self)
 
     def stop(self) -> None:
-        """Stop the timed calls of the service's planning function."""
+        """Stop this service's reconciliation loop, which runs on the leader and proposes corrections to its metadata."""
         self._stopped = True
 
     # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
-        """Record that a command has been applied, so that it does not count as in flight any more."""
+        """Note that the replicated log has applied `command`.
+
+        If this reconciliation loop proposed it, the loop stops waiting for it. The loop runs again only when none is pending.
+        """
         self._in_flight.pop(command, None)
 
     def batch_done(self, index: Index) -> None:
-        """On the leader, plan again if the applied batch changed any table rows and no commands are in flight."""
+        """After a log entry is applied, run the service's reconciliation function on the rows of its metadata that changed.
+
+        This happens only on the leader, and only once all commands that the function's previous run proposed have been applied.
+        """
         if not self._is_leader:
             for watch in self._watches:
                 watch.clear()
@@ -65,13 +73,16 @@ class Controller(BaseLogListener):
             self._reconcile([list(watch) for watch in self._watches])
 
     def interrupted(self) -> None:
-        """Forget the commands in flight, whose outcome has become unknown, and plan again shortly."""
+        """Stop waiting for the commands that this reconciliation loop has proposed to the log, and run it again shortly.
+
+        The log calls this when the outcome of pending proposals has become unknown, as after a leader change.
+        """
         if self._in_flight:
             self._in_flight.clear()
             self._reconcile_in(CONTROLLER_RETRY_MS)
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        """Plan for all table rows if this node has become the leader."""
+        """If this node has just become the leader, run the service's reconciliation function on all of its metadata."""
         became_leader = is_self and not self._is_leader
         self._is_leader = is_self
         if became_leader:
@@ -80,7 +91,7 @@ class Controller(BaseLogListener):
     # --- reconciling ------------------------------------------------------------------------------------------------------------
 
     def _reconcile_in(self, ms: int) -> None:
-        """Run the service's planning function on all table rows in `ms` milliseconds, unless that is scheduled sooner."""
+        """Run the service's reconciliation function on all of its metadata in `ms` milliseconds, unless it is due sooner."""
         at_s = self._env.loop.time() + ms / 1000
         if self._timer is not None:
             if self._timer.when() <= at_s:

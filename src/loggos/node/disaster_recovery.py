@@ -61,10 +61,11 @@ async def read_state(disk: Disk, registry: StateMachineRegistry) -> list[DamageE
 
 
 def accepted_payloads(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot) -> Iterator[bytes]:
-    """Yield the payloads that this node accepted after slot `after`, up to the first gap. Any may have been acknowledged.
+    """For disaster recovery, yield the payloads of this node's log `entries` after the slot `after`, up to the first gap.
 
-    A no-op yields b"", and so does an entry whose leader lost an earlier proposal (safety rule 1). `origin` is the ballot of the
-    leader whose entries were in effect at slot `after`.
+    They are not known to be committed, but any may have been acknowledged to a client. A no-op yields b"", and so does an entry
+    that follows a lost proposal of the same leader (safety rule 1). `origin` is the ballot of the leader whose entries were being
+    applied at the slot `after`.
     """
     while (entry := entries.get(after := Slot(after + 1))) is not None:
         if entry.kind is EntryKind.NOOP:
@@ -98,10 +99,10 @@ async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, iden
 
 
 async def retire_log(disk: Disk) -> str:
-    """Move the journal, the snapshots and the identity file to a fresh subdirectory, and return its name.
+    """Move a node's write-ahead log, snapshots and identity file to a fresh subdirectory, and return that one's name.
 
-    The node then joins like an empty one, but keeps its blocks and partitions. This is safe to repeat after a crash, because the
-    identity file moves last.
+    The node then joins the cluster as if its data directory were empty, but keeps its file blocks and Kafka partitions. This is
+    safe to repeat after a crash, because the identity file moves last.
     """
     aside = await identities.unused_name(disk, BEFORE_RECOVERY)
     await disk.make_directory(aside)

@@ -28,7 +28,7 @@ class SpaceOwner(Protocol):
         ...
 
     def reclaim_space(self) -> None:
-        """Free some space if possible. Called at each check while space is low."""
+        """Free disk space if possible, by taking a snapshot and truncating the log. Called periodically while space is low."""
 
     def yield_leadership(self) -> None:
         """Give up leadership, if this node leads."""

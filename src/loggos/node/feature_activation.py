@@ -47,7 +47,10 @@ class FeatureActivator:
         self._requested_s = float("-inf")
 
     def tick(self) -> None:
-        """Propose an empty log entry, or ask the leader for one, if that would activate a feature level that a service awaits."""
+        """Cause an empty log entry to be written if a service on this node waits for a feature level that all nodes support.
+
+        A feature level is like Kafka's metadata version. It rises only with a log entry, which an idle cluster would not write.
+        """
         replica = self._replica
         leader = self._replica.leader
         needed = self._needed_levels()

@@ -57,7 +57,10 @@ class GroupCommit:
         self._proposed_commands = self._outbox.queue_commands
 
     def check_chosen(self) -> None:
-        """If the last proposal has been committed, start a brief wait for its clients, which usually write again at once."""
+        """Once the leader's last batch of commands is committed, start a brief wait before it proposes the next batch.
+
+        The clients of that batch usually write again at once, and waiting lets their writes share one log entry (group commit).
+        """
         if not self._proposed_commands or self._engine.in_flight():
             return
         if self._skips_left:
@@ -90,7 +93,10 @@ class GroupCommit:
         return True
 
     def _adjust_backoff(self) -> None:
-        """Skip the wait for further commands more often if fewer than half of the expected ones arrived during the last wait."""
+        """Adapt how often the leader skips its brief wait for more commands to batch into one log entry (group commit).
+
+        It skips exponentially more waits each time fewer than half of the expected commands arrive, and none once enough do.
+        """
         self._has_waited = False
         if 2 * self._outbox.queue_commands >= self._awaited_commands:
             self._skip_backoff = 0

@@ -95,7 +95,10 @@ class LeaderTracker:
         self._term_began_s = self._replica.env.clock.monotonic()
 
     def interrupt(self) -> None:
-        """Give up on the pending proposals, and notify the services that their outcome is unknown."""
+        """Drop the commands that this node has proposed to the replicated log and not seen applied, as after a leader change.
+
+        The node's services are notified that those commands may or may not take effect.
+        """
         has_led = self._has_led
         self._has_led = self.status.settled
         if self._replica.outbox.interrupt(has_led):

@@ -17,19 +17,28 @@ class BaseLogListener:
     """A base class for subscribers of the replicated log, with callbacks that do nothing. Override the ones that you need."""
 
     def wants_reply(self, command: bytes) -> bool:
-        """Return False: no client of this listener waits for the command's replies."""
+        """Return whether replies for a client must be encoded when the log `command` is applied. The default is False."""
         return False
 
     def has_waiters(self) -> bool:
-        """Return False: this listener does not need to learn of commits without delay."""
+        """Return whether clients of this log subscriber are waiting for commits. The default is False.
+
+        If they are, the leader announces each commit to this node at once, and not with a later message.
+        """
         return False
 
     def needs_every_command(self) -> bool:
-        """Return True: `applied` must be called for every command, so the state machine may not bypass it."""
+        """Return whether this log subscriber must get the callback `applied` for every command. The default is True.
+
+        With False, the state machine may apply common commands on an optimised path that skips that callback.
+        """
         return True
 
     def applied_fast(self, index: Index, result: Any) -> None:
-        """Raise InternalError, because no command may bypass `applied` while a listener needs every command."""
+        """Receive the result of a log command that was applied on an optimised path, which skips the callback `applied`.
+
+        This default raises InternalError, because only a subscriber whose `needs_every_command` returns False may be called so.
+        """
         raise InternalError("a command took the fast path although a listener needs every command")
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None: ...
@@ -100,7 +109,10 @@ def combine_listeners(present: LogListener | None, listener: LogListener) -> Log
 
 
 def flatten_listeners(listener: LogListener | None) -> tuple[LogListener, ...]:
-    """Return the members of a composite log listener, a plain listener as a tuple of one, and None as an empty tuple."""
+    """Return the individual subscribers of the replicated log that `listener` stands for, as a tuple.
+
+    `listener` is a single subscriber, a `CompositeListener` that groups several, or None.
+    """
     if isinstance(listener, CompositeListener):
         return listener.listeners
     return () if listener is None else (listener,)

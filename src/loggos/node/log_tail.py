@@ -43,7 +43,10 @@ class LogTail:
         self.pinned = min(self._pins.values()) if self._pins else None
 
     def is_retained(self, slot: Slot) -> bool:
-        """Return whether the log entries after `slot` are recent enough to stay in memory for a while without being pinned."""
+        """Return whether the log entries after `slot` are so recent that they will stay in memory for a while anyway.
+
+        A follower that has reached `slot` then needs no older entries to be kept for it.
+        """
         if not self._ends or slot >= self._ends[-1][0]:
             return True
         position = slot - self._ends[0][0]  # slots are consecutive
@@ -51,12 +54,15 @@ class LogTail:
         return position >= -1 and self._total_bytes - before <= self._bytes_max // 2
 
     def reset(self) -> None:
-        """Forget all entries, because a snapshot has replaced them."""
+        """Reset the accounting of the log entries that are kept in memory, because an installed snapshot has replaced them."""
         self._ends.clear()
         self._forgotten_bytes = self._total_bytes
 
     def drop_oldest(self) -> Slot:
-        """Forget the oldest unpinned entries beyond the memory limit. Return the slot up to which to compact the log, or 0."""
+        """Return the slot up to which old log entries should be dropped from memory to respect the size limit, or 0 for none.
+
+        Those entries stop counting towards the limit. Entries that are reserved for a lagging follower are kept.
+        """
         forgotten = Slot(0)
         while self._total_bytes - self._forgotten_bytes > self._bytes_max and self._ends:
             slot, end = self._ends[0]

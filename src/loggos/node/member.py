@@ -84,7 +84,7 @@ class MemberComponents:
 
 @dataclass(slots=True)
 class _DataDirectory:
-    """The opened contents of the data directory."""
+    """What a node has opened in its data directory at startup: its identity file, its write-ahead log and its snapshots."""
 
     identity: Identity
     recovered: RecoveredJournal
@@ -164,7 +164,10 @@ class ClusterMember:
         await self._run(opened, attach)
 
     async def _load(self) -> Identity | None:
-        """Return the contents of the node's identity file, or None if the other voters must supply the cluster id."""
+        """Read the node's identity file, which holds its node id and cluster id, from its data directory.
+
+        Return None if the data directory is new or damaged, so that the cluster id must be learned from the other voters.
+        """
         try:
             identity = await _load_identity(self.config, self.env.disk)
         except DamageError as damage:
@@ -204,7 +207,10 @@ class ClusterMember:
         return self._hello(bootstrap_state, opened.identity.incarnation, opened.identity.cluster_id)
 
     def _is_fresh(self, opened: _DataDirectory) -> bool:
-        """Return whether this is an initial voter of a new or recovered cluster that has promised and accepted nothing."""
+        """Return whether this node is one of a new or recovered cluster's original voters and has not taken part in Paxos yet.
+
+        That is so if its data directory, `opened`, holds no promised ballot and no log entry.
+        """
         recovered = opened.recovered
         incarnation = opened.identity.incarnation
         is_empty = not recovered.hard_state.promised and not recovered.entries
@@ -284,7 +290,10 @@ class ClusterMember:
     # --- bootstrap --------------------------------------------------------------------------------------------------------------
 
     async def _first_identity(self) -> Identity:
-        """Wait until the other voters' handshakes show which cluster this empty node joins, and return its identity record."""
+        """Wait until the other voters' handshakes reveal the cluster id, when this node starts with an empty data directory.
+
+        Return the contents of the identity file to write: the ids of the node, the cluster and the data directory.
+        """
         while (identity := self._identity_from_peers()) is None:
             self._hello_received.clear()
             try:
@@ -294,7 +303,10 @@ class ClusterMember:
         return identity
 
     def _bootstrap_status(self) -> dict[str, Any]:
-        """Return log fields that explain why an empty node cannot start: which voters are missing, or what they disagree on."""
+        """Return log fields that explain why a node with an empty data directory cannot form or join a cluster yet.
+
+        They name the voters that are missing, or what the voters disagree on.
+        """
         missing = [int(n) for n in self._voters if n != self.config.node and n not in self._hellos]
         lost = [int(n) for n, hello in sorted(self._hellos.items()) if hello.bootstrap_state == BootstrapState.LOST]
         fields: dict[str, Any] = {"missing": missing, **({"lost": lost} if lost else {})}
@@ -310,10 +322,10 @@ class ClusterMember:
         return fields
 
     def _identity_from_peers(self) -> Identity | None:
-        """Return the identity record of this empty node, or None if the peers' handshakes do not determine the cluster id yet.
+        """Return the contents of the identity file (node id, cluster id) for a node whose data directory is empty.
 
-        The node bootstraps a cluster only if all other voters are connected and none has started. Otherwise it joins as a voter
-        that has lost its data (safety rule 6).
+        Return None if the peers' handshakes do not determine the cluster id yet. The node bootstraps a cluster only if all other
+        voters are connected and none has started. Otherwise it joins as a voter that has lost its data (safety rule 6).
         """
         others = [self._hellos.get(node) for node in self._voters if node != self.config.node]
         connected = [hello for hello in others if hello is not None]
@@ -413,7 +425,10 @@ class ClusterMember:
         return {"why": "all voters are connected but have not elected a leader: check for slow disks"}
 
     def _on_established(self) -> None:
-        """Announce that this node may make Paxos promises, so that an empty peer does not bootstrap a cluster with it."""
+        """Announce in the handshake with peers that this node has begun to take part in leader elections.
+
+        A peer with an empty data directory then joins the existing cluster, and does not try to bootstrap a new one.
+        """
         self.mesh.update_hello(msgspec.structs.replace(self.mesh.hello, bootstrap_state=BootstrapState.ESTABLISHED))
 
     def _on_recovered(self) -> None:

@@ -50,7 +50,10 @@ class Outbox:
         self.limit(bytes_max)
 
     def limit(self, bytes_max: int) -> None:
-        """Limit the total size of this node's pending commands. High priority may use a quarter more, low priority half."""
+        """Limit the total size of the commands that this node has proposed to the log and not seen applied yet.
+
+        `bytes_max` applies to normal priority. The limit is 125% of it for high priority, and 50% for low priority.
+        """
         self._bytes_max = bytes_max
         self._bounds = (bytes_max + bytes_max // 4, bytes_max, bytes_max // 2)
 
@@ -97,16 +100,22 @@ class Outbox:
         self.queue_bytes += len(runs)
 
     def when_writable(self, callback: Callable[[], None], priority: Priority = Priority.METADATA) -> None:
-        """Call `callback` once the pending commands use at most half of this priority's size limit, so that a retry succeeds."""
+        """Call `callback` once there is space again to propose commands of this `priority` to the replicated log.
+
+        That is when the commands that are proposed but not applied yet use at most half of that priority's size limit.
+        """
         self._writable_waiters.append((self._bounds[priority] // 2, callback))
 
     @property
     def has_waiters(self) -> bool:
-        """Whether any proposer is still waiting to be notified that the outbox has free space again."""
+        """Whether any caller whose proposal to the log was rejected for overload still waits for its callback to retry."""
         return bool(self._writable_waiters)
 
     def notify_writable(self) -> None:
-        """Notify the proposers that wait for free space, if there is enough. Call it regularly, but not while applying."""
+        """Run the callbacks of callers that wait to retry a proposal to the overloaded log, if there is enough space again.
+
+        Call this regularly, but not while a log entry is being applied.
+        """
         if self._writable_waiters:
             waiting = self._writable_waiters
             self._writable_waiters = []
@@ -117,7 +126,7 @@ class Outbox:
                     self._writable_waiters.append((bound, callback))
 
     def take(self, bytes_max: int) -> list[bytes]:
-        """Remove and return queued commands for sending to the log: up to `bytes_max` bytes, but at least one."""
+        """Dequeue and return the commands to propose or forward to the leader next: up to `bytes_max` bytes, but at least one."""
         if self.queue_bytes <= bytes_max:
             taken = self.queue
             owners = self._owners
@@ -156,7 +165,10 @@ class Outbox:
         return True
 
     def proposers(self) -> list[object]:
-        """Return the proposer object that was given with each of this node's pending commands, the sent ones first."""
+        """Return who proposed each of this node's log commands that are not applied yet, starting with those already sent.
+
+        Each element is the opaque `proposer` object that the caller passed along with its command.
+        """
         return [owner[1] for owner in (*self._sent_own, *self._owners) if owner is not None]
 
     @property
@@ -165,10 +177,11 @@ class Outbox:
         return bool(self._sent_own)
 
     def interrupt(self, queued_too: bool = False) -> bool:
-        """Handle a leader change. If any command was already sent, drop all pending commands and return True.
+        """After a leader change, drop this node's proposals that are not applied yet, and return whether it did.
 
-        With `queued_too`, unsent commands alone have the same effect. Decisions that this node made as leader, such as a session
-        expiry by its own clock, must not reach another leader (safety rule 13).
+        They are all dropped if any was already sent to the leader, because its outcome is unknown. With `queued_too` they are
+        dropped even if none was sent: decisions that this node made as leader, such as a session expiry by its own clock, must
+        not reach another leader (safety rule 13).
         """
         if not self._sent_own and not (queued_too and any(self._owners)):
             self._keep_only_own()

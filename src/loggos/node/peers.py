@@ -111,7 +111,10 @@ class PeerLink:
         return self.transport is not None and self.transport.get_write_buffer_size() <= PEER_QUEUE_BYTES_MAX
 
     def post(self, buffers: list[Buffer]) -> None:
-        """Queue buffers for the next `flush`, or drop them if the connection is closed or its send buffer is full."""
+        """Queue encoded messages for the peer node until the next `flush`.
+
+        They are dropped if the connection to the peer is closed or its send buffer is full.
+        """
         if self.is_writable():
             self._outgoing.extend(buffers)
         else:
@@ -153,9 +156,10 @@ class PeerLink:
             self.flush()
 
     def redial(self) -> bool:
-        """Abort the connection so that it is opened again, and report the peer as lost. Return whether that was done.
+        """Abort the outbound connection to a peer node, which may be silently dead, so that it is opened again.
 
-        A recently opened connection is kept.
+        The peer is reported as disconnected. Return False, and do nothing, if there is no connection or it was opened only
+        recently.
         """
         transport = self.transport
         protocol = self._protocol
@@ -167,9 +171,10 @@ class PeerLink:
         return True
 
     def may_be_stale(self) -> bool:
-        """Return whether the connection is old enough to be replaced.
+        """Return whether the outbound connection to a peer node is old enough to be suspected dead and reopened.
 
-        The minimum age keeps two nodes from replacing their connections to each other forever.
+        A node reopens it when the peer reconnects. Without a minimum age, two nodes would trigger each other's reconnects
+        forever.
         """
         return (self._mesh.env.clock.monotonic() - self._opened_s) * 1000 >= PEER_SUSPECT_MS
 

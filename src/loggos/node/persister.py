@@ -47,7 +47,7 @@ class PersisterOwner(Protocol):
         """Called, in order, for each write request of the consensus engine that has become durable."""
 
     def durable_done(self) -> None:
-        """Called after all requests of one journal write have been reported as durable, so that their messages can be flushed."""
+        """Called after each write to the write-ahead log, so that the messages that waited for it can be sent together."""
 
     def disk_full(self, error: OutOfSpaceError) -> None:
         """Called each time a write finds the disk full. The write is retried."""
@@ -56,7 +56,7 @@ class PersisterOwner(Protocol):
         """Called with True when the bytes waiting for the disk exceed their limit, and with False at half of that limit."""
 
     def fatal(self, error: BaseException) -> None:
-        """Called when the journal has failed."""
+        """Stop the node, because a write to its journal (the write-ahead log) has failed with `error`."""
 
 
 class Persister:
@@ -102,7 +102,10 @@ class Persister:
             self._owner.on_backpressure(True)
 
     def _is_stuck(self) -> bool:
-        """Return whether the journal write in progress is so late that messages queued behind it would be outdated."""
+        """Return whether the write-ahead log is stalled: its backlog is at the limit, the disk is full, or a write is overdue.
+
+        Consensus messages that wait for it would be outdated by the time they could be sent.
+        """
         return self.has_backpressure or self.waits_for_space or self.busy_seconds() * 1000 > DISK_FULL_RETRY_MS
 
     @property
@@ -141,7 +144,10 @@ class Persister:
         return has_released
 
     def _take(self) -> list[PendingReady]:
-        """Remove and return the queued requests for one journal write: up to the size limit, but at least one."""
+        """Dequeue and return the consensus engine's write requests for the next write to the journal (the write-ahead log).
+
+        They are limited in total size, but at least one is returned.
+        """
         taken = self._pending
         size_bytes = 0
         for count, ready in enumerate(taken):
@@ -193,9 +199,9 @@ class Persister:
 
 
 def merge(readys: list[PendingReady]) -> tuple[HardState | None, list[Entry], bool]:
-    """Merge write requests into one journal write.
+    """Merge several of the consensus engine's write requests, `readys`, into one write to the write-ahead log.
 
-    Return the latest promised ballot and chosen prefix (or None), all entries in order, and whether a sync is needed.
+    Return the latest promised ballot and commit index (or None), all log entries in order, and whether an fsync is needed.
     """
     hard_state: HardState | None = None
     entries: list[Entry] = []

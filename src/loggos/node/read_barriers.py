@@ -28,9 +28,10 @@ class BarrierQueue:
     """The callers in one process that wait until a local read is linearizable, like ZooKeeper's `sync`."""
 
     def __init__(self, timeout_s: float, first_context: int = 0) -> None:
-        """Create a queue whose callers fail after `timeout_s`. Its requests to the leader are numbered from `first_context`.
+        """Create a queue of callers that wait for a linearizable read, and that fail after `timeout_s`.
 
-        That number must differ after each restart, so that a late reply from before it is not mistaken for a current one.
+        Its requests to the leader are numbered from `first_context`. That number must differ after each restart, so that a late
+        reply from before the restart is not mistaken for a current one.
         """
         self._timeout_s = timeout_s
         self._next = first_context
@@ -56,14 +57,17 @@ class BarrierQueue:
         return bool(self._waiting or self._requested or self._granted)
 
     def start(self) -> int:
-        """Combine all waiting callers into one request to the leader, with the oldest one's deadline. Return the request's id."""
+        """Combine all callers that wait for a linearizable read into one request to the leader, and return the request's id.
+
+        The request has the deadline of the oldest caller.
+        """
         self._next += 1
         self._requested[self._next] = _Round(self._waiting_since + self._timeout_s, self._waiting)
         self._waiting = []
         return self._next
 
     def granted(self, context: int, slot: Slot) -> None:
-        """Record the log slot that must be applied before the read request with id `context` completes.
+        """Record the leader's answer to the linearizable read request with id `context`: `slot` must be applied before the read.
 
         A negative slot is a rejection, and that request's callers retry until their deadline.
         """
@@ -79,14 +83,17 @@ class BarrierQueue:
         self._granted.append(found)
 
     def complete_applied(self, applied: Slot, index: Index) -> None:
-        """Pass the log `index` to every caller whose linearizable read waits for a slot up to `applied`."""
+        """Complete the linearizable reads that waited for a log slot up to `applied`, which this node has applied.
+
+        Each caller's callback receives `index`, the node's current zxid.
+        """
         if self._granted:
             ready = [r for r in self._granted if r.slot <= applied]
             self._granted = [r for r in self._granted if r.slot > applied]
             _answer(ready, index)
 
     def expire(self, now: float) -> None:
-        """Pass None to the callers whose linearizable read has reached its deadline."""
+        """Fail the linearizable reads whose deadline has passed at the time `now`, by calling their callbacks with None."""
         late = [r for r in (*self._requested.values(), *self._granted) if r.deadline <= now]
         if late:
             self._requested = {context: r for context, r in self._requested.items() if r.deadline > now}

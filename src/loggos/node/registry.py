@@ -277,7 +277,10 @@ class StateMachineRegistry:
         return self._fast_paths.get(machine_id)
 
     def notify_fast_outcome(self, machine_id: int, index: Index, result: object) -> None:
-        """Notify the listener of the result of this node's own command, which `apply_fast` has applied by a shortcut."""
+        """Pass the `result` of a command that this node proposed to the log subscriber of the state machine `machine_id`.
+
+        This is for a command that was applied, at the zxid `index`, on the optimised path that skips the usual callback.
+        """
         listener = self.listeners.get(machine_id)
         if listener is not None:
             listener.applied_fast(index, result)
@@ -299,7 +302,10 @@ class StateMachineRegistry:
         return marks
 
     def _apply_expiring(self, command: bytes, mine: bool) -> list[int]:
-        """Apply a command that has a deadline. If the deadline has passed, skip it and notify its proposer."""
+        """Apply a log command that carries a deadline, and return its operations' values for the checksum that replicas compare.
+
+        If the deadline has passed, skip the command, and notify its proposer if that is on this node (`mine`).
+        """
         machine_id, until_ms, command = decode_expiring(command)
         if self.stamps.cluster_ms <= until_ms:
             return self._apply_command(machine_id, command, mine)
@@ -309,7 +315,10 @@ class StateMachineRegistry:
         return []
 
     def notify_outcome(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
-        """Deliver an applied command's events to other state machines, and then its outcome to the listeners."""
+        """Publish the `outcome` of a log command that the state machine `machine_id` has applied.
+
+        Its events, such as "this lock is gone", go to the other state machines first. Then the subscribed services are called.
+        """
         if machine_id in self._consumed_types:
             self._dispatch_events(machine_id, outcome)
         listener = self.listeners.get(machine_id)

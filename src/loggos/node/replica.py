@@ -146,7 +146,10 @@ class Replica:
     # --- starting and stopping --------------------------------------------------------------------------------------------------
 
     def start(self, *, campaign: bool) -> None:
-        """Start the replica. If `campaign` is False, it runs for leader only after a peer's message or `allow_campaign`."""
+        """Start the background tasks of this node's copy of the replicated log.
+
+        If `campaign` is False, the node does not run for leader until a peer's message arrives or `allow_campaign` is called.
+        """
         if campaign:
             self.allow_campaign()
         self.log_level_change()
@@ -162,7 +165,10 @@ class Replica:
             self._on_established()
 
     def stop(self) -> None:
-        """Stop processing at once, and fail the pending reads. Everything that was acknowledged is already durable."""
+        """Stop this node's copy of the replicated log at once, and fail the pending linearizable reads.
+
+        Nothing needs to be flushed, because every acknowledged write is already durable.
+        """
         self.stopped = True
         self.barriers.fail_all()
         self.snapshots.stop()
@@ -487,7 +493,7 @@ class Replica:
         return self.persister.waits_for_space
 
     def reclaim_space(self) -> None:
-        """Take a snapshot if that lets the journal shrink."""
+        """Free disk space by taking a snapshot, if that allows the write-ahead log to be truncated."""
         self.snapshots.creator.reclaim_space()
 
     def yield_leadership(self) -> None:

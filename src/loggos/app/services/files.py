@@ -43,7 +43,7 @@ class FilesNodeService(DataService):
         self._controller = Controller(self.context.env, replica, FILES, (deleted,), sweep)
 
     async def stop(self) -> None:
-        """Stop cleaning up deleted directory trees."""
+        """Stop the leader's background task that frees the files of recursively deleted directories."""
         self._controller.stop()
 
     @classmethod

@@ -69,7 +69,10 @@ def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...]
 
 
 def _stream_size(path: str) -> int:
-    """Return a stand-in size for a pipe or device, whose length is unknown. The size makes it be copied as a large file."""
+    """Return a made-up size for a pipe or device, whose length is unknown.
+
+    The size is just large enough for the upload to run in the main thread, where Ctrl-C can interrupt it.
+    """
     os.stat(path)
     return PIECE_BYTES + 1
 
@@ -111,7 +114,10 @@ def _copy_trees(
     force: bool,
     threads: str | None,
 ) -> None:
-    """Copy each source tree of the cluster to its target. `copy` copies one file, or creates one directory."""
+    """Copy the cluster's files and directories recursively, for each (source, target) pair in `roots`.
+
+    `copy` copies one file, or creates one directory. Without `force`, a target file for which `exists` is true is an error.
+    """
 
     def copy_file(path: str, destination: str, callback: Any) -> None:
         if not force and exists(destination):

@@ -109,9 +109,9 @@ class FsShell:
         return None
 
     def expand(self, texts: list[str], *, deep: bool = False) -> Iterator[PathStatus]:
-        """Yield the matches of each pattern, with `deep` also all paths below them. A pattern without a match is reported.
+        """Yield (path, status) for each match of the glob patterns `texts`, and with `deep` for all paths below the matches.
 
-        Without patterns, yield the user's home directory, or the root if there is no home.
+        A pattern without a match is printed as an error. Without patterns, yield the user's home directory, or else the root.
         """
         for text in texts or ["." if self.api.look(self.path(".")) else "/"]:
             with self.reporting_errors(text):

@@ -37,7 +37,10 @@ class AsyncDriver:
         session.listeners.add(self._session_changed)
 
     def post(self, callback: Callable[[], object]) -> None:
-        """Schedule an internal callback on the loop, from any thread. Does nothing if the loop is closed."""
+        """Schedule one of the client library's own callbacks on the asyncio event loop, from any thread.
+
+        Does nothing if the loop is closed.
+        """
         self._inbox.append(callback)
         if self._woken:
             return

@@ -34,10 +34,13 @@ class Wakeup(Protocol):
         ...
 
     def clear(self) -> None:
-        """Reset the event."""
+        """Reset this event, so that `wait` blocks until the next ZooKeeper watch fires or the connection changes."""
 
     async def wait(self, deadline_s: float | None) -> bool:
-        """Wait for the event. Return False if the deadline passes first. Raises ConnectError if the session is closed."""
+        """Wait until a ZooKeeper watch sets this event, or the connection is lost or restored.
+
+        Return False if the monotonic time `deadline_s` passes first. Raises ConnectError if the session is closed.
+        """
         ...
 
 
@@ -93,7 +96,7 @@ class ChangeNotifier:
         self._wakeups: set[Wakeup] = set()
 
     def notify_all(self) -> None:
-        """Make all waiters evaluate their conditions again."""
+        """Wake all threads and tasks that wait on this condition variable, so that they evaluate their conditions again."""
         for wakeup in tuple(self._wakeups):
             wakeup.notify()
 

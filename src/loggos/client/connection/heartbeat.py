@@ -58,9 +58,9 @@ class SessionHeartbeat:
         return session.timeout_s * PROBE_SHARE
 
     def confirmed_s(self, connection: int) -> float:
-        """Return the latest time at which the lock znodes that were read on a connection are known to have existed, or 0.
+        """Return the latest monotonic time at which a heartbeat proved that this session's locks were still held, or 0.
 
-        `connection` identifies the connection by the number of disconnects before it. The time is on the monotonic clock.
+        Only heartbeats on one connection to the server count. `connection` identifies it by the number of earlier disconnects.
         """
         return max(sent_s for proven, sent_s in (*self._confirmations, (connection, 0.0)) if proven == connection)
 

@@ -104,9 +104,9 @@ class AtomicUpload:
                 self._names.pop()
 
     def _allow_joining(self) -> None:
-        """Give the owner read and write permission on the temporary file, if the requested permission lacks them.
+        """Give the owner read and write permission on an upload's temporary file, so that further parts can be appended.
 
-        WebHDFS's CONCAT and APPEND need both. `publish` restores the requested permission.
+        WebHDFS's CONCAT and APPEND need both. The permission that the user requested is restored when the upload completes.
         """
         mode = int(self._creation.get("permission") or "600", 8)
         if mode & 0o600 != 0o600:

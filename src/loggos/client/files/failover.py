@@ -110,7 +110,7 @@ class NodeSelector:
             self._discover(errors)
 
     def avoid(self, origin: str) -> None:
-        """Move a node to the end of the order in which nodes are tried."""
+        """Move the WebHDFS server `origin` ("http://host:port") to the end of the failover order, so that it is tried last."""
         self._origins = sorted(self._origins, key=lambda other: other == origin)
 
     def _send_to(self, origin: str, request: WebHdfsRequest) -> Response:

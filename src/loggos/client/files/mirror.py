@@ -84,7 +84,7 @@ class _Root:
         self.top = f"{path.rstrip('/')}/"
 
     def entries(self, follow_links: bool) -> dict[str, Any]:
-        """Return the info dict of every file and directory in the tree, by relative path.
+        """Return fsspec's info dict for every file and directory of the source or target tree of a copy, by relative path.
 
         With `follow_links`, symbolic links to directories are followed.
         """
@@ -210,7 +210,10 @@ class DirectoryMirror:
                 raise os_error(errno.ELOOP, self._target.top + name, reason)
 
     def is_same(self, name: str) -> bool:
-        """Return whether the target has an identical copy of a file. Raises OSError if the file cannot be mirrored."""
+        """Return whether the target directory already has an identical copy of the source's file at the relative path `name`.
+
+        Raises OSError if the file cannot be copied, for example because the target has a directory of that name.
+        """
         if self._entries[name].get("is_broken"):
             raise os_error(errno.ENOENT, self._source.top + name, "the symbolic link is broken: repair or remove it")
         in_target = self._target_entries.get(name, {})
@@ -288,7 +291,7 @@ class DirectoryMirror:
         return count
 
     def _remove(self, name: str) -> None:
-        """Delete one entry of the target, without expanding a pattern or following a link."""
+        """Delete the file or empty directory `name` from the copy's target, without expanding a pattern or following a link."""
         fs = self._target.fs
         path = self._target.top + name
         info = self._target_entries[name]
@@ -314,7 +317,10 @@ class DirectoryMirror:
         self._target.fs.makedirs(self._target.top + ("" if name == "." else name), exist_ok=True)
 
     def finish(self, deletes: bool) -> None:
-        """Remove the temporary files of earlier runs and, with `deletes`, the files and directories that the source lacks."""
+        """Clean up the target directory after a copy: remove the temporary files that interrupted copies left behind.
+
+        With `deletes`, also remove the files and directories that the source lacks, like `rsync --delete`.
+        """
         for name in self.surplus:
             if deletes or _TEMPORARY_NAME.fullmatch(posixpath.basename(name)):
                 self._remove(name)

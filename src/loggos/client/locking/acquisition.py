@@ -91,7 +91,10 @@ class LockQueue:
         return found
 
     def _new_waiter(self, node: LockNode) -> QueueWaiter:
-        """Create the object that waits until the znode `node` holds the lock. Semaphores and barriers override its condition."""
+        """Create the object that waits until this client's znode `node` is first in the lock's queue.
+
+        Semaphores and barriers override this method to wait for another condition.
+        """
         return QueueWaiter(self._driver, node)
 
     def _in_order(self, names: list[str]) -> list[str]:
@@ -103,9 +106,9 @@ class LockQueue:
     async def _attempt(
         self, deadline_s: float | None, seconds: float | None, make_held: Callable[[RecipeContext, LockNode], H]
     ) -> H | None:
-        """Try to acquire the lock within the current session, and return the result of `make_held`.
+        """Create a znode in the lock's queue, wait until it is first, and return `make_held(context, node)`, the held lock.
 
-        Return None if the caller's znode or its session was lost meanwhile. Raises LockTimeout at `deadline_s`. `seconds` is the
+        Return None if the znode or its ZooKeeper session was lost meanwhile. Raises LockTimeout at `deadline_s`. `seconds` is the
         whole timeout, for the error message.
         """
         creator = NodeCreator(self._driver, self.path, self._identifier, self._naming)
@@ -124,7 +127,7 @@ class LockQueue:
         return None
 
     def _is_current(self, node: LockNode) -> bool:
-        """Return whether the session that owns `node` is still the current one."""
+        """Return whether the client is still in the ZooKeeper session that created the ephemeral lock znode `node`."""
         return node.epoch == self._session.epoch
 
     async def _remove_node(self, creator: NodeCreator, node: LockNode | None) -> None:

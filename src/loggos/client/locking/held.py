@@ -130,7 +130,10 @@ class BaseHeld:
             return not before
 
     def _remove(self) -> Any:
-        """Start deleting the lock node. Return kazoo's pending result, or None if there is nothing to wait for."""
+        """Start deleting this holder's ephemeral znode, which releases the lock.
+
+        Return kazoo's pending result, or None if the session has ended or the deletion must wait for a reconnect.
+        """
         return None if self.session_ended else self._watchdog.remove_node(self._node.parent, self._node.guid, self.path)
 
     async def _release(self) -> None:
@@ -222,7 +225,7 @@ class BaseHeld:
         return min(self._confirmed_s + self._session.timeout_s * SAFE_SHARE, again_s)
 
     def _watch_node(self) -> None:
-        """Read the lock node on the current connection, and watch it so that a deletion is noticed immediately."""
+        """Send `exists` with a watch for this holder's lock znode, so that the znode's deletion is noticed immediately."""
         self._watched_on = connection = self._session.disconnects
 
         def on_reply(reply: Any) -> None:

@@ -42,11 +42,14 @@ class NodeNaming:
         return guid.hex if self.names == "kazoo" else f"_c_{guid}-"
 
     def excludes(self, other: NodeNaming) -> bool:
-        """Return whether a lock of this kind and one of the `other` kind exclude each other. Only two read locks do not."""
+        """Return whether locks with this znode naming scheme and with `other` exclude each other. Only two read locks do not."""
         return not (self.shared and other.shared)
 
     def can_share_a_queue(self, other: NodeNaming) -> bool:
-        """Return whether the lock library `other` can use the same path: it recognizes our znodes, or both are read locks."""
+        """Return whether locks with this znode naming scheme can safely share a path with locks that use the scheme `other`.
+
+        They can if the library behind `other` waits for znodes with this scheme's names, or if both are read locks.
+        """
         return self.marker in other.waits_for or not self.excludes(other)
 
 
@@ -147,10 +150,10 @@ class SuspectNode(ForeignNode):
     ephemeral: bool  # whether that znode must also be ephemeral
 
     def is_proven_by(self, stat: Any) -> bool:
-        """Return whether this znode really belongs to an incompatible lock library.
+        """Return whether this unrecognized znode under a lock's path really belongs to an incompatible lock library.
 
-        `stat` is the Stat of the znode that would show that, at the lock's path plus the suffix `proof`, or None if it is
-        missing.
+        Such a library also creates a telltale znode, such as the "-__lock__" sibling of kazoo's Semaphore. `stat` is the Stat of
+        that second znode, or None if it does not exist.
         """
         return stat is not None and (not self.ephemeral or is_session_owner(int(stat.ephemeralOwner)))
 

@@ -57,9 +57,9 @@ class BlockTracker:
         return held
 
     def _pop_block(self) -> tuple[BaseHeld, bool]:
-        """Record that the caller leaves its innermost `with` block of this lock.
+        """Record that the calling thread or task leaves its innermost `with` block of this lock.
 
-        Return the block's `Held`, and whether the lock must be released because no outer block uses that `Held`.
+        Return the object that represents the held lock, and whether to release it, which is so unless an outer block uses it too.
         """
         key = (self._context.driver.caller(), self.path)
         if key not in self._context.open_blocks:

@@ -90,9 +90,9 @@ class Checkpoints:
         return self._histories.get((topic, partition), ())
 
     def has_checkpoint_for(self, source: TopicSnapshot, target: TopicSnapshot) -> bool:
-        """Return whether a stored checkpoint shows that `target` was mirrored from `source`.
+        """Return whether the topic mirror's stored progress shows that the topic `target` was copied from the topic `source`.
 
-        A checkpoint without topic ids counts.
+        The topic ids in a progress record must match. A record without topic ids matches any.
         """
         histories = [self.history(source.name, number) for number in range(len(target.ends))]
         lasts = [history[-1] for history in histories if history]

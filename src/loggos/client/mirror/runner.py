@@ -142,9 +142,9 @@ class Mirror:
                 self._report(f"{name}: the setting {key}={source.overrides[key]} is not copied")
 
     def _adjust(self, source: TopicSnapshot, cluster: MirrorCluster, checkpoints: Checkpoints) -> TopicSnapshot:
-        """Add missing partitions to the target topic, and override broker defaults that would delete or change records.
+        """Prepare the copy of the Kafka topic `source` on the target `cluster`, and return that copy's offsets and configs.
 
-        Return the target topic's resulting offsets and configs.
+        Missing partitions are added, and broker defaults that would delete or change copied records are overridden.
         """
         name = source.name
         count = len(source.ends)
@@ -171,9 +171,10 @@ class Mirror:
     def _copy(
         self, source: MirrorCluster, target: MirrorCluster, prepared: TopicSnapshot, checkpoints: Checkpoints
     ) -> TopicAudit:
-        """Copy the new records of one topic, and return the offsets and configs that it had on both clusters before the copy.
+        """Copy the records of one Kafka topic that are not mirrored yet from the `source` cluster to the `target` cluster.
 
-        `prepared` describes the target topic.
+        `prepared` describes the target topic, and `checkpoints` holds the offsets that earlier runs reached. Return the offsets
+        and configs that the topic had on both clusters before the copy.
         """
         name = prepared.name
 

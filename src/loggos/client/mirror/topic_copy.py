@@ -112,7 +112,10 @@ class TopicCopy:
         return timestamps
 
     def _check_gap(self, number: int, end: int) -> None:
-        """Report a discrepancy if another producer wrote to target partition `number` between our last write and offset `end`."""
+        """Report a discrepancy if a producer other than the topic mirror has written to partition `number` of the target topic.
+
+        The offsets between the mirror's last write and `end` are checked.
+        """
         if end <= self._next_offsets[number]:
             return
         start = max(self._checkpoints[number].target, self._audit.target.ends[number])

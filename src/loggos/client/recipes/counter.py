@@ -55,7 +55,10 @@ class BaseCounter:
                     return added
 
     async def _attempt(self, delta: int, deadline_s: float | None) -> int | None:
-        """Try the addition once. Return the new value, or None if nothing was applied and the caller should retry."""
+        """Try once to add `delta` to the counter's znode, with a write that is conditional on the version that was read.
+
+        Return the new value, or None if nothing was applied and the caller should retry.
+        """
         try:
             await self._prepare()
             number, version = await self._read()

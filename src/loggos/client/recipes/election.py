@@ -150,10 +150,10 @@ class AsyncElection:
 
 
 def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> None:
-    """Decide whether a leader whose task raised `error` may become a candidate again: log that it does, or re-raise `error`.
+    """Handle an `error` that interrupted an elected leader: return so that it runs for election again, or re-raise it.
 
-    A connection error is re-raised if the election's session has not disconnected since it had `disconnects` disconnects, because
-    the error must then have come from another connection.
+    It returns if the leadership was lost, a write's outcome is unknown, or the session of the election's `lock` has lost its
+    connection. `disconnects` is that session's earlier count of lost connections, against which this is detected.
     """
     if not isinstance(error, LockLost | OutcomeUnknown) and lock.disconnect_count == disconnects:
         raise error

@@ -81,9 +81,9 @@ class WriteMarker:
         return WriteRejection(failed[1])
 
     def drop(self) -> None:
-        """Delete the ephemeral znode that tracks this client's writes, because its version is unknown.
+        """Delete the helper znode whose version shows whether this client's last write was applied.
 
-        The next write creates another.
+        This is needed once the client has lost track of that version. The next write creates another such znode.
         """
         path, self._path = self._path, None
         if path is not None and self._driver.session.connected:

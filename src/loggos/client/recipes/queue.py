@@ -210,7 +210,10 @@ class BaseQueue(Generic[T]):
         return bool(self._candidates)
 
     async def _take(self, name: str, make_item: ItemFactory) -> Any:
-        """Claim the entry `name` and return its item, or return None if it is taken, gone or cannot be decoded."""
+        """Claim the work queue's entry `name` for this consumer, and return it as an item built by `make_item`.
+
+        Return None if another consumer has claimed the entry, or if it is gone or cannot be decoded.
+        """
         entry = f"{self._entries}/{name}"
         claim = f"{name}.{uuid.uuid4().hex}"
         # in this order, so that a claim after the listing also changes the version that was read

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 class ItemFactory(Protocol):
-    """The constructor of `Item` or `AsyncItem`."""
+    """The type of a constructor for the object that represents a claimed work queue entry: `Item` or `AsyncItem`."""
 
     def __call__(self, ground: RecipeContext, place: LockNode, entry: str, value: Any, attempt: int) -> Any: ...
 

@@ -38,8 +38,8 @@ _LEASE: Final = re.compile(r"lease(?:-|__)(-?\d{10})$")
 class SemaphoreLayout(NamedTuple):
     """The znode paths and names that one library's semaphore uses, such as kazoo's or Curator's.
 
-    `gate` and `leases` are suffixes of the semaphore's path: that of the lock for which waiters queue first, and that of the
-    parent of the holders' znodes.
+    A client first takes an ordinary lock at the semaphore's path plus the suffix `gate`. It then creates the znode that
+    represents its slot under the semaphore's path plus the suffix `leases`.
     """
 
     gate: str
@@ -165,7 +165,7 @@ class Semaphore(BaseSemaphore, SyncAcquirable):
     def holders(self) -> list[Contender]:
         """Return the clients that hold the semaphore, in order.
 
-        If all its leases are taken, the last entry may be the next waiter.
+        If the semaphore is full, the list may end with the first waiting client, whose znode already exists.
         """
         return run_sync(read_with_retry(self._context.driver, self._lease_queue.contenders, self.path))
 
@@ -184,7 +184,7 @@ class AsyncSemaphore(BaseSemaphore, AsyncAcquirable):
     async def holders(self) -> list[Contender]:
         """Return the clients that hold the semaphore, in order.
 
-        If all its leases are taken, the last entry may be the next waiter.
+        If the semaphore is full, the list may end with the first waiting client, whose znode already exists.
         """
         return await read_with_retry(self._context.driver, self._lease_queue.contenders, self.path)
 

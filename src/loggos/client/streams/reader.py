@@ -174,7 +174,7 @@ class TopicReader(Generic[T]):
         return is_waiting and time.monotonic() < self._first_fetch_deadline
 
     def _await_first_fetch(self, partitions: set[int] | None) -> None:
-        """Keep the read from timing out until the first fetch from each of `partitions` has returned, for at most 15 s.
+        """Extend the timeout of a topic read by up to 15 s, until the Kafka consumer has fetched from each of `partitions`.
 
         None stands for the partitions that the consumer group is about to assign.
         """

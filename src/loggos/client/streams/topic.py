@@ -103,9 +103,9 @@ class _Outcomes:
         self.add(delivery)
 
     def next_to_wait_for(self, pending_max: int) -> Delivery | None:
-        """Count the sends that have completed.
+        """Tally the Kafka records of a `Topic.send_all` call that have been acknowledged or have failed.
 
-        If more than `pending_max` are still pending, return the oldest, and otherwise None.
+        If more than `pending_max` records remain pending, return the oldest for the caller to wait on. Otherwise return None.
         """
         while self.pending and self.pending[0].is_done:
             error = self.pending.popleft().error
@@ -161,7 +161,7 @@ class _BaseTopic(Generic[T]):
         return _key_bytes(key), self._codec.encode_unbounded(value)
 
     def _pending_max(self, key: bytes | None, value: bytes | None) -> int:
-        """Return how many sends may be unacknowledged before `send_all` continues after this record.
+        """Return how many Kafka records `send_all` may leave unacknowledged after it has sent the one with `key` and `value`.
 
         That is 0 if the record is probably too large for the topic, so that no later record is written if this one is rejected.
         """

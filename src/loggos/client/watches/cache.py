@@ -103,9 +103,9 @@ class WatchedCache(Generic[S]):
             yield entry.state
 
     async def _next(self, number: int) -> CacheEntry[S] | None:
-        """Wait until the cache holds a later state than the one with the serial `number`, and return it.
+        """Wait until the cached state of the watched znodes has a serial number above `number`, and return that cache entry.
 
-        Return None once closed.
+        Return None once the client is closed.
         """
         try:
             await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.number > number), None)

@@ -68,7 +68,10 @@ async def _read(driver: Driver, path: str) -> tuple[bytes | None, int]:
 
 
 async def _write(driver: Driver, path: str, data: bytes, version: int) -> bool:
-    """Write if the znode still has `version`. Return False on a conflict."""
+    """Write `data` to the znode `path` if it still has `version`, or create it if `version` is ABSENT.
+
+    Return False if another client has changed, created or deleted the znode first.
+    """
     client = driver.session.client
     try:
         if version == ABSENT:

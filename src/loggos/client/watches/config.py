@@ -201,14 +201,20 @@ class AsyncConfig(BaseConfig[T]):
 
 
 def open_config(context: RecipeContext, path: str, kind: Any) -> Config[Any]:
-    """Return the shared Config for `path` and `kind`, once it has been read."""
+    """Return the client's cached view of the settings in the znode `path`, blocking until they have been read.
+
+    `kind` is the type that validates the settings. The same `path` and `kind` always give the same object.
+    """
     config: Config[Any] = context.get_or_create(("config", path, kind), lambda: Config(context, path, kind))
     run_sync(config._cache.wait_loaded())
     return config
 
 
 async def open_async_config(context: RecipeContext, path: str, kind: Any) -> AsyncConfig[Any]:
-    """Return the shared AsyncConfig for `path` and `kind`, once it has been read."""
+    """Return the client's cached view of the settings in the znode `path`, for asyncio, once they have been read.
+
+    `kind` is the type that validates the settings. The same `path` and `kind` always give the same object.
+    """
     config: AsyncConfig[Any] = context.get_or_create(("config", path, kind), lambda: AsyncConfig(context, path, kind))
     await config._cache.wait_loaded()
     return config

@@ -38,7 +38,10 @@ class ConfigSchema(Generic[T]):
         self._any_key = isinstance(info, DictType)
 
     def read(self, data: bytes) -> T:
-        """Decode stored data as the user's type. Raises ShapeError, which names the invalid key."""
+        """Decode the JSON `data` of a configuration znode as the user's settings type.
+
+        Raises ShapeError, which names the invalid key.
+        """
         try:
             value: T = msgspec.convert(self.raw(data), self.kind, str_keys=True)
         except msgspec.ValidationError as error:
@@ -46,7 +49,10 @@ class ConfigSchema(Generic[T]):
         return cast(T, MappingProxyType(value)) if isinstance(value, dict) else value
 
     def raw(self, data: bytes) -> dict[str, Any]:
-        """Decode stored data as a dict with all its keys. Raises ShapeError if it is not a JSON object."""
+        """Decode the `data` of a configuration znode as a dict, including keys that the user's settings type does not declare.
+
+        Raises ShapeError if it is not a JSON object.
+        """
         try:
             stored = msgspec.json.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -56,7 +62,7 @@ class ConfigSchema(Generic[T]):
         return stored
 
     def items(self, value: T) -> Mapping[str, Any]:
-        """Return the settings in `value` as a mapping by name."""
+        """Return the fields of `value`, a dict or an instance of the user's settings class, as a mapping by name."""
         if self._is_mapping:
             assert isinstance(value, Mapping)
             return value

@@ -95,7 +95,10 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
         await self._wait_until_visible(node.path)
 
     async def _wait_until_visible(self, path: str) -> None:
-        """Wait until the cache includes this client's change of `path`. Returns immediately while disconnected."""
+        """Wait until the cached list of group members reflects this client's own change of the member znode `path`.
+
+        Returns immediately while disconnected.
+        """
         self._stale.add(path)
         if self._context.session.connected:
             await self._cache.refresh()
@@ -131,7 +134,7 @@ class BaseMembers(Sequence[Member[T]], Generic[T]):
                     return []
 
     async def _read_members(self, driver: Driver, names: list[str]) -> None:
-        """Read the data of these members with pipelined requests."""
+        """Read the znodes `names` of group members into the local cache, with pipelined requests that also set watches."""
         pending = [driver.session.client.get_async(child_path(self.path, name), self._on_member_event) for name in names]
         for name, reply in zip(names, pending, strict=True):
             try:
@@ -261,14 +264,20 @@ class AsyncMembers(BaseMembers[T]):
 
 
 def open_members(context: RecipeContext, path: str, kind: Any) -> Members[Any]:
-    """Return the shared Members for `path` and `kind`, once the list has been read."""
+    """Return the client's cached list of the members of the group at the znode `path`, blocking until it has been read.
+
+    `kind` is the type of each member's data. The same `path` and `kind` always give the same object.
+    """
     members: Members[Any] = context.get_or_create(("members", path, kind), lambda: Members(context, path, kind))
     run_sync(members._cache.wait_loaded())
     return members
 
 
 async def open_async_members(context: RecipeContext, path: str, kind: Any) -> AsyncMembers[Any]:
-    """Return the shared AsyncMembers for `path` and `kind`, once the list has been read."""
+    """Return the client's cached list of the members of the group at the znode `path`, for asyncio, once it has been read.
+
+    `kind` is the type of each member's data. The same `path` and `kind` always give the same object.
+    """
     members: AsyncMembers[Any] = context.get_or_create(("members", path, kind), lambda: AsyncMembers(context, path, kind))
     await members._cache.wait_loaded()
     return members

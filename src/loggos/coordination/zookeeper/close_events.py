@@ -15,6 +15,6 @@ NO_EVENT: Final = ""  # a regular close is not logged
 
 
 def log_close(event: str, address: str, port: int, session: int, reason: str) -> None:
-    """Log that a connection was closed, unless `event` is NO_EVENT."""
+    """Log the closing of a ZooKeeper client's connection with the message `event`, unless that is empty (NO_EVENT)."""
     if event and logger.isEnabledFor(logging.INFO):
         logger.info(event, {"client": f"{address}:{port}", "session": f"{session:#x}" if session else "none", "why": reason})

@@ -191,7 +191,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         return data
 
     def _block(self) -> None:
-        """Stop processing and reading input until `unblock` is called."""
+        """Apply backpressure: stop reading and processing this client's requests until `unblock` is called."""
         self.input.is_blocked = True
         self.input.pause(BLOCKED)
 
@@ -388,7 +388,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- writes ----------------------------------------------------------------------------------------------------------
 
     def _handle_special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
-        """Handle auth, whose secret must not reach the log, and closeSession, after which no request is read."""
+        """Handle an auth request, whose secret must not be replicated, or a closeSession. Return False to stop parsing."""
         if opcode == OP_CLOSE_SESSION:
             self._add_writes(frame, 1)
             self.state = ENDING
@@ -425,7 +425,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.service.schedule_flush_writes(self)
 
     def _seal(self) -> None:
-        """Encode the writes collected so far as one log command, and queue that for proposing."""
+        """Encode this client's buffered write requests as one command, and queue that for the replicated log."""
         self._pending_bytes += self.batcher.seal(self.session, self.generation, self.sequence, self.service.clock.monotonic())
 
     def flush_writes(self) -> bool:
@@ -537,7 +537,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.service.schedule_flush(self)
 
     def flush(self) -> None:
-        """Send the queued output with one write."""
+        """Send the replies and watch events that are queued for this client, with one write to the socket."""
         self._dirty = False
         output = self.output
         if output.frames and self.state != CLOSED:

@@ -37,7 +37,10 @@ class InputBuffer:
         self.needed_bytes = 4 + INT32.unpack_from(data, at)[0] if len(data) - at >= 4 else 4
 
     def append(self, data: bytes) -> bool:
-        """Append received bytes to the buffer. Return True if its first request is incomplete or cannot be processed yet."""
+        """Append bytes received from a ZooKeeper client to its input buffer.
+
+        Return True if nothing can be processed yet, because the first request is incomplete or the client is under backpressure.
+        """
         self.held += data
         return self.is_blocked or len(self.held) < self.needed_bytes
 
@@ -54,9 +57,9 @@ class InputBuffer:
         self.paused |= reason
 
     def resume(self, reason: int) -> bool:
-        """Clear one `reason` (a bit flag) for not reading from the socket.
+        """Clear one `reason` (a bit flag) for which reading from a client's socket is paused.
 
-        Return True if it was the last one, so that reading has resumed.
+        If no other reason remains, resume reading and return True.
         """
         if not self.paused & reason:
             return False

@@ -39,7 +39,7 @@ class ConnectionView(Protocol):
 
 
 class ServerView(Protocol):
-    """What monitoring reports about the server."""
+    """The attributes of the ZooKeeper server that the four-letter words, the admin commands and the metrics read."""
 
     service: CoordinationService
     port: int
@@ -54,7 +54,10 @@ class ServerView(Protocol):
 
 
 class ManagedConnection(ConnectionView, RequestingClient, BudgetedConnection, Protocol):
-    """What the server and the handshake need from a connection. `state` is one of the constants in states.py."""
+    """The interface of a client connection that the ZooKeeper server and the session handshake use.
+
+    `state` is the connection's stage between being accepted and being closed, one of the constants in states.py.
+    """
 
     server: ConnectionManager
     state: int
@@ -67,7 +70,7 @@ class ManagedConnection(ConnectionView, RequestingClient, BudgetedConnection, Pr
         """Propose a closeSession to the replicated log. Once it is applied, send `reply` and close the connection."""
 
     def queue(self, frame: bytes) -> None:
-        """Queue a frame for sending."""
+        """Queue an encoded reply or watch event for sending to the ZooKeeper client."""
 
     def reject_input(self, reason: str) -> None:
         """Close the connection because of a malformed frame."""
@@ -77,7 +80,7 @@ class ManagedConnection(ConnectionView, RequestingClient, BudgetedConnection, Pr
 
 
 class ConnectionManager(ServerView, Protocol):
-    """What a connection and its handshake need from the server, which enforces the limits and the deadlines."""
+    """The interface of the ZooKeeper server that a client connection uses, for connection limits and timeouts."""
 
     catch_up_wait_s: float
 
@@ -106,7 +109,10 @@ class ConnectionManager(ServerView, Protocol):
         """Restart the timeout for a partly received request, because the client could not send while reading was paused."""
 
     def record_catch_up(self, seconds: float) -> None:
-        """Adjust how long a client that is ahead of this node waits for it to catch up, given that a sync took `seconds`."""
+        """Adjust how long a connecting client that has seen a later zxid than this node waits for the node to catch up.
+
+        `seconds` is the duration of this node's latest sync with the leader.
+        """
 
     def loop_soon(self, callback: Callable[[], None]) -> None:
         """Run a callback in the next event loop iteration."""

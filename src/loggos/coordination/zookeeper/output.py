@@ -31,12 +31,12 @@ class OutputQueue:
         self.is_congested = False  # more than CLIENT_OUTPUT_PAUSE_BYTES are unread
 
     def add(self, frame: bytes) -> None:
-        """Queue a frame and count its size."""
+        """Queue an encoded reply or watch event for the ZooKeeper client, and add its size to the count of queued bytes."""
         self.frames.append(frame)
         self.size_bytes += len(frame)
 
     def send(self) -> None:
-        """Send all queued frames with one write."""
+        """Send all replies and watch events that are queued for the ZooKeeper client, with one write to the socket."""
         frames, counters = self.frames, self._counters
         data = frames[0] if len(frames) == 1 else b"".join(frames)
         self.sent += len(frames)
@@ -47,7 +47,7 @@ class OutputQueue:
         self.transport.write(data)
 
     def send_now(self, frame: bytes) -> None:
-        """Send one frame immediately. The queue must be empty."""
+        """Write one encoded reply straight to the ZooKeeper client's socket. No other output may be queued for that client."""
         counters = self._counters
         self.sent += 1
         counters.packets_sent += 1

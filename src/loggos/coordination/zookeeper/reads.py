@@ -89,7 +89,7 @@ class ReadError(ClientError):
 
 
 class ReadingClient(ClientConnection, Protocol):
-    """What a read handler needs from its connection."""
+    """The interface of a client connection that the handlers of ZooKeeper's read requests, such as getData, use."""
 
     service: CoordinationService
 

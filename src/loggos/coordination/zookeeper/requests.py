@@ -38,7 +38,7 @@ from loggos.coordination.zookeeper.codec import (
 
 
 class RequestingClient(reads.ReadingClient, Protocol):
-    """What a request handler needs from its connection."""
+    """The interface of a client connection that the handlers of ZooKeeper requests such as ping, sync and auth use."""
 
     def close_after_flush(self, reason: str, event: str = ...) -> None:
         """Close the connection once all queued output, including this request's reply, has been sent."""
@@ -59,7 +59,10 @@ def answer(client: RequestingClient, opcode: int, xid: int, frame: bytes) -> byt
 def answer_count(
     client: RequestingClient, xid: int, frame: bytes, on_done: Callable[[bytes], None], is_wanted: Callable[[], bool]
 ) -> bytes | None:
-    """Return the reply to getAllChildrenNumber, or return None and pass it to `on_done` later if `is_wanted()` still holds."""
+    """Return the reply to ZooKeeper's getAllChildrenNumber request, if the subtree is small enough to count at once.
+
+    Otherwise return None, count in the background, and pass the reply to `on_done`, unless `is_wanted()` has become false.
+    """
     try:
         return reads.get_all_children_number(client, xid, frame, on_done, is_wanted)
     except (reads.ReadError, FrameError) as error:

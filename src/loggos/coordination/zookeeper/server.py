@@ -125,7 +125,10 @@ class ZooKeeperServer:
         self._read_only[connection] = None
 
     def record_catch_up(self, seconds: float) -> None:
-        """Adjust how long a client that is ahead of this node waits for it to catch up, given that a sync took `seconds`."""
+        """Adjust how long a connecting client that has seen a later zxid than this node waits for the node to catch up.
+
+        The wait becomes twice `seconds`, the duration of the latest sync with the leader, within fixed bounds.
+        """
         self.catch_up_wait_s = min(max(2 * seconds, CATCH_UP_WAIT_MS / 1000), CATCH_UP_WAIT_MS_MAX / 1000)
 
     def linger(self, connection: ManagedConnection) -> None:

@@ -74,7 +74,7 @@ class WriteBatcher:
         return sum([len(command) for command, _, _ in self.sealed]) if self.sealed else 0
 
     def drop(self) -> None:
-        """Discard all writes, because the connection has closed."""
+        """Forget a ZooKeeper client's buffered and unanswered write requests, because its connection has closed."""
         self.sealed.clear()
         self._chunks.clear()
         self._size_bytes = self.count = 0

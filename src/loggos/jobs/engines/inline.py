@@ -16,7 +16,10 @@ class InlineEngine(Engine):
     _task: TaskAttempt | None = None
 
     def free(self) -> list[FreeSlot]:
-        """Return the single task slot, or no slot while a task is waiting to run."""
+        """Return the free capacity for tasks as a list: one entry, or none while a task is already waiting to run.
+
+        This engine runs one task at a time, in the calling thread.
+        """
         return [] if self._task else [("inline", ())]
 
     def start(self, task: TaskAttempt, worker: str) -> str:

@@ -120,7 +120,7 @@ class InputReader:
         return text.lines(input_range, self._encoding, is_text=self._format != "bytes")
 
     def records(self, input_range: InputRange) -> Iterator[list[Any]]:
-        """Yield the parsed records in lists of bounded size."""
+        """Yield the parsed records of `input_range`, which is a part of a file or of a topic, in lists of bounded size."""
         if topics.is_topic(input_range.url):
             return (list(map(_PARSERS[self._format], values)) for values in topics.values(input_range))
         if self._format == INTERMEDIATE:

@@ -78,7 +78,10 @@ class CommandStep(Step):
         return lambda line: fields(key(line))
 
     def _order(self) -> RecordOrder:
-        """Return the sort order. Lines with equal keys are ordered by their bytes, which makes the output deterministic."""
+        """Return the object that sorts this Hadoop Streaming step's map output, by the comparator's -k options if it has any.
+
+        Lines with equal keys are ordered by their bytes, which makes the output deterministic.
+        """
         by = self._key_function(self.comparing)
         return RecordOrder(key=(lambda line: (by(line), line)) if self.comparing else None)
 
@@ -278,7 +281,10 @@ class _CommandRunner:
             self._attempt.count(name, count)
 
     def _feed(self, pipe: IO[bytes], blocks: Iterable[bytes]) -> None:
-        """Write the blocks to a command's stdin. The command may exit without reading all of them."""
+        """Write the chunks of input `blocks` to `pipe`, the stdin of a Hadoop Streaming command, and close it.
+
+        It is not an error if the command exits without reading all of them.
+        """
         try:
             for block in blocks:
                 try:

@@ -185,9 +185,10 @@ class MapOutputCollector:
         yield from ()
 
     def _gather(self, given: Iterable[Iterable[Any]], add: Callable[[Any, Iterator[Any]], int], kind: type) -> None:
-        """Consume a mapper's output a few items at a time, so that a spill can happen in the middle of one record's output.
+        """Buffer a mapper's output, `given`, a few items at a time, so that it can be spilled to disk even within one record.
 
-        `add(dict, items)` moves some items into a dict and returns the bytes of the values. `kind` is the dict's type for sums.
+        `add(buffer, items)` moves some items into the dict `buffer`, and returns the bytes of their values. `kind` is the class
+        of that dict if the combiner is `sum`.
         """
         items = chain.from_iterable(chain(given, self._end()))
         limit = max(self._attempt.settings.spill_bytes // 4, BLOCK_BYTES)
@@ -357,9 +358,9 @@ class HotKeys:
             self._attempt.heartbeat(None)
 
     def mark_reduced(self, last: Any) -> None:
-        """Note that all keys up to `last` have been reduced.
+        """Stop tracking the data size of a reducer's keys up to the key `last`, because they have been reduced.
 
-        If the largest key was among them and its values exceeded the job's `spill_bytes`, log a warning about the skew.
+        If the key with the most data is among them, and exceeded the job's memory budget `spill_bytes`, log a warning about skew.
         """
         self._bytes = Counter({key: size for key, size in self._bytes.items() if key != last and key > last})
         if max(self._bytes.values(), default=0) < self._most:
@@ -368,20 +369,24 @@ class HotKeys:
             self.reset()
 
     def reset(self) -> None:
-        """Forget which key is the largest, so that a crash report does not name it."""
+        """Forget which of a reducer's keys has the most data, so that a report of the task's crash does not blame that key."""
         self._attempt.hot_key = ""
         self._most = BLOCK_BYTES
 
     def forget(self) -> None:
-        """Discard the estimated sizes of all keys, because the next merge pass reads the same values again."""
+        """Discard the estimates of how much data each of a reducer's keys has, which serve to detect skew.
+
+        This is called between merge passes, because the next pass reads the same values and would count them twice.
+        """
         self._bytes.clear()
         self.reset()
 
 
 def merge_in_passes(runs: list[Run], attempt: Attempt, combine: Combine | None, hot: HotKeys) -> Iterator[Columns]:
-    """Merge sorted map outputs as `merge_runs` does, in several passes if one would need more memory than `spill_bytes`.
+    """Merge a reducer's sorted map outputs, `runs`, and yield (keys, values) lists in key order, with each key once.
 
-    Yield (keys, values) lists in key order. `hot` tracks the largest key.
+    Several passes over temporary files are used if one pass would exceed the job's memory budget, `spill_bytes`. `combine`, if
+    given, reduces each key's values. `hot` tracks the key with the most data, for warnings about skew.
     """
     secret = attempt.task.secret
     chunk_keys = FRAME_VALUES // 4

@@ -86,7 +86,11 @@ class FailureDetector(BaseLogListener):
                 await asyncio.wait_for(self._exits_recorded.wait(), DEREGISTER_WAIT_MS / 1000)
 
     def is_fenced(self, kind: str, incarnation: int) -> bool:
-        """Return whether a child process is fenced although the cluster has a leader. `incarnation` identifies its start."""
+        """Return whether the cluster has declared this node's broker or block store process dead (fenced), and has a leader.
+
+        With a leader, a healthy process would register again, so one that stays fenced is probably hung. `kind` names the
+        process, and `incarnation` is the random number that identifies its current start.
+        """
         registration = self._machine.registrations.get((self._node, kind))
         return (
             registration is not None
@@ -98,7 +102,10 @@ class FailureDetector(BaseLogListener):
     # --- LogListener ------------------------------------------------------------------------------------------------------------
 
     def batch_done(self, index: Index) -> None:
-        """Renew or drop the leases of the registrations that the applied log entry has changed."""
+        """After a log entry is applied, update the liveness leases of the brokers and block stores whose registration changed.
+
+        A fenced or removed process loses its lease. On the leader, any other change counts as a heartbeat and renews the lease.
+        """
         if self._changed:
             changed = list(self._changed)
             now_ms = self._clock.now_ms()
@@ -114,18 +121,21 @@ class FailureDetector(BaseLogListener):
                 self._exits_recorded.set()
 
     def interrupted(self) -> None:
-        """Allow pending fence commands to be proposed again at once, because their outcome has become unknown."""
+        """Allow the commands that fence dead brokers and block stores to be proposed to the log again at once.
+
+        The log calls this when the outcome of pending proposals has become unknown, as after a leader change.
+        """
         self._proposed_fences.clear()
 
     def restored(self) -> None:
-        """Restart failure detection after a snapshot has replaced the registrations."""
+        """Restart the detection of dead brokers and block stores, after a snapshot has replaced their table of registrations."""
         self._proposed_fences.clear()
         self._schedule_tick()
         if self._is_leader:
             self._begin_leases()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        """Start a full lease for every registered process if this node has become the leader."""
+        """If this node has just become the leader, restart the heartbeat timeout of every registered broker and block store."""
         became_leader = is_self and not self._is_leader
         self._is_leader = is_self
         if became_leader:

@@ -100,23 +100,29 @@ class RegistrationManager(BaseLogListener):
         return True
 
     def batch_done(self, index: Index) -> None:
-        """Check this process's registration again after a log entry has been applied."""
+        """After a log entry is applied, check that this broker or block store is still registered, and re-register it if not."""
         self._reconcile()
 
     def interrupted(self) -> None:
-        """Allow the pending registration command to be proposed again, because its outcome has become unknown."""
+        """Allow this broker or block store to propose its registration to the replicated log again at once.
+
+        The log calls this when the outcome of pending proposals has become unknown, as after a leader change.
+        """
         self._proposed_ms = -REGISTRATION_RETRY_MS
 
     def restored(self) -> None:
-        """Check this process's registration again after a snapshot has replaced the state."""
+        """After a snapshot is installed, check that this broker or block store is still registered, and re-register it if not."""
         self._reconcile()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        """Schedule a check of the registration, so that the next heartbeat soon reaches the current leader."""
+        """After a leader change, make this broker or block store check soon whether a heartbeat to the new leader is due."""
         self._alarm.within(HEARTBEAT_MS)
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        """Extend the local view of the lease when the leader acknowledges a heartbeat."""
+        """Handle the leader's acknowledgement of a heartbeat from this broker or block store process.
+
+        It extends the time for which the process can be sure that it has not been declared dead. Other messages are ignored.
+        """
         ack = decode(message)
         if isinstance(ack, LeaseAck) and ack.key == (self._node, self._kind) and ack.epoch == self.epoch:
             self._confirmed_ms = max(self._confirmed_ms, ack.sent_ms)
@@ -141,7 +147,10 @@ class RegistrationManager(BaseLogListener):
             self._log.send_to_peer(leader, MEMBERS, encode(LeaseHeartbeat(self._node, self._kind, self.epoch, now_ms)))
 
     def _reconcile(self) -> None:
-        """Read this process's registration epoch from the log, and propose a command if the registration is not as desired."""
+        """Compare this broker's or block store's registration in the replicated state with the desired one.
+
+        Adopt the registration's epoch, which is like Kafka's broker epoch, and propose a command to correct any difference.
+        """
         registration = self._machine.registrations.get((self._node, self._kind))
         is_known = registration is not None and registration.incarnation == self._incarnation and not registration.is_fenced
         epoch = registration.epoch if registration is not None and is_known else 0

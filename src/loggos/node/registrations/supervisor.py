@@ -53,7 +53,7 @@ class ProcessSupervisor:
         self.incarnation = 0  # a random number that identifies the latest start
 
     async def run(self) -> None:
-        """Run and restart the process until `stop` is called."""
+        """Run the node's child process, and restart it with a backoff whenever it exits, until `stop` is called."""
         delay_ms = PROCESS_RESTART_MS_MIN
         while not self._stopping:
             self._began_s = self._env.clock.monotonic()
@@ -69,7 +69,7 @@ class ProcessSupervisor:
             delay_ms = min(2 * delay_ms, PROCESS_RESTART_MS_MAX)
 
     async def _run_once(self) -> str:
-        """Run the process once, and return a description of how it exited."""
+        """Start the node's child process, wait until it exits, and return a description of how it exited."""
         incarnation = self.incarnation = 1 + self._env.entropy.below(1 << 48)
         self.starts += 1
         try:
@@ -108,7 +108,7 @@ class ProcessSupervisor:
         return {"runs": runs, "starts": self.starts, "why": "" if runs and self._is_steady() else self._reason}
 
     async def stop(self, grace_s: float) -> None:
-        """Ask the process to exit, and kill it if it has not done so within `grace_s` seconds."""
+        """Ask the node's child process to exit for good, and kill it if it has not done so within `grace_s` seconds."""
         self._stopping = True
         child = self._child
         if child is not None:

@@ -349,7 +349,10 @@ class RemoteLog:
         self._mirrors.drop_pending_events()
 
     def _on_begin(self, body: bytes) -> None:
-        """Start receiving a full copy of the state. Buffered log entries are dropped, because that copy includes them."""
+        """In a child process, start receiving a snapshot of the replicated state from the node's main process.
+
+        Buffered log entries are dropped, because that snapshot includes them.
+        """
         index, wall_ms, cluster_ms, level = unpack(POSITION, body)
         self._epoch += 1
         self._position = Index(index), self._check_level(Stamps(wall_ms, cluster_ms, level))
@@ -375,7 +378,10 @@ class RemoteLog:
         self.env.spawner.spawn(self._install_state(self._stream, self._sync_generation), "restore-state")
 
     async def _install_state(self, stream: _Stream, generation: int) -> None:
-        """Install the state that the node's main process has sent, yielding to the event loop at regular intervals."""
+        """In a child process, install the snapshot of the replicated state that the node's main process has sent over `stream`.
+
+        This yields to the event loop regularly. It stops if a later transfer has begun, which makes `generation` outdated.
+        """
         clock = self.env.clock
         work = self._install_steps()
         turn_s = clock.monotonic()
@@ -385,11 +391,14 @@ class RemoteLog:
                 turn_s = clock.monotonic()
 
     async def pause(self) -> None:
-        """Yield to the event loop."""
+        """Let other asyncio tasks run between two steps of installing a snapshot in this child process."""
         await asyncio.sleep(0)
 
     def _install_steps(self) -> Iterator[None]:
-        """Build the received state next to the current one, swap it in, and then process the frames buffered meanwhile."""
+        """In a child process, load a received snapshot into fresh state machines, in short steps, and swap them in.
+
+        Then process the messages from the node's main process that were buffered meanwhile.
+        """
         yield from self._mirrors.restore_steps(self._position, self._chunks)
         while self._backlog:
             kind, body = self._backlog.popleft()
@@ -418,7 +427,10 @@ class RemoteLog:
             self._notify_writable()
 
     def _own_callback(self, item: BatchItem) -> OutcomeCallback | None:
-        """Mark this process's own command, which `item` reports, as no longer pending. Return its callback, if it has one."""
+        """Return the completion callback, if any, of a command that this child process proposed to the replicated log.
+
+        `item` is the main process's report that the command was applied or has expired. The command stops counting as pending.
+        """
         outbox = self._outboxes.get(cast(Priority, item.priority))
         if outbox is None or not outbox.is_mine(self.node, outbox.epoch):
             raise PeerError(f"received an outcome at index {item.last} for a command that this process did not propose")
@@ -489,7 +501,10 @@ class _Stream(asyncio.Protocol):
         self.attempt(lambda: self._reader.feed(data))
 
     def attempt(self, work: Callable[[], object]) -> bool:
-        """Run `work` and return True. Return False after a protocol error, which aborts the connection, or a fatal error."""
+        """Call `work`, which processes data from the node's main process, and return whether it succeeded.
+
+        A protocol error aborts this connection. An internal or configuration error is reported as fatal for this child process.
+        """
         try:
             work()
         except PeerError as error:

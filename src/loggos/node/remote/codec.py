@@ -98,7 +98,10 @@ class OpenRequest(msgspec.Struct, frozen=True):
 
 
 class Welcome(msgspec.Struct, frozen=True):
-    """The main process's reply to a child's subscription: the connection's number, and how many bytes it may have pending."""
+    """The reply of a node's main process to a child process that subscribes to the replicated log.
+
+    It assigns the connection a number, and limits the bytes of commands that the child may have proposed but not seen applied.
+    """
 
     protocol: int
     connection: int  # from 1
@@ -161,7 +164,11 @@ def encode_item(item: BatchItem) -> list[Buffer]:
 
 
 def encode_batch_head(stamps: Stamps, index: Index, is_done: bool) -> bytes:
-    """Encode the header of a frame of applied commands: timestamps, feature level, log index, and whether the entry ends."""
+    """Encode the header of a message that carries applied log commands from a node's main process to a child process.
+
+    It holds the log entry's timestamps and feature level (`stamps`), the zxid `index`, and whether the entry ends here
+    (`is_done`).
+    """
     return BATCH_HEAD.pack(*stamps, index, is_done)
 
 

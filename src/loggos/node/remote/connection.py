@@ -143,7 +143,10 @@ class RemoteConnection(asyncio.Protocol):
     # --- sending ----------------------------------------------------------------------------------------------------------------
 
     def post(self, buffers: Iterable[Buffer]) -> None:
-        """Queue buffers for the end of this event loop iteration. A child process with too much unread data is disconnected."""
+        """Queue encoded messages for the child process, to be sent at the end of this event loop iteration.
+
+        A child process with too much unread data is disconnected.
+        """
         if self.closed or self._transport is None:
             return
         if not self._outgoing:
@@ -155,18 +158,21 @@ class RemoteConnection(asyncio.Protocol):
             self.disconnect("too much unread output")
 
     def flush(self) -> None:
-        """Write the queued buffers to the socket."""
+        """Write the queued messages to the local socket that leads to the node's child process."""
         if self._outgoing and self._transport is not None and not self.closed:
             self._transport.writelines(self._outgoing)
         self._outgoing = []
         self._outgoing_bytes = 0
 
     def is_full(self) -> bool:
-        """Return whether so much output is queued that a state transfer should wait for the socket before it adds more."""
+        """Return whether so much output is queued for the child process that sending it a snapshot should pause."""
         return self._outgoing_bytes >= _WRITE_HIGH_BYTES // 2
 
     async def drain(self) -> bool:
-        """Flush, and wait until the socket accepts more. Return False on a timeout; a closed connection returns True."""
+        """Write the queued messages to the child process's socket, and wait until that socket accepts more data.
+
+        Return False on a timeout, and otherwise True, even if the connection has closed.
+        """
         self.flush()
         if not self._writable.is_set():
             try:
@@ -178,7 +184,10 @@ class RemoteConnection(asyncio.Protocol):
         return True
 
     def refuse(self, reason: str, is_final: bool) -> None:
-        """Send the reason and close the connection. `is_final` means that reconnecting will not help."""
+        """Reject a child process's subscription to the replicated log: send it `reason`, and close its connection.
+
+        `is_final` means that reconnecting will not help.
+        """
         self.post(frame(RemoteFrameType.REFUSED, bytes((is_final,)), reason.encode()))
         self.flush()
         self._server.log("subscriber rejected", connection=self.number, why=reason)

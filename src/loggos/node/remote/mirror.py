@@ -25,7 +25,7 @@ class StateMirror(Protocol):
 
     @property
     def level(self) -> int:
-        """The feature level that the state machine requires."""
+        """The lowest cluster feature level (like Kafka's metadata version) at which the copied state machine is active."""
         ...
 
     @property
@@ -67,7 +67,10 @@ class StateMachineMirror:
             raise InternalError(f"this process's mirror of {where} differs from the control process: restart this process")
 
     def handle_event(self, index: Index, stamps: Stamps, event: bytes) -> Event:
-        """Decode, apply and return an event from another state machine. Raises InternalError if it cannot be decoded."""
+        """Apply an event from another state machine, such as "this lock is gone", to a child process's copy of this one.
+
+        Return the decoded event. Raises InternalError if it cannot be decoded.
+        """
         consumer: Any = self.machine
         try:
             decoded = self._decode(event)
@@ -91,7 +94,7 @@ class FollowedMachine(NamedTuple):
 
     @property
     def level(self) -> int:
-        """The feature level that this subscription requires."""
+        """The cluster feature level (like Kafka's metadata version) that a child process needs to use this state machine."""
         return self.mirror.level if self.mirror is not None else OLDEST_LEVEL
 
     def subscription(self, machine: int) -> Subscription:

@@ -34,7 +34,7 @@ class ChunkBuffer:
         self._waiting: deque[bytes | mmap.mmap] = deque()
 
     def append(self, chunk: bytes) -> None:
-        """Add the next chunk."""
+        """Buffer the next chunk of a snapshot that this child process is receiving from the node's main process."""
         if len(chunk) < SNAPSHOT_SLICE_BYTES // 2:
             self._waiting.append(chunk)
             return
@@ -43,7 +43,7 @@ class ChunkBuffer:
         self._waiting.append(pages)
 
     def drain(self) -> Iterator[bytes]:
-        """Remove and yield the chunks in order."""
+        """Yield the buffered chunks of a state machine's snapshot in order, freeing the memory of each."""
         while self._waiting:
             yield self._waiting.popleft()[:]
 
@@ -59,12 +59,15 @@ class MirrorSet:
         self._pending_events: list[tuple[int, Index, Event]] = []  # (machine, index, event), consumed but not yet reported
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
-        """Add a listener for a state machine."""
+        """Register `listener` to be notified of the log commands that this child process sees for the state machine `machine`."""
         assert machine in self.machines, machine
         self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
 
     def restore_steps(self, position: tuple[Index, Stamps], chunks: Mapping[int, ChunkBuffer]) -> Iterator[None]:
-        """Build a second state from snapshot chunks, in short steps. Then swap it in and notify the listeners."""
+        """Load a snapshot's `chunks` into fresh copies of this child process's state machines, yielding between short steps.
+
+        Then swap them in and notify the log's subscribers. `position` holds the snapshot's zxid and timestamps.
+        """
         replacements = []
         for machine, followed in self.machines.items():
             if followed.mirror is not None:
@@ -76,7 +79,10 @@ class MirrorSet:
             listener.restored()
 
     def drop_pending_events(self) -> None:
-        """Drop the events that the listeners have not been notified of, because a snapshot is about to replace the state."""
+        """Discard the events between state machines that this child process has not yet passed on to its log subscribers.
+
+        A snapshot is about to replace the state to which they refer.
+        """
         self._pending_events = []
 
     # --- the log -------------------------------------------------------------------------------------------------------------
@@ -97,7 +103,7 @@ class MirrorSet:
         return None
 
     def done(self, index: Index) -> None:
-        """Finish applying a log entry whose last operation has `index`, and notify the listeners."""
+        """Notify this child process's log subscribers that a log entry, whose last operation has the zxid `index`, is applied."""
         self._notify_events()
         self.index = index
         for listener in self.listeners.values():

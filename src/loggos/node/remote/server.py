@@ -140,7 +140,10 @@ class _Relay:
             self._server.restored()
 
     def on_discarded(self) -> None:
-        """Do nothing when this node frees its state for a snapshot: child processes keep their copies until they get the next."""
+        """Ignore that the node has freed its state in order to install a peer's snapshot.
+
+        Its child processes keep their own copies of the state until they are sent the restored one.
+        """
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         """Pass a message from another node's service on to the child processes that keep a copy of this state machine."""
@@ -222,19 +225,19 @@ class LogServer:
         return connection
 
     def closed(self, connection: RemoteConnection) -> None:
-        """Stop sending the log to a connection that is closing."""
+        """Stop sending the replicated log to a child process whose `connection` is closing."""
         self.subscribers.pop(connection.number, None)
 
     def forget(self, connection: RemoteConnection) -> None:
-        """Stop counting a closed connection towards the connection limit."""
+        """Stop counting a child process's closed `connection` towards the limit on connections to the node's local socket."""
         self._connections.pop(connection, None)
 
     # --- to the subscribers -----------------------------------------------------------------------------------------------------
 
     def add(self, item: BatchItem, own: BatchItem | None = None) -> None:
-        """Queue an applied command or event for the child processes.
+        """Queue `item`, an applied log command or an event between state machines, for sending to the node's child processes.
 
-        The child that proposed the command receives `own` instead, if that is given: the same item with its client's replies.
+        `own`, if given, is the same item with the replies for the client added. It goes to the child that proposed the command.
         """
         if own is not None:
             self._own.setdefault(own.owner, {})[len(self._items)] = encode_item(own)
@@ -355,7 +358,10 @@ class LogServer:
     # --- state transfer ---------------------------------------------------------------------------------------------------------
 
     def sync(self, connection: RemoteConnection) -> None:
-        """Queue a child process for a transfer of the whole state. It receives nothing from the log until the transfer begins."""
+        """Schedule sending a snapshot of the replicated state to the child process at `connection`.
+
+        The child receives no log entries until that transfer begins.
+        """
         self.subscribers.pop(connection.number, None)
         if connection not in self._sync_queue:
             self._sync_queue.append(connection)

@@ -19,7 +19,7 @@ class SnapshotManager:
         self.receiver = self.make_receiver(replica, store)
 
     def make_receiver(self, replica: ReceiverOwner, store: SnapshotStore) -> SnapshotReceiver:
-        """Create the receiver. Tests override this to substitute a faulty one."""
+        """Create the component that receives and installs a peer's snapshot. Tests override this to substitute a faulty one."""
         return SnapshotReceiver(replica, store)
 
     def tick(self) -> None:
@@ -29,12 +29,12 @@ class SnapshotManager:
         self.receiver.tick()
 
     def peer_lost(self, node: NodeId) -> None:
-        """Abort any transfer to or from a disconnected peer."""
+        """Abort any snapshot transfer to or from the peer `node`, which has disconnected."""
         self.sender.peer_lost(node)
         self.receiver.peer_lost(node)
 
     def stop(self) -> None:
-        """Make all snapshot work end at its next step."""
+        """Stop taking, sending and receiving snapshots. Work in progress ends at its next step."""
         self.creator.stop()
         self.sender.stop()
         self.receiver.stop()

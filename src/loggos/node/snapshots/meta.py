@@ -20,7 +20,7 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
     membership: str  # encoded by consensus/codec.py, in base64
 
     def encode(self) -> bytes:
-        """Return the metadata as JSON."""
+        """Return the snapshot's metadata, which is its log position and the cluster's membership, as JSON."""
         return msgspec.json.encode(self)
 
     def decode_membership(self) -> Membership:
@@ -29,7 +29,10 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
 
 
 def make_meta(slot: int, index: int, origin_applied: int, membership: Membership) -> SnapshotMeta:
-    """Build the metadata for a snapshot at `slot`."""
+    """Build the metadata of a snapshot that was taken at the log slot `slot` and the zxid `index`.
+
+    `origin_applied` is the ballot of the leader whose proposals were being applied at that slot.
+    """
     return SnapshotMeta(slot, index, origin_applied, base64.b64encode(encode_membership(membership)).decode())
 
 

@@ -63,7 +63,7 @@ class SnapshotReceiver:
         self._stopped = False
 
     def tick(self) -> None:
-        """Abandon a transfer that has stalled."""
+        """Abandon the snapshot that is being received from a peer if no chunk of it has arrived for too long."""
         incoming = self.incoming
         if incoming is not None and self._has_stalled(incoming, self._now(), SNAPSHOT_TRANSFER_STALL_MS):
             self._replica.log("snapshot not received", peer=incoming.sender, slot=incoming.slot)
@@ -71,7 +71,7 @@ class SnapshotReceiver:
             self._refuse(incoming)
 
     def peer_lost(self, node: NodeId) -> None:
-        """Abandon the transfer if its sender has disconnected."""
+        """Abandon the snapshot that is being received if its sender is `node`, which has disconnected."""
         if self.incoming is not None and self.incoming.sender == node:
             self._drop()
 
@@ -101,9 +101,9 @@ class SnapshotReceiver:
         self._replica.env.spawner.spawn(self._receive(self.incoming), f"receive-snapshot-{slot}")
 
     def _may_replace(self, incoming: IncomingSnapshot, node: NodeId) -> bool:
-        """Return whether a transfer from `node` may replace the current one.
+        """Return whether a snapshot from the peer `node` may displace `incoming`, the one that is being received.
 
-        The same sender may always restart its transfer. The leader may replace a transfer that has stalled.
+        The same sender may always restart its transfer. The leader may displace a transfer that has stalled.
         """
         if incoming.sender == node:
             return True
@@ -142,7 +142,7 @@ class SnapshotReceiver:
         self._replica.mesh.flush()
 
     def _refuse(self, incoming: IncomingSnapshot) -> None:
-        """Abandon the transfer and notify its sender."""
+        """Abandon `incoming`, the snapshot that is being received, and send its sender a rejection."""
         assert incoming is self.incoming
         self._acknowledge(incoming.sender, incoming.slot, SNAPSHOT_REFUSED)
         self._drop()
@@ -231,5 +231,5 @@ class SnapshotReceiver:
         return pause
 
     async def pause(self) -> None:
-        """Yield to the event loop."""
+        """Let other asyncio tasks run between two steps of installing a peer's snapshot."""
         await asyncio.sleep(0)

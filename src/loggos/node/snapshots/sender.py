@@ -72,14 +72,14 @@ class SnapshotSender:
             self._unpin_caught_up(self._now())
 
     def peer_lost(self, node: NodeId) -> None:
-        """Abort the transfer to a disconnected peer."""
+        """Abort the sending of a snapshot to the peer `node`, which has disconnected."""
         transfer = self._transfers.get(node)
         if transfer is not None:
             transfer.broken = True
             transfer.progressed.set()
 
     def stop(self) -> None:
-        """Start no further transfers, and make those in progress fail."""
+        """Stop sending snapshots to peers: start no further transfers, and make those in progress fail."""
         self._stopped = True
 
     def on_ack(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
@@ -120,8 +120,9 @@ class SnapshotSender:
                 self._replica.schedule()
 
     async def _usable_snapshot(self, node: NodeId) -> SnapshotReader | None:
-        """Return a snapshot whose following log entries are all in memory, taking one if necessary, and keep those for `node`.
+        """Return a snapshot to send to the lagging peer `node`, taking one if necessary.
 
+        All log entries after the snapshot must still be in memory, and they are kept there until the peer has fetched them.
         Return None if the disk is full, or if more was written meanwhile than may be kept in memory.
         """
         self._pin_log(node)
@@ -157,7 +158,7 @@ class SnapshotSender:
         return await self._replica.mesh.links[node].drained()
 
     async def _wait_for_acks(self, transfer: _Transfer, wanted: int) -> bool:
-        """Wait until the peer has acknowledged `wanted` chunks. Return False if the transfer breaks or stalls."""
+        """Wait until a peer has acknowledged `wanted` chunks of a snapshot. Return False if the `transfer` breaks or stalls."""
         while transfer.acknowledged < wanted and not transfer.broken and not self._stopped:
             transfer.progressed.clear()
             try:
