@@ -187,14 +187,11 @@ def verify(
     Example: loggos backup verify /mnt/backups/loggos
     """
     from loggos.app.backup.maintenance import Verifier
-    from loggos.app.backup.messages import BackupError
     from loggos.app.backup.repository import Repository
 
     repository = Repository(url)
     with _working() as progress:
-        found = Verifier(repository, progress).check([name] if name else repository.names())
-        if not found:
-            raise BackupError(f"there is no complete backup in {repository.location}: check the URL")
+        found = Verifier(repository, progress).check([name] if name else repository.existing_names())
     if as_json:
         print(json.dumps({"backups": [{"name": each, "problems": problems} for each, problems in found.items()]}))
     for each, problems in () if as_json else found.items():

@@ -232,14 +232,22 @@ def test_the_second_backup_reads_and_stores_only_what_was_added(backed_up):
     assert [each["name"] for each in listed] == [backed_up.first["name"], backed_up.second["name"]]
 
 
-def test_one_backup_is_restored_onto_one_node_and_then_onto_three(backed_up, tmp_path):
-    loggos("restore", backed_up.url, "--data", str(tmp_path / "one"), "--nodes", "1")
-    with running(tmp_path / "one", 1) as cluster:
+@pytest.fixture(scope="module")
+def first_ids(backed_up, tmp_path_factory):
+    """Restore onto one node, check the contents, and return the first ids that it issues."""
+    data = tmp_path_factory.mktemp("one")
+    loggos("restore", backed_up.url, "--data", str(data), "--nodes", "1")
+    with running(data, 1) as cluster:
         check_contents(cluster, backed_up)
-        first_ids = fresh_ids(cluster)
-    assert first_ids[0] > backed_up.token
-    assert "is not empty" in error_line("restore", backed_up.url, "--data", str(tmp_path / "one"), code=2)
+        return fresh_ids(cluster)
 
+
+def test_a_restore_onto_one_node_has_everything_and_reuses_no_lock_token(backed_up, first_ids):
+    assert first_ids[0] > backed_up.token
+
+
+@pytest.mark.full
+def test_a_second_restore_onto_three_nodes_replicates_and_reuses_no_id_of_the_first(backed_up, first_ids, tmp_path):
     loggos("restore", backed_up.url, "--data", str(tmp_path / "three"))
     with running(tmp_path / "three", 3) as cluster:
         check_contents(cluster, backed_up)

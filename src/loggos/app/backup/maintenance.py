@@ -69,10 +69,9 @@ def prune(repository: Repository, keep: int, *, is_dry_run: bool = False) -> Pru
     """
     if keep < 1:
         raise ConfigError(f"--keep {keep}: keep at least one backup")
-    if not repository.names():
-        raise BackupError(f"there is no complete backup in {repository.location}: check the URL")
+    repository.existing_names()  # so that no lock is written to a mistyped URL
     with RepositoryLock(repository, "prune") as lock:
-        names = repository.names()
+        names = repository.existing_names()
         kept = names[-keep:]
         removed = names[:-keep]
         sizes = repository.object_sizes()

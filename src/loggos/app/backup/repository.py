@@ -66,13 +66,18 @@ class Repository:
 
     def names(self) -> list[str]:
         """Return the names of the backups, the oldest first."""
-        return sorted(match[1] for path in self.files("backups") if (match := _MANIFEST.fullmatch(_base_name(path))))
+        return sorted(match[1] for file in self.entries("backups") if (match := _MANIFEST.fullmatch(file)))
 
-    def manifest(self, name: str = "") -> Manifest:
-        """Return the manifest of the named backup, or of the newest one. Raises BackupError if it is missing or damaged."""
+    def existing_names(self) -> list[str]:
+        """Return the names of the backups, the oldest first. Raises BackupError if there is none."""
         names = self.names()
         if not names:
             raise BackupError(f"there is no complete backup in {self.location}: check the URL")
+        return names
+
+    def manifest(self, name: str = "") -> Manifest:
+        """Return the manifest of the named backup, or of the newest one. Raises BackupError if it is missing or damaged."""
+        names = self.existing_names()
         name = name or names[-1]
         data = self.read(f"backups/{name}.json") if name in names else None
         if data is None:
@@ -87,11 +92,22 @@ class Repository:
 
     def object_sizes(self) -> dict[str, int]:
         """Return the size in bytes of every stored object, by its SHA-256."""
-        return {_base_name(path): size for path, size in self.files("objects").items() if _OBJECT.fullmatch(_base_name(path))}
+        return {_base_name(path): size for path, size in self._object_files().items() if _OBJECT.fullmatch(_base_name(path))}
 
     def unfinished_objects(self) -> list[str]:
         """Return the paths of the temporary files that interrupted backups have left."""
-        return [path for path in self.files("objects") if _UNFINISHED_OBJECT.fullmatch(_base_name(path))]
+        return [path for path in self._object_files() if _UNFINISHED_OBJECT.fullmatch(_base_name(path))]
+
+    def _object_files(self) -> dict[str, int]:
+        """Return the size of each file below objects/, by its path. A directory that cannot be read counts as empty.
+
+        That is safe: a backup then stores its objects again, and a prune finds that the backups lack them.
+        """
+        with self._explained("list", "objects"), suppress(FileNotFoundError):
+            self._fs.invalidate_cache()
+            found = self._fs.find(f"{self._root}/objects", detail=True)
+            return {f"objects/{path.rpartition('/objects/')[2]}": int(info["size"]) for path, info in found.items()}
+        return {}
 
     def read_piece(self, piece: Piece) -> bytes:
         """Return the data of a piece. Raises BackupError if its object is missing or fails its checksum."""
@@ -105,15 +121,12 @@ class Repository:
 
     # --- files, by their paths within the repository ----------------------------------------------------------------------------
 
-    def files(self, directory: str) -> dict[str, int]:
-        """Return the size in bytes of every file below a directory, by its path within the repository."""
+    def entries(self, directory: str) -> list[str]:
+        """Return the names in a directory, or an empty list if it does not exist."""
         with self._explained("list", directory), suppress(FileNotFoundError):
             self._fs.invalidate_cache()
-            top = f"{self._root}/{directory}"
-            self._fs.ls(top, detail=False)  # `find` would take a directory that cannot be read for an empty one
-            found = self._fs.find(top, detail=True)
-            return {f"{directory}/{path.rpartition(f'/{directory}/')[2]}": int(info["size"]) for path, info in found.items()}
-        return {}
+            return [_base_name(path) for path in self._fs.ls(f"{self._root}/{directory}", detail=False)]
+        return []
 
     def read(self, path: str) -> bytes | None:
         """Return the contents of a file, or None if it does not exist."""
@@ -178,7 +191,7 @@ class RepositoryLock:
     def _check_others(self) -> None:
         repository = self._repository
         other = "prune" if self._kind == "backup" else "backup"
-        for path in [path for path in repository.files("locks") if path.startswith(f"locks/{other}-")]:
+        for path in [f"locks/{name}" for name in repository.entries("locks") if name.startswith(f"{other}-")]:
             written = repository.read(path)
             if written is None:
                 continue

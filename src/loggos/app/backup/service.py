@@ -166,6 +166,8 @@ class BackupsNodeService(NodeService, BaseLogListener):
         """Write the snapshot of a backup that has just begun to a file, and return the backup's description."""
         if copy.chunks is None or copy.begun is None:
             raise NotReadyError("this node was taking a snapshot when the backup began")
+        if copy.begun.offline:  # the client gives this backup up
+            return copy.begun
         disk = self._context.env.disk
         path = f"backup-{copy.name}.tmp"
         try:

@@ -61,12 +61,22 @@ def take_backup(
         try:
             manifest = writer.copy()
             session.confirm()
-            lock.refresh()
-            repository.write_manifest(manifest)
+            _publish(manifest, repository, lock)
             is_complete = True
         finally:
             session.end(is_complete=is_complete, is_empty=not is_complete and not writer.stored_bytes)
     return BackupResult(manifest, writer.read_bytes, writer.stored_bytes)
+
+
+def _publish(manifest: Manifest, repository: Repository, lock: RepositoryLock) -> None:
+    """Write the manifest, and take it back if this process was stalled for so long that a prune may have deleted objects."""
+    lock.refresh()
+    repository.write_manifest(manifest)
+    try:
+        lock.refresh()
+    except BackupError:
+        repository.remove(f"backups/{manifest.name}.json")
+        raise
 
 
 class _BackupWriter:

@@ -1,0 +1,239 @@
+"""Verifying, pruning and restoring without a cluster, in a folder and in another fsspec file system."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+import tracemalloc
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.app.backup.maintenance import Verifier, prune
+from loggos.app.backup.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry, Piece
+from loggos.app.backup.messages import CHUNK_LENGTH, BackupError
+from loggos.app.backup.repository import (
+    LOCK_STALE_S,
+    LOCK_VALID_S,
+    Repository,
+    RepositoryLock,
+    object_path,
+    without_credentials,
+)
+from loggos.app.backup.restore import STAGING, Restore
+from loggos.app.backup.session import SourceError
+from loggos.app.backup.writer import check_batches
+from loggos.app.member_records import record_store
+from loggos.app.recovery import offline_registry
+from loggos.base.errors import ConfigError
+from loggos.base.ids import Slot, Stamps
+from loggos.host.environment import HostEnvironment
+from loggos.host.loop import run
+from loggos.node.config import NodeConfig, SecurityConfig
+from loggos.node.disaster_recovery import read_state
+from loggos.node.membership.record import MemberRecord
+from loggos.streams.backup import PartitionCut
+from loggos.streams.log.store import PartitionStore
+from loggos.streams.machine import STREAMS
+from loggos.streams.topics.records import PartitionRow, Setting, Topic
+from tests.streams.log.test_compaction import batch_of
+
+NAMES = [f"2026010{day}T000000.000Z-00000000" for day in (1, 2, 3)]
+TOPIC = bytes(16)
+
+
+@pytest.fixture(params=["folder", "memory"])
+def repository(request, tmp_path):
+    return Repository(f"{'memory://' * (request.param == 'memory')}{tmp_path}/objects/backups")
+
+
+def store(repository, data):
+    piece = Piece(hashlib.sha256(data).hexdigest(), len(data))
+    repository.write(object_path(piece.sha256), data)
+    return piece
+
+
+def add_backup(repository, name, *contents, state=(), partitions=()):
+    blocks = [BlockEntry(number, [store(repository, data)]) for number, data in enumerate(contents)]
+    manifest = Manifest(name, "orders", "1.0", 1, 1_000, False, list(state), list(partitions), blocks)
+    repository.write_manifest(manifest)
+    return manifest
+
+
+def test_verify_names_missing_changed_and_truncated_files(repository):
+    pieces = [block.pieces[0] for block in add_backup(repository, NAMES[0], b"missing", b"changed", b"truncated").blocks]
+    add_backup(repository, NAMES[1], b"intact")
+    add_backup(repository, NAMES[2], b"intact")
+    repository.remove(object_path(pieces[0].sha256))
+    repository.write(object_path(pieces[1].sha256), b"chanced")
+    repository.write(object_path(pieces[2].sha256), b"trunc")
+    path = f"backups/{NAMES[2]}.json"
+    repository.write(path, repository.read(path).replace(b"orders", b"ordure"))
+    first, second, third = Verifier(repository).check(repository.names()).values()
+    assert [problem.split(" ", 1)[1] for problem in first] == ["is missing", "fails its checksum", "fails its checksum"]
+    assert not second and "manifest" in third[0]
+
+
+def test_prune_keeps_shared_objects_and_removes_what_failed_backups_left(repository):
+    add_backup(repository, NAMES[0], b"old", b"shared")
+    add_backup(repository, NAMES[1], b"shared", b"recent")
+    store(repository, b"orphan")
+    repository.write("objects/notes.txt", b"not ours")
+    assert prune(repository, 1, is_dry_run=True) == ([NAMES[1]], [NAMES[0]], len(b"old" + b"orphan"))
+    assert len(repository.object_sizes()) == 4
+    prune(repository, 1)
+    assert Verifier(repository).check(repository.names()) == {NAMES[1]: []}
+    assert len(repository.object_sizes()) == 2 and repository.read("objects/notes.txt")
+
+
+@pytest.mark.parametrize("damaged", ["manifest", "object"])
+def test_prune_deletes_nothing_if_a_backup_to_keep_is_damaged(repository, damaged):
+    add_backup(repository, NAMES[0], b"old")
+    (piece,) = add_backup(repository, NAMES[1], b"recent").pieces()
+    repository.write(f"backups/{NAMES[1]}.json" if damaged == "manifest" else object_path(piece.sha256), b"{")
+    with pytest.raises(BackupError, match="nothing was deleted"):
+        prune(repository, 1)
+    assert not Verifier(repository).check([NAMES[0]])[NAMES[0]]
+
+
+def test_a_lock_excludes_the_other_kind_until_its_holder_has_given_up(repository):
+    add_backup(repository, NAMES[0])
+    now_s = [1_000_000]
+    repository.clock = lambda: now_s[0]
+    with RepositoryLock(repository, "prune"), pytest.raises(BackupError, match="a prune is running"):
+        RepositoryLock(repository, "backup").__enter__()
+    with RepositoryLock(repository, "backup") as stalled, RepositoryLock(repository, "backup"):
+        now_s[0] += LOCK_VALID_S + 1
+        with pytest.raises(BackupError, match="a backup is running"):
+            prune(repository, 1)
+        now_s[0] += LOCK_STALE_S
+        prune(repository, 1)
+        with pytest.raises(BackupError, match="no progress"):
+            stalled.refresh()
+    assert not repository.entries("locks")
+
+
+def test_a_location_has_no_credentials():
+    assert without_credentials("sftp://ann:p@ss@host/backups?token=t") == "sftp://host/backups"
+
+
+@pytest.mark.parametrize(
+    ("base", "epochs", "complaint"),
+    [(0, ((2, 0),), "differs"), (1, ((1, 0),), "differs"), (0, ((1, 0), (2, 1)), "differs"), (0, ((1, 0),), "damaged")],
+    ids=["another epoch", "a gap", "a tail that the leader lacks", "a flipped bit"],
+)
+def test_batches_that_are_not_the_leaders_are_rejected(base, epochs, complaint):
+    data = batch_of([("a", "1"), ("b", "2")], base=base)
+    data[-1] ^= complaint == "damaged"
+    with pytest.raises(SourceError, match=complaint):
+        check_batches(bytes(data), PartitionCut(TOPIC, 0, "t", (1,), 0, 10, epochs, 0, 0), 0, is_compacted=False)
+
+
+# --- restoring ------------------------------------------------------------------------------------------------------------------
+
+
+def backup_of_topic(repository, bases, value="value"):
+    """A backup with one partition, which has a batch of one record at each of these offsets."""
+    registry = offline_registry()
+    registry.slot, registry.stamps = Slot(1), Stamps(1_000, 1_000, 5)
+    topics = registry.machines[STREAMS].topics
+    topics.topics.put(Topic(TOPIC, "t", 1, (Setting("segment.ms", "1000"),)))
+    topics.partitions.put(PartitionRow(TOPIC, 0, (4, 5, 6), ()))
+    state = store(repository, b"".join(CHUNK_LENGTH.pack(len(chunk)) + chunk for chunk in registry.snapshot()))
+    pieces = []
+    for base in bases:
+        piece = store(repository, bytes(batch_of([("key", value)], time_ms=1_000 * base, base=base)))
+        pieces.append(BatchPiece(piece.sha256, piece.size, base, base + 1, 1))
+    return add_backup(
+        repository, NAMES[0], state=[state], partitions=[PartitionEntry(TOPIC, 0, "t", 2, bases[-1] + 1, 1, pieces)]
+    )
+
+
+def node(data, **changes):
+    return replace(NodeConfig(1, {"1": "127.0.0.1:1"}, str(data), services={"streams": {}}), **changes)
+
+
+def restore(repository, manifest, config):
+    work = Restore(repository, manifest, config)
+    work.check()
+    work.write()
+
+
+def restored_topics(data):
+    async def read():
+        env = HostEnvironment(data)
+        registry = offline_registry()
+        await read_state(env.disk, registry)
+        await env.close()
+        return registry.machines[STREAMS].topics
+
+    return run(read)
+
+
+def test_a_compacted_partition_keeps_its_offsets_across_segments(tmp_path):
+    repository = Repository(str(tmp_path / "backups"))
+    (tmp_path / "data" / STAGING / "data").mkdir(parents=True)  # from an interrupted restore
+    restore(repository, backup_of_topic(repository, [3, 4, 9, 20]), node(tmp_path / "data"))
+
+    async def opened():
+        env = HostEnvironment(tmp_path / "data" / "data")
+        partitions = PartitionStore(env)
+        await partitions.open()
+        await env.close()
+        return partitions.log(TOPIC, 0)
+
+    log = run(opened)
+    assert (log.start, log.end, [segment.base for segment in log.segments]) == (2, 21, [2, 5, 10])
+
+
+def test_two_restores_of_one_backup_issue_different_producer_ids(tmp_path):
+    repository = Repository(str(tmp_path / "backups"))
+    manifest = backup_of_topic(repository, [2])
+    first_ids = []
+    for name in "ab":
+        restore(repository, manifest, node(tmp_path / name))
+        first_ids.append(restored_topics(tmp_path / name).counters["producers"].value)
+    assert 0 < first_ids[0] < first_ids[1]
+
+
+def test_a_restore_holds_only_a_few_pieces_in_memory(tmp_path):
+    repository = Repository(str(tmp_path / "backups"))
+    manifest = backup_of_topic(repository, range(2, 42), "x" * 250_000)
+    work = Restore(repository, manifest, node(tmp_path / "data"))
+    tracemalloc.start()
+    try:
+        work.check()
+        work.write()
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < manifest.size / 4
+
+
+def test_a_node_forgets_the_members_of_its_former_cluster(tmp_path):
+    repository = Repository(str(tmp_path / "backups"))
+    config = node(tmp_path / "data", voters={}, address="127.0.0.1:1", security=SecurityConfig("enforced", str(tmp_path / "s")))
+    record_store(config).write(MemberRecord(77, 1, joined=5, is_removed=True))
+    restore(repository, backup_of_topic(repository, [2]), config)
+    assert record_store(config).read() == MemberRecord(0, 1)
+
+
+def test_a_restore_that_cannot_succeed_touches_nothing(tmp_path):
+    repository = Repository(str(tmp_path / "backups"))
+    manifest = backup_of_topic(repository, [2, 3])
+    config = node(tmp_path / "data")
+    cases = {
+        "does not list": (replace(manifest, partitions=[]), config),
+        "would admit everyone": (replace(manifest, is_secured=True), config),
+        "set the clock": (replace(manifest, wall_ms=int(time.time() + 3_600) * 1000), config),
+        "does not serve": (manifest, replace(config, services={})),
+        "not a voter": (manifest, replace(config, id=2, learners={"2": "127.0.0.1:2"})),
+        "is not empty": (manifest, replace(config, data=str(tmp_path))),
+    }
+    for complaint, case in cases.items():
+        with pytest.raises((BackupError, ConfigError), match=complaint):
+            restore(repository, *case)
+    repository.remove(object_path(manifest.partitions[0].pieces[-1].sha256))
+    with pytest.raises(BackupError, match="is missing"):
+        restore(repository, manifest, config)
+    assert not (tmp_path / "data").exists()

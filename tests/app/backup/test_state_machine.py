@@ -1,0 +1,55 @@
+"""The leases and the history of backups."""
+
+import pytest
+from hypothesis import strategies as st
+
+from loggos.app.backup.state_machine import (
+    HISTORY_MAX,
+    LEASE_MS,
+    RUNNING_MAX,
+    BackupsStateMachine,
+    BeginBackup,
+    EndBackup,
+    ExpireBackup,
+    RenewBackup,
+)
+from loggos.base.ids import Stamps
+from tests.base.machine_suite import CHECKS
+
+
+def apply(machine, command, cluster_ms=0):
+    return machine.apply(1, Stamps(0, cluster_ms, 5), command.encoded(), False).is_done
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("check", CHECKS)
+def test_tables(check):
+    names = st.sampled_from("abcde")
+    commands = st.one_of(
+        st.builds(BeginBackup, names, st.just("/backups")),
+        st.builds(RenewBackup, names),
+        st.builds(EndBackup, names, st.booleans(), st.booleans()),
+        st.builds(ExpireBackup, names),
+    )
+    check(BackupsStateMachine, commands.map(lambda command: command.encoded()))
+
+
+def test_a_late_expiry_spares_a_renewed_lease_and_an_ended_lease_never_returns():
+    machine = BackupsStateMachine()
+    apply(machine, BeginBackup("a", "/backups"))
+    (expiry,), _ = machine.overdue(LEASE_MS)
+    assert apply(machine, RenewBackup("a"), LEASE_MS)
+    apply(machine, expiry, LEASE_MS)
+    assert machine.overdue(LEASE_MS) == ([], 2 * LEASE_MS)
+    apply(machine, expiry, 2 * LEASE_MS)
+    assert not machine.is_running()
+    assert not apply(machine, RenewBackup("a"), 2 * LEASE_MS) and not apply(machine, BeginBackup("a", "/backups"))
+
+
+def test_the_history_is_bounded_and_keeps_a_backup_of_every_location():
+    machine = BackupsStateMachine()
+    for number in range(HISTORY_MAX + 10):
+        apply(machine, BeginBackup(str(number), "/daily" if number else "/once"))
+        apply(machine, EndBackup(str(number), True))
+    assert len(machine.backups) == HISTORY_MAX and "0" in machine.backups and "1" not in machine.backups
+    assert [apply(machine, BeginBackup(f"r{number}", "/daily")) for number in range(RUNNING_MAX + 1)][-2:] == [True, False]
