@@ -245,7 +245,7 @@ def restore(
     Example: loggos restore /mnt/backups/loggos --config /etc/loggos.toml
     """
     from loggos.app.backup.repository import Repository
-    from loggos.app.backup.restore import Restore
+    from loggos.app.backup.restore import Restore, check_target
     from loggos.app.services.registry import sections
     from loggos.cli.local_security import create_secrets
     from loggos.node.config import load
@@ -256,11 +256,12 @@ def restore(
     with _working() as progress:
         manifest = repository.manifest(name)
         configs = [load(config, sections=sections())] if data is None else _local_configs(data, nodes or 3, manifest.is_secured)
-        work = Restore(repository, manifest, configs[0], progress)
-        work.check()
+        check_target(manifest, configs[0])  # also before the check of the backup, which takes long
+        work = Restore(repository, manifest, progress)
+        work.load()
         if configs[0].security.is_enabled:
             create_secrets(configs)
-        work.write()
+        work.write(configs[0])
     print(f"Restored backup {manifest.name}, with everything that was acknowledged before {_time(manifest.wall_ms)}.")
     if data is not None:
         print(f"Start the cluster: loggos up --data {data} --nodes {len(configs)}{' --secure' * manifest.is_secured}")

@@ -33,25 +33,29 @@ def abort_open_transactions(transactions: Transactions) -> AbortTimedOut:
 
 
 def place_partitions(topics: Topics, node: int, directory: int, nodes: Sequence[int], starts: Mapping[PartitionKey, int]) -> None:
-    """Spread the replicas of all partitions over `nodes`, as many of each as it had and as fit. `starts` are their first offsets.
+    """Spread the replicas of all partitions over `nodes`, and set their log start offsets to `starts`.
 
     `node` has the records, in the data directory with the id `directory`. It hands a partition that belongs elsewhere over by a
-    reassignment.
+    reassignment. A partition keeps its replication factor as a goal if the nodes are too few, and keeps an assignment that a user
+    has chosen if those nodes exist.
     """
     racks = dict.fromkeys(nodes, "")
     counts: Counter[int] = Counter()
     for topic in list(topics.topics):
         rows = [topics.partitions[topic.id, number] for number in range(topic.partitions)]
-        factors = [min(len(row.replicas) - len(row.adding), len(nodes)) for row in rows]
+        factors = [min(row.replication_factor, len(nodes)) for row in rows]
         placed = {factor: iter(place_replicas(factors.count(factor), factor, racks, counts)) for factor in sorted(set(factors))}
         # In a topic that acknowledges from memory, the replica is elected like one whose broker has restarted.
         isr = (Replica(node, directory, _ENDED_BROKER_EPOCH if IN_MEMORY in topic.settings else 0),)
         for row, factor in zip(rows, factors, strict=True):
-            wanted = next(placed[factor])
+            spread = next(placed[factor])
+            stays = row.is_pinned and set(row.assigned) <= set(nodes)
+            wanted = row.assigned if stays else spread
             counts.update(wanted)
             adding, removing = ((), ()) if node in wanted else (wanted[:1], (node,))
-            row = replace(row, replicas=(*wanted, *removing), adding=adding, removing=removing)
-            topics.partitions.put(replace(row, isr=isr, start=starts[row.key], stalls=()))
+            moved = replace(row, replicas=(*wanted, *removing), adding=adding, removing=removing, is_pinned=stays)
+            moved = moved.with_factor(row.replication_factor)
+            topics.partitions.put(replace(moved, isr=isr, start=starts[row.key], stalls=()))
     for former in [row.node for row in topics.broker_settings if row.node and row.node not in nodes]:
         topics.broker_settings.drop(former)
 

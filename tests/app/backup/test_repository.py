@@ -154,9 +154,9 @@ def node(data, **changes):
 
 
 def restore(repository, manifest, config):
-    work = Restore(repository, manifest, config)
-    work.check()
-    work.write()
+    work = Restore(repository, manifest)
+    work.load()
+    work.write(config)
 
 
 def restored_topics(data):
@@ -196,14 +196,22 @@ def test_two_restores_of_one_backup_issue_different_producer_ids(tmp_path):
     assert 0 < first_ids[0] < first_ids[1]
 
 
+@pytest.mark.parametrize(("voters", "replicas"), [((1,), 1), ((1, 2), 2), ((1, 2, 3, 4, 5), 3)])
+def test_a_partition_keeps_its_replication_factor_on_any_number_of_nodes(tmp_path, voters, replicas):
+    repository = Repository(str(tmp_path / "backups"))
+    config = node(tmp_path / "data", id=voters[-1], voters={str(each): f"127.0.0.1:{each}" for each in voters})
+    restore(repository, backup_of_topic(repository, [2]), config)
+    (row,) = restored_topics(tmp_path / "data").partitions
+    assert (row.replication_factor, len(row.assigned), row.in_sync) == (3, replicas, (config.id,))
+    assert config.id in row.replicas and set(row.replicas) <= set(voters)
+
+
 def test_a_restore_holds_only_a_few_pieces_in_memory(tmp_path):
     repository = Repository(str(tmp_path / "backups"))
     manifest = backup_of_topic(repository, range(2, 42), "x" * 250_000)
-    work = Restore(repository, manifest, node(tmp_path / "data"))
     tracemalloc.start()
     try:
-        work.check()
-        work.write()
+        restore(repository, manifest, node(tmp_path / "data"))
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

@@ -40,7 +40,6 @@ from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import RECOVERED_INCARNATION, new_identity, write_recovered_state
 from loggos.node.membership.record import founder_record
 from loggos.node.registrations.state_machine import MEMBERS, MembersStateMachine
-from loggos.node.registry import StateMachineRegistry
 from loggos.storage import identity as identities
 from loggos.storage import snapshots
 from loggos.storage.identity import Identity
@@ -65,30 +64,56 @@ def check_empty(data: Path) -> None:
         )
 
 
-class Restore:
-    """The restore of one backup onto the node with the configuration `config`. Call `check`, and then `write`."""
+def check_target(manifest: Manifest, config: NodeConfig) -> None:
+    """Raise ConfigError unless the backup can be restored onto the node with this configuration."""
+    data = Path(config.data).absolute()
+    check_empty(data)
+    if config.id not in _voters(config):
+        raise ConfigError(f"node {config.id} is not a voter: restore onto one of the nodes in [voters]")
+    for section, entries in (("streams", manifest.partitions), ("files", manifest.blocks)):
+        if entries and section not in config.services:
+            raise ConfigError(f"the backup has {section}, which this node does not serve: add a [{section}] section")
+    if manifest.is_secured and not config.security.is_enabled:
+        raise ConfigError("the backup is of a secured cluster, and this node would admit everyone: add a [security] section")
+    if time.time() * 1000 < manifest.wall_ms:
+        raise ConfigError("this machine's clock is behind the time of the backup, so lock tokens could repeat: set the clock")
+    existing = next(path for path in (data, *data.parents) if path.exists())
+    free = shutil.disk_usage(existing).free + sum(path.stat().st_size for path in (data / STAGING).rglob("*"))
+    if free < manifest.size:
+        raise ConfigError(f"the backup needs {manifest.size:,} bytes, but {existing} has {free:,} free: use a larger disk")
 
-    def __init__(self, repository: Repository, manifest: Manifest, config: NodeConfig, progress: Progress = no_progress) -> None:
+
+def _voters(config: NodeConfig) -> list[int]:
+    """Return the voters that the restored cluster starts with. A node without [voters] starts alone."""
+    return [int(node) for node in config.voter_ids] or [config.id]
+
+
+def _leave_former_cluster(config: NodeConfig) -> None:
+    """Reset the record of the node's cluster in its secrets directory, or the node would look for its former members."""
+    records = record_store(config)
+    if records is not None and config.address:
+        records.write(founder_record(config.id))
+    elif records is not None:
+        records.path.unlink(missing_ok=True)
+
+
+class Restore:
+    """The restore of one backup. Call `load`, and then `write` once."""
+
+    def __init__(self, repository: Repository, manifest: Manifest, progress: Progress = no_progress) -> None:
         self._repository = repository
         self._manifest = manifest
-        self._config = config
         self._progress = progress
-        self._data = Path(config.data)
-        self._voters = [int(node) for node in config.voter_ids] or [config.id]
         self._done_bytes = 0
         self._total_bytes = manifest.size
-        self._registry: StateMachineRegistry = offline_registry()
+        self._registry = offline_registry()
         self._streams = cast(StreamsMachine, self._registry.machines[STREAMS])
         self._files = cast(FilesStateMachine, self._registry.machines[FILES])
 
     # --- checking ---------------------------------------------------------------------------------------------------------------
 
-    def check(self) -> None:
-        """Read the whole backup, and load its state. Nothing is written.
-
-        Raises BackupError if the backup is damaged or incomplete, and ConfigError if it cannot be restored onto this node.
-        """
-        self._check_target()
+    def load(self) -> None:
+        """Check the whole backup, and load its state. Nothing is written. Raises BackupError if it is damaged or incomplete."""
         name = self._manifest.name
         if problems := Verifier(self._repository, self._progress).problems(self._manifest):
             more = f", and {len(problems) - 1} more objects are bad" if len(problems) > 1 else ""
@@ -103,26 +128,6 @@ class Restore:
             raise BackupError(f"cannot load backup {name}, which Loggos {self._manifest.release} has taken: {error}") from None
         self._end_activity()
         self._check_complete()
-
-    def _check_target(self) -> None:
-        config = self._config
-        manifest = self._manifest
-        check_empty(self._data)
-        if config.id not in self._voters:
-            raise ConfigError(f"node {config.id} is not a voter: restore onto one of the nodes in [voters]")
-        for section, entries in (("streams", manifest.partitions), ("files", manifest.blocks)):
-            if entries and section not in config.services:
-                raise ConfigError(f"the backup has {section}, which this node does not serve: add a [{section}] section")
-        if manifest.is_secured and not config.security.is_enabled:
-            raise ConfigError("the backup is of a secured cluster, and this node would admit everyone: add a [security] section")
-        if time.time() * 1000 < manifest.wall_ms:
-            raise ConfigError("this machine's clock is behind the time of the backup, so lock tokens could repeat: set the clock")
-        existing = next(path for path in (self._data.absolute(), *self._data.absolute().parents) if path.exists())
-        free = shutil.disk_usage(existing).free + sum(path.stat().st_size for path in (self._data / STAGING).rglob("*"))
-        if free < self._total_bytes:
-            raise ConfigError(
-                f"the backup needs {self._total_bytes:,} bytes, but {existing} has {free:,} free: use a larger disk"
-            )
 
     def _end_activity(self) -> None:
         """End the sessions, uploads, undecided transactions and backups that were in progress, and forget the former nodes."""
@@ -148,23 +153,25 @@ class Restore:
 
     # --- writing ----------------------------------------------------------------------------------------------------------------
 
-    def write(self) -> None:
-        """Fill the node's data directory. Raises BackupError if that fails, and ConfigError if a node uses the directory."""
+    def write(self, config: NodeConfig) -> None:
+        """Fill a node's data directory. Raises BackupError if that fails, and ConfigError if the node is not suitable."""
+        check_target(self._manifest, config)
         try:
-            run(self._write)
+            run(lambda: self._write(config))
         except (OSError, OutOfSpaceError) as error:
-            raise BackupError(f"cannot write to {self._data}: {error}: fix that, and run the restore again") from None
+            raise BackupError(f"cannot write to {config.data}: {error}: fix that, and run the restore again") from None
 
-    async def _write(self) -> None:
-        env = HostEnvironment(self._data)  # locks the directory
+    async def _write(self, config: NodeConfig) -> None:
+        data = Path(config.data)
+        env = HostEnvironment(data)  # locks the directory
         try:
-            check_empty(self._data)
-            staging = self._data / STAGING
+            check_empty(data)
+            staging = data / STAGING
             shutil.rmtree(staging, ignore_errors=True)
-            directory = await self._write_data(staging / KIND)
-            await self._write_state(staging, directory)
-            self._leave_former_cluster()
-            # No node takes snapshots without an identity file for a valid state, so that file moves last.
+            directory = await self._write_data(staging / KIND, config.id)
+            await self._write_state(staging, directory, config)
+            _leave_former_cluster(config)
+            # A node rejects snapshots without an identity file, so it cannot start from a part of these.
             for name in (snapshots.DIRECTORY, KIND, identities.PATH):
                 await env.disk.rename(f"{STAGING}/{name}", name)
                 await env.disk.sync_dir("")
@@ -172,22 +179,14 @@ class Restore:
         finally:
             await env.close()
 
-    def _leave_former_cluster(self) -> None:
-        """Reset the record of the node's cluster in its secrets directory, or the node would look for its former members."""
-        records = record_store(self._config)
-        if records is not None and self._config.address:
-            records.write(founder_record(self._config.id))
-        elif records is not None:
-            records.path.unlink(missing_ok=True)
-
-    async def _write_data(self, path: Path) -> int:
+    async def _write_data(self, path: Path, node: int) -> int:
         """Write the partitions and blocks into the directory of a data process, and return the directory's id."""
         env = HostEnvironment(path)
         try:
             for folder in (PARTITIONS_FOLDER, BLOCKS_FOLDER):
                 await env.disk.make_directory(folder)
             for partition in self._manifest.partitions:
-                settings = topic_settings(self._streams.topics, partition.topic, self._config.id)
+                settings = topic_settings(self._streams.topics, partition.topic, node)
                 key = partition.topic, partition.number
                 write_segments(path / PARTITIONS_FOLDER, key, partition.start, self._read(partition.pieces), settings)
             for block in self._manifest.blocks:
@@ -204,19 +203,19 @@ class Restore:
             self._done_bytes += piece.size
             self._progress("restoring", self._done_bytes, self._total_bytes)
 
-    async def _write_state(self, path: Path, directory: int) -> None:
+    async def _write_state(self, path: Path, directory: int, config: NodeConfig) -> None:
         """Place the data on the new nodes, raise every counter above what was ever issued, and write the first snapshot."""
-        config = self._config
+        voters = _voters(config)
         floor = RecoveryFloor(time.time_ns() // 1_000_000)
         starts = {(entry.topic, entry.number): entry.start for entry in self._manifest.partitions}
-        place_partitions(self._streams.topics, config.id, directory, self._voters, starts)
+        place_partitions(self._streams.topics, config.id, directory, voters, starts)
         retire_transactional_producers(self._streams.transactions)
-        recover_topics(self._streams.topics, config.id, directory, self._voters, floor)
+        recover_topics(self._streams.topics, config.id, directory, voters, floor)
         place_blocks(self._files, config.id)
-        recover_files(self._files, config.id, self._voters, floor)
+        recover_files(self._files, config.id, voters, floor)
         env = HostEnvironment(path)
         try:
-            identity = Identity(cluster=config.cluster, node=config.node, incarnation=RECOVERED_INCARNATION, voters=self._voters)
+            identity = Identity(cluster=config.cluster, node=config.node, incarnation=RECOVERED_INCARNATION, voters=voters)
             await write_recovered_state(env.disk, self._registry, new_identity(identity, env.entropy), floor)
         finally:
             await env.close()
