@@ -35,6 +35,7 @@ from loggos.node.batch import encode_batch, encode_run
 from loggos.node.disaster_recovery import (
     RECOVERED_INCARNATION,
     install_recovered_state,
+    keep_only_voter,
     new_identity,
     read_state,
     retire_log,
@@ -65,6 +66,7 @@ class RecoverySummary:
     damages: Sequence[DamageError]
     partitions_elsewhere: Sequence[str] = ()  # partitions without an in-sync replica on this node
     blocks_elsewhere: int = 0  # blocks without a replica on this node
+    learners: Sequence[int] = ()  # if the members have ever changed: the other nodes, which stay members without a vote
 
 
 def recover(data: Path, confirm: Callable[[RecoverySummary], bool], **overrides: Any) -> Path | None:
@@ -153,8 +155,8 @@ async def _build_recovered(
     Return False, without writing, if `confirm` declined.
     """
     identity = new_identity(await _identity(env, overrides), env.entropy)
-    if identity.node not in identity.voters:  # the voters would not fetch its state, and would start an empty cluster
-        raise ConfigError(f"this is the data of node {identity.node}, which is not among the new voters: add it to --voters")
+    if "voters" in overrides:
+        _check_is_voter(identity)
     registry = offline_registry()
     machine = cast(CoordinationStateMachine, registry.machines[MACHINE_ID])
     members = cast(MembersStateMachine, registry.machines[MEMBERS])
@@ -165,6 +167,13 @@ async def _build_recovered(
     if not registry.slot:
         raise ConfigError(f"cannot read any state from {data}: {damages[0] if damages else 'it holds no data'}")
     summary = RecoverySummary(identity, len(machine.tree.nodes), registry.index, registry.stamps.wall_ms, damages)
+    kept = identity.voters  # the nodes on which replicas stay in service
+    nodes = keep_only_voter(registry, members, identity.node)
+    if nodes:
+        kept = overrides.get("voters") or [info.node for info in nodes]
+        identity = msgspec.structs.replace(identity, voters=[identity.node])
+        summary = replace(summary, identity=identity, learners=[info.node for info in nodes if not info.is_voter])
+    _check_is_voter(identity)
     end_sessions(registry, machine)
     fence_data_processes(registry, members)
     floor = RecoveryFloor(time.time_ns() // 1_000_000)
@@ -172,15 +181,15 @@ async def _build_recovered(
     for service in registry.machines.values():
         if isinstance(service, StreamsMachine) and registry.stamps.level >= service.LEVEL:
             retire_transactional_producers(service.transactions)
-            partitions = recover_topics(service.topics, identity.node, directory, identity.voters, floor)
+            partitions = recover_topics(service.topics, identity.node, directory, kept, floor)
             summary = replace(summary, partitions_elsewhere=partitions)
         elif isinstance(service, FilesStateMachine) and registry.stamps.level >= service.LEVEL:
-            summary = replace(summary, blocks_elsewhere=recover_files(service, identity.node, identity.voters, floor))
+            summary = replace(summary, blocks_elsewhere=recover_files(service, identity.node, kept, floor))
     if not confirm(summary):
         return False
     target = HostEnvironment(data / identities.RECOVERED)
     try:
-        await write_recovered_state(target.disk, registry, identity, floor)
+        await write_recovered_state(target.disk, registry, identity, floor, nodes)
     finally:
         await target.close()
     return True
@@ -192,6 +201,12 @@ def offline_registry() -> StateMachineRegistry:
     machines: list[StateMachine] = [components.machine(), MembersStateMachine(), UsersStateMachine(), BackupsStateMachine()]
     machines += [service.MACHINE() for service in components.services]
     return StateMachineRegistry(machines, lambda origin, epoch: False)
+
+
+def _check_is_voter(identity: Identity) -> None:
+    """Raise ConfigError unless the recovered node votes. Otherwise the voters would not fetch its state, and start empty."""
+    if identity.node not in identity.voters:
+        raise ConfigError(f"this is the data of node {identity.node}, which is not among the new voters: add it to --voters")
 
 
 async def _directory_id(directory: Path) -> int:

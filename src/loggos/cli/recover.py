@@ -37,7 +37,7 @@ def describe(summary: RecoverySummary) -> str:
     owner = f"node {identity.node} of cluster {identity.cluster!r}"
     lines = [f"This is the data of {owner}: {summary.znodes} znodes, up to operation {summary.index}, written at {written}."]
     lines += [f"Not all of it can be read: {damage}." for damage in summary.damages]
-    others = ", ".join(str(voter) for voter in identity.voters if voter != identity.node)
+    others = ", ".join(str(voter) for voter in (*identity.voters, *summary.learners) if voter != identity.node)
     lines += [
         "It will become the state of a new cluster. Acknowledged writes that this node lacks are lost permanently.",
         "All sessions expire, which releases their locks. Do this only if a majority of the cluster cannot be restored, and only",
@@ -50,6 +50,8 @@ def describe(summary: RecoverySummary) -> str:
         lines.append(f"Blocks that are unreadable until another node returns with its data: {summary.blocks_elsewhere}.")
     if others:
         lines.append(f"Then run `loggos recover --rejoin` on each of nodes {others} that still has data.")
+    if summary.learners:
+        lines.append("This node becomes the only voter. The others vote again when they return; remove those that are gone.")
     lines.append("Do not empty the data directories of other nodes: they may hold the only replica of a block or partition.")
     return "\n".join(lines)
 

@@ -8,21 +8,27 @@ entries.
 The other voters join empty. The handshake of the node with the state makes them take RECOVERED_INCARNATION as the id of their
 data directories. Only the snapshot lists voters with that id, so they cannot vote until they have received it, and no quorum can
 form without the state.
+
+If the cluster's members have ever changed, the node with the state becomes the only voter instead. The others stay members as
+learners, and are promoted again when they have returned.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from loggos.base.errors import DamageError
-from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, Index, NodeId, Slot
+from loggos.base.errors import ConfigError, DamageError
+from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, Index, NodeId, Slot
 from loggos.base.interfaces import Disk, Entropy
 from loggos.base.limits import SEGMENT_BYTES
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.consensus.codec import batch_of
 from loggos.consensus.types import Entry, EntryKind, Membership, Voter
+from loggos.node.batch import encode_batch, encode_run
+from loggos.node.membership.nodes import first_membership
+from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, MembersStateMachine, NodeInfo
 from loggos.node.registry import StateMachineRegistry
 from loggos.node.snapshots.meta import decode_meta, make_meta
 from loggos.storage import identity as identities
@@ -84,14 +90,38 @@ def new_identity(old: Identity, entropy: Entropy) -> Identity:
     )
 
 
-async def write_recovered_state(disk: Disk, registry: StateMachineRegistry, identity: Identity, floor: RecoveryFloor) -> None:
+def keep_only_voter(registry: StateMachineRegistry, members: MembersStateMachine, node: int) -> tuple[NodeInfo, ...]:
+    """Make `node` the only voter in a recovered state, and return all members; or return () if they have never changed.
+
+    Raises ConfigError if the state does not list the node.
+    """
+    if not len(members.nodes):
+        return ()
+    if node not in members.nodes:
+        raise ConfigError(f"node {node} is not a member in this state: it was removed, or had not caught up. Use another node")
+    listed = sorted(members.nodes, key=lambda info: info.node)
+    nodes = tuple(
+        msgspec.structs.replace(info, is_voter=info.node == node, wants_vote=info.wants_vote or info.node == node)
+        for info in listed
+    )
+    run = encode_run(MEMBERS, NO_NODE, 0, ChangeNodes(nodes, ()).encoded())
+    registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, [run]))
+    return nodes
+
+
+async def write_recovered_state(
+    disk: Disk, registry: StateMachineRegistry, identity: Identity, floor: RecoveryFloor, nodes: Sequence[NodeInfo] = ()
+) -> None:
     """Write the recovered state as the first snapshot in an empty directory, and then the node's identity file.
 
-    `floor` raises the log index (the zxid) above any value that the old cluster can have issued.
+    `floor` raises the log index (the zxid) above any value that the old cluster can have issued. The members are `nodes`, or else
+    the voters in `identity`.
     """
     registry.index = Index(floor.next_id(registry.index))
     vouches_from = Slot(registry.slot + 1)
     membership = Membership({NodeId(voter): Voter(RECOVERED_INCARNATION, vouches_from) for voter in identity.voters}, {})
+    if nodes:
+        membership = first_membership(nodes, RECOVERED_INCARNATION, registry.slot)
     writer = await (await SnapshotStore.open(disk)).begin(registry.slot)
     for chunk in registry.snapshot():
         await writer.add(chunk)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from loggos.app.build import Components
 from loggos.base.errors import DamageError, StorageError
+from loggos.node.membership.record import NodeRemovedError
 from loggos.sim.scenarios.scenario import RunReport, Scenario, ScenarioRun, scenario_for
 from tests.sim.planted.bug import Bug
 
@@ -33,7 +34,8 @@ class Hunt(ScenarioRun):
         play.result()
 
     def _is_decided(self) -> bool:
-        stopped = any(not isinstance(failure.error, StorageError | DamageError) for failure in self.env.failures)
+        expected = StorageError | DamageError | NodeRemovedError
+        stopped = any(not isinstance(failure.error, expected) for failure in self.env.failures)
         return stopped or bool(self.recorder.differences) or bool(self.cluster.violations)
 
 

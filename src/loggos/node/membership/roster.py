@@ -194,11 +194,11 @@ class Roster:
     def admit(self, hello: Hello) -> None:
         """Dial the sender of a handshake message at the address that it announces, or raise PeerError to reject it."""
         node = NodeId(hello.node)
-        if hello.to not in (0, self._config.id):
-            raise PeerError(f"node {node} looks for node {hello.to} at this address: it will learn the present members")
         if self._is_unwelcome(hello):
             error = RemovedPeerError if self.is_stored_by_majority() else PeerError
             raise error(f"node {node} was removed from the cluster, or replaced: stop it, or let it join again")
+        if hello.to not in (0, self._config.id):
+            raise PeerError(f"node {node} looks for node {hello.to} at this address: it will learn the present members")
         if node == self._config.node or not 0 < node <= NODE_ID_MAX:
             raise PeerError(f"a peer uses the id {node}, which is invalid or this node's own: check its configuration")
         present = self._mesh.hello_of(node)

@@ -209,7 +209,7 @@ def checked_engine(
     """
 
     def counted(engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
-        checker.chosen(engine.node, ballot, slot, voters, engine.quorum)
+        checker.chosen(engine.node, ballot, slot, voters, engine.membership.quorum)
 
     class CheckedEngine(vote_reporting_engine(base, counted)):  # type: ignore[misc]
         def __init__(self, node: NodeId, restored: RestoredState, **more: Any) -> None:

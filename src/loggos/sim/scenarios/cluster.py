@@ -114,6 +114,10 @@ class SimCluster:
             insecure=True,
         )
 
+    def components_of(self, host: SimHost) -> Components:
+        """Return the classes that the node on a host is built from."""
+        return self.components
+
     def start(self, host: SimHost) -> None:
         """Start the node on a host."""
         self._starts[host.name] = self._starts.get(host.name, 0) + 1
@@ -124,7 +128,8 @@ class SimCluster:
     async def _main(self, host: SimHost, host_env: Environment) -> None:
         number = self.hosts.index(host) + 1
         registry = recording_registry(self.components.member.registry, number, self.recorder)
-        components = replace(self.components, member=replace(self.components.member, registry=registry))
+        components = self.components_of(host)
+        components = replace(components, member=replace(components.member, registry=registry))
         node = Node(self.config(host), host_env, self._logger(host), self._fatal(host), components)
         self.nodes[host.name] = node
         try:
@@ -164,7 +169,9 @@ class SimCluster:
 
         No follower knows of that commit yet, which makes this a good moment for a fault.
         """
-        self.on_event(self.hosts[node - 1], "settled")
+        for host in self.hosts:
+            if host.is_running and host.name in self.nodes and self.nodes[host.name].config.id == node:
+                self.on_event(host, "settled")
 
     def _fatal(self, host: SimHost) -> Callable[[BaseException], None]:
         def fatal(error: BaseException) -> None:
@@ -197,6 +204,10 @@ class SimCluster:
         """
         self._suspects[name] = self._starts.get(name, 0)
 
+    def clear_suspect(self, name: str) -> None:
+        """Record that silent damage on the host does not matter any more."""
+        self._suspects.pop(name, None)
+
     def is_recovered(self, host: SimHost) -> bool:
         """Return whether a damaged or wiped host has recovered. The fault injector checks this before it damages another host."""
         return self._suspects.get(host.name) != self._starts.get(host.name) and self.is_caught_up(host)
@@ -215,7 +226,7 @@ class SimCluster:
 
     def leader(self) -> SimHost | None:
         """Return the first host whose node considers itself the leader, or None."""
-        return next((self.hosts[node.config.id - 1] for node in self.running() if node.is_leader), None)
+        return next((host for host in self.hosts if self.leads(host)), None)
 
     def leads(self, host: SimHost) -> bool:
         """Return whether the host's node considers itself the leader."""
@@ -223,7 +234,7 @@ class SimCluster:
 
     def has_gap(self, excluding: str) -> bool:
         """Return whether some log slot is missing on all nodes other than `excluding`, although one of them has a later slot."""
-        replicas = [self.nodes[host.name].member.replica for host in self.hosts if host.is_running and host.name != excluding]
+        replicas = [node.member.replica for node in self.running() if node is not self.nodes.get(excluding)]
         engines = [replica.engine for replica in replicas if replica is not None]
         logs = [engine.log for engine in engines if isinstance(engine, Paxos)]
         chosen = max((log.chosen for log in logs), default=0)

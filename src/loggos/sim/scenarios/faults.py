@@ -373,7 +373,8 @@ class ClusterNemesis(Nemesis):
         if nodes:
             node = nodes[int(args["where"] * len(nodes))]
             forged = _forge(command, args["how"], node.machine.sessions.get(session))
-            self.env.hosts[self.voters[node.config.id - 1]].start(lambda host_env: _propose(node, forged), "echo")
+            name = next(name for name, running in self._cluster.nodes.items() if running is node)
+            self.env.hosts[name].start(lambda host_env: _propose(node, forged), "echo")
 
     def _do_tear(self, args: Args) -> None:
         """Cause a torn write: slow a host's disk so that a large write to the write-ahead log builds up, then cut the power."""

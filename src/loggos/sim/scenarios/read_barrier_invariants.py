@@ -31,6 +31,7 @@ class ReadBarrierChecker:
         self._last_heartbeat_reply: dict[NodeId, int] = {}  # by node: the number of its last heartbeat reply
         # By node and context, which is never reused: the delivered slot and the number of replies at the time of the request.
         self._requests: dict[tuple[NodeId, int], tuple[Slot, int]] = {}
+        self._quorums: dict[tuple[NodeId, int], int] = {}  # by request: the size of a quorum on the leader that answered it
 
     def delivered(self, slot: Slot) -> None:
         """Record that some node has learned that `slot` is committed, so later linearizable reads must include it."""
@@ -46,6 +47,10 @@ class ReadBarrierChecker:
         """Record that a node asks for a read barrier (as Raft's ReadIndex). `context` identifies the request."""
         self._requests[node, context] = self._delivered, self._heartbeat_replies
 
+    def confirmed(self, requests: Iterable[tuple[NodeId, int]], quorum: int) -> None:
+        """Record the size of a quorum on the leader that answers these read barriers. Their nodes may know other voters."""
+        self._quorums.update(dict.fromkeys(requests, quorum))
+
     def granted(self, node: NodeId, reads: Iterable[tuple[int, Slot]], quorum: int) -> None:
         """Check the answers to a node's read barriers (as Raft's ReadIndex), given as (request id, slot) pairs in `reads`.
 
@@ -54,11 +59,12 @@ class ReadBarrierChecker:
         """
         for context, slot in reads:
             known, replies_before = self._requests.pop((node, context))
+            needed = self._quorums.pop((node, context), quorum)
             confirmations = 1 + sum(1 for last in self._last_heartbeat_reply.values() if last > replies_before)
             if 0 <= slot < known:
                 self._report(f"node {node} was granted a read at slot {slot}, though slot {known} was known before it asked")
-            elif slot >= 0 and confirmations < quorum:
-                self._report(f"node {node} was granted a read at slot {slot} by {confirmations} node, a quorum is {quorum}")
+            elif slot >= 0 and confirmations < needed:
+                self._report(f"node {node} was granted a read at slot {slot} by {confirmations} node, a quorum is {needed}")
 
     def granted_by(self, leader: NodeId, first: Slot, slots: Iterable[int]) -> None:
         """Check that a leader allows linearizable reads only at `slots` that include the first entry of its own term.
@@ -106,6 +112,14 @@ def barrier_checked_engine(base: type[Any], checker: ReadBarrierChecker) -> type
     """Return a subclass of the Paxos implementation `base` that reports its read barriers (as Raft's ReadIndex) to `checker`."""
 
     class BarrierCheckedEngine(base):  # type: ignore[misc]
+        _opening = (0, Slot(0))  # the ballot of this node's latest term, and the slot of that term's first own entry
+
+        def is_confirmed(self, lead: Any, number: int) -> bool:
+            is_confirmed: bool = super().is_confirmed(lead, number)
+            if is_confirmed:
+                checker.confirmed(self.rounds[0].requests, self.quorum)
+            return is_confirmed
+
         def read_barrier(self, context: int) -> None:
             checker.requested(self.node, context)
             super().read_barrier(context)
@@ -119,8 +133,10 @@ def barrier_checked_engine(base: type[Any], checker: ReadBarrierChecker) -> type
                     checker.granted(self.node, ready.reads, self.quorum)
                 checker.sent(self.node, ready.messages)
                 if self.lead is not None:
+                    if self._opening[0] != self.lead.ballot or not self._opening[1]:
+                        self._opening = self.lead.ballot, self.lead.opening_slot
                     grants = [message.slot for _, message in ready.messages if isinstance(message, ReadIndexReply)]
-                    checker.granted_by(self.node, self.lead.opening_slot, [*grants, *(slot for _, slot in ready.reads)])
+                    checker.granted_by(self.node, self._opening[1], [*grants, *(slot for _, slot in ready.reads)])
             return ready
 
     return BarrierCheckedEngine

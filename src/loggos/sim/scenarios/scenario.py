@@ -24,6 +24,7 @@ from loggos.sim.environment.nemesis import FaultSchedule, make_schedule
 from loggos.sim.scenarios.client import ClientHistory, SimClient
 from loggos.sim.scenarios.cluster import SimCluster
 from loggos.sim.scenarios.faults import ARGUMENTS, WEIGHTS, ClusterNemesis
+from loggos.sim.scenarios.member_changes import MEMBER_ARGUMENTS, MEMBER_WEIGHTS, ChangingCluster, MembersNemesis
 from loggos.sim.scenarios.recorder import LogRecorder
 from loggos.sim.scenarios.workload import NearExpiryClient, WorkloadClient, WorkloadMix
 
@@ -58,6 +59,7 @@ class Scenario:
     has_quiet_phase: bool = True  # check that clients which only ping keep their sessions, even if the leader crashes
     operations_min: int = 300
     faults_min: int = 3
+    changes_members: bool = False  # `nodes` is then the number of machines, which join and leave (member_changes.py)
 
 
 def _only(**weights: float) -> dict[str, float]:
@@ -101,6 +103,10 @@ SCENARIOS: Final = {
         Scenario(
             "slow_disks", clients=2, weights=_only(slow_syncs=1), chaos_s=36.0, gap_s=1.0, mix=WorkloadMix(think_s=0.15),
             operations_min=100, faults_min=1,
+        ),
+        Scenario(
+            "members", nodes=6, clients=3, gap_s=0.25, has_quiet_phase=False, mix=WorkloadMix(think_s=0.1), operations_min=40,
+            weights={**_with_echo_and_leap(**WEIGHTS), **MEMBER_WEIGHTS}, changes_members=True,
         ),
         Scenario("calm", weights=_only(stall=1), gap_s=5.0, faults_min=0),
     )
@@ -146,7 +152,8 @@ class ScenarioRun:
         self.scenario = scenario
         self.env = SimEnvironment(seed, record=record)
         self.recorder = LogRecorder(self.env.loop.time)
-        self.cluster = SimCluster(self.env, scenario.nodes, components, self.recorder)
+        cluster_type = ChangingCluster if scenario.changes_members else SimCluster
+        self.cluster = cluster_type(self.env, scenario.nodes, components, self.recorder)
         self.history = ClientHistory()
         self.client_names = [f"c{i}" for i in range(1, scenario.clients + 2)]  # the last one is a NearExpiryClient
         for name in self.client_names:
@@ -159,10 +166,11 @@ class ScenarioRun:
             scenario.gap_s,
             scenario.weights,
             self.client_names,
-            ARGUMENTS,
+            ARGUMENTS | MEMBER_ARGUMENTS,
             scenario.lasting_s,
         )
-        self.nemesis = ClusterNemesis(self.env, voters, self.schedule, self.cluster)
+        nemesis_type = MembersNemesis if scenario.changes_members else ClusterNemesis
+        self.nemesis = nemesis_type(self.env, voters, self.schedule, self.cluster)
         self.violations: list[Violation] = []
         self._is_quiet = self._stopping = False
         self._faults = 0  # the number of faults that fired before healing
@@ -199,6 +207,9 @@ class ScenarioRun:
 
     async def _first_start(self) -> None:
         """Start the nodes. Sometimes the last one is late, and the others must wait for it."""
+        if isinstance(self.cluster, ChangingCluster):
+            await self.cluster.form()
+            return
         *hosts, last = self.cluster.hosts
         for host in hosts:
             self.cluster.start(host)

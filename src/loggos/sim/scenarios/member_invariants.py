@@ -1,0 +1,119 @@
+"""Checks the invariants of changes of members during a simulation (safety rules 39 to 41), under the rule name "members".
+
+- A leader proposes nothing behind a change that it has not applied, and nothing without promises from a majority of the voters.
+- A change adds or removes at most one voter, and a majority of its voters has recently answered the leader.
+- All nodes have the same members at the same slot, whether they applied the log or installed a snapshot.
+- A vote belongs to a data directory of the machine that the log names, and never to an earlier node with the same id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
+from loggos.consensus.codec import decode_change, decode_rejoin, is_change
+from loggos.consensus.leader import Leadership
+from loggos.consensus.types import Entry, EntryKind, Membership, Message, Promise
+from loggos.node.membership.nodes import decode_details
+from loggos.sim.checkers.history import Violation
+
+
+class MembershipChecker:
+    """Follows the members that the nodes of one simulation propose and apply. It appends failures to `violations`."""
+
+    def __init__(self, violations: list[Violation]) -> None:
+        self._violations = violations
+        self.history: dict[Slot, Membership] = {}  # by the slot from which it applies, ascending
+        self.proposed: list[Membership] = []  # the changes in slots that no node has applied yet
+        self.joined: dict[tuple[NodeId, Incarnation], int] = {}  # the joining slot of the node that uses each data directory
+        self.on_proposed: Callable[[NodeId], None] = lambda leader: None
+        self._applied = Slot(0)  # the highest slot that any node has applied
+
+    @property
+    def latest(self) -> Membership:
+        """The members after the highest slot that any node has applied."""
+        return self.history[max(self.history)]
+
+    def report(self, what: str) -> None:
+        """Record a violation."""
+        self._violations.append(Violation("members", what))
+
+    def applied(self, node: NodeId, slot: Slot, membership: Membership) -> None:
+        """Record a node's members after `slot`, or compare them with those that another node had there."""
+        if slot > self._applied:
+            self._applied = slot
+            self.proposed = [each for each in self.proposed if each.version > slot]
+            if not self.history or membership != self.latest:
+                self.history[slot] = membership
+            return
+        known = self.history[max(each for each in self.history if each <= slot)]
+        if known.version and membership != known:  # before the first change, a node that joined later knows no members
+            self.report(f"node {node} has the members of slot {membership.version} at slot {slot}, another {known.version}")
+
+    def change_proposed(self, leader: NodeId, present: Membership, planned: Membership, answering: set[NodeId]) -> None:
+        """Check a leader's proposal of other members. `answering` holds the nodes that it has recently heard from."""
+        before, after = sorted(present.voters), sorted(planned.voters)
+        if len(set(before) ^ set(after)) > 1:
+            self.report(f"node {leader} proposed to change the voters from {before} to {after} at once")
+        if len(answering.intersection(after)) < planned.quorum:
+            self.report(f"node {leader} proposed the voters {after}, but only {sorted(answering)} answer it")
+        for node in planned.voters.keys() - present.voters.keys():
+            self.check_vote(leader, planned, node, planned.voters[node].incarnation)
+        self.proposed.append(planned)
+        self.on_proposed(leader)
+
+    def check_vote(self, leader: NodeId, membership: Membership, node: NodeId, incarnation: Incarnation) -> None:
+        """Check that the data directory to which a leader gives the vote of `node` is one of the present member with that id."""
+        info = decode_details(membership).get(node) if membership.version else None
+        joined = self.joined[node, incarnation]
+        if info is not None and joined < info.joined:
+            self.report(f"node {leader} gave a vote to the node {node} of slot {joined}, which left before slot {info.joined}")
+
+
+def membership_checked_engine(base: Any, checker: MembershipChecker) -> Any:
+    """Return a subclass of the Paxos implementation `base` that reports its proposals and its members to `checker`."""
+
+    class MembershipCheckedEngine(base):  # type: ignore[misc]
+        def __init__(self, *arguments: Any, **more: Any) -> None:
+            super().__init__(*arguments, **more)
+            self._heard_ms: dict[NodeId, int] = {}
+            self._promised_by: dict[NodeId, Ballot] = {}
+            self._change_slot = Slot(0)  # of the last change of members that this node has proposed
+            self._change_ballot = Ballot(0)
+
+        def step(self, sender: NodeId, incarnation: Incarnation, message: Message) -> None:
+            self._heard_ms[sender] = self.now
+            if isinstance(message, Promise):
+                self._promised_by[sender] = max(message.ballot, self._promised_by.get(sender, Ballot(0)))
+            super().step(sender, incarnation, message)
+
+        def propose_entry(self, lead: Leadership, entry: Entry) -> None:
+            voters = self.membership.voters
+            promises = sum(node == self.node or self._promised_by.get(node) == lead.ballot for node in voters)
+            if self._change_ballot == lead.ballot and self._change_slot > self.delivered:
+                checker.report(f"node {self.node} proposed slot {entry.slot} behind the change in slot {self._change_slot}")
+            elif promises < self.membership.quorum:
+                checker.report(f"node {self.node} proposed slot {entry.slot} with {promises} promises of {sorted(voters)}")
+            if entry.kind is EntryKind.CONFIG:
+                self._check_config(entry)
+            super().propose_entry(lead, entry)
+
+        def _check_config(self, entry: Entry) -> None:
+            if is_change(entry.payload):
+                self._change_slot, self._change_ballot = entry.slot, entry.ballot
+            if entry.origin != entry.ballot:
+                return  # it was checked when an earlier leader proposed it
+            if is_change(entry.payload):
+                cutoff_ms = self.now - self.bounds.election_timeout_ms
+                answering = {self.node, *(node for node, heard_ms in self._heard_ms.items() if heard_ms >= cutoff_ms)}
+                checker.change_proposed(self.node, self.membership, decode_change(entry.payload)[0], answering)
+            else:
+                checker.check_vote(self.node, self.membership, *decode_rejoin(entry.payload))
+
+        def deliver_one(self, entry: Entry) -> Entry:
+            delivered: Entry = super().deliver_one(entry)
+            checker.applied(self.node, entry.slot, self.membership)
+            return delivered
+
+    return MembershipCheckedEngine
