@@ -81,6 +81,7 @@ class Packet(NamedTuple):
     sender: int
     to: int
     message: Message
+    incarnation: Incarnation = LIFE  # of the sender
 
 
 class Member_:
@@ -100,6 +101,7 @@ class State(NamedTuple):
     crashes: int
     proposals: int
     taken: tuple[tuple[int, int, int, bytes], ...]  # (slot, origin, kind, payload) ever taken for chosen
+    extra: Any = None  # what a subclass of the explorer adds
 
 
 MUTABLE = frozenset({dict, list, deque, SlotLog, Campaign, VoterPromise, Leadership, DiskLag, PeerProgress, ReadRound})
@@ -247,13 +249,16 @@ class Explorer:
             node = self.instance.voters[position]
             if member.writes:
                 yield f"write of node {node} done", self.persist(state, position)
-            if state.stands[position] and member.engine.log.chosen < self.instance.slots and member.engine.lead is None:
+            if state.stands[position] and self.may_stand(member):
                 yield f"node {node} stands", self.stand(state, position)
             if state.proposals and member.engine.can_propose():
                 yield f"node {node} proposes", self.propose(state, position)
             if state.crashes and node in self.instance.crash_nodes:
                 for kept in range(len(member.writes) + 1):
                     yield f"node {node} crashes, {kept} writes done", self.crash(state, position, kept)
+
+    def may_stand(self, member: Member_) -> bool:
+        return member.engine.log.chosen < self.instance.slots and member.engine.lead is None
 
     def deliver(self, state: State, position: int) -> State | None:
         """None if it changes nothing: then its loss is explored anyway."""
@@ -262,7 +267,7 @@ class Explorer:
         where = self.instance.voters.index(packet.to)
         old = state.members[where]
         member = self.open(old)
-        member.engine.step(NodeId(packet.sender), LIFE, packet.message)
+        member.engine.step(NodeId(packet.sender), packet.incarnation, packet.message)
         self.settle(member, self.is_safe(state, where))
         if member.key == old.key and not self.sent:
             return None
@@ -328,9 +333,9 @@ class Explorer:
         ready, *rest = member.writes
         member.writes = tuple(rest)
         entries = {entry.slot: entry for entry in (*member.disk.entries, *ready.entries)}
-        member.disk = RestoredState(
-            ready.hard_state or member.disk.hard_state, Slot(0), member.disk.membership, tuple(sorted(entries.values())), LIFE
-        )
+        disk = member.disk
+        stored = tuple(sorted(entries.values()))
+        member.disk = RestoredState(ready.hard_state or disk.hard_state, Slot(0), disk.membership, stored, disk.incarnation)
         return ready
 
     def write(self, member: Member_) -> None:
@@ -342,7 +347,7 @@ class Explorer:
         for to, message in messages:
             is_news = isinstance(message, Accept) and not message.entries
             if isinstance(message, self.instance.messages) and (self.instance.news or not is_news):
-                self.sent.append(Packet(member.engine.node, to, message))
+                self.sent.append(Packet(member.engine.node, to, message, member.engine.incarnation))
 
     def settle(self, member: Member_, eager: bool) -> Member_:
         """Carry out every Ready; what needs no disk is done at once, and everything if `eager`."""
@@ -356,8 +361,11 @@ class Explorer:
                 member.engine.applied(ready.committed[-1].slot)
             while member.writes and (eager or not (member.writes[0].entries or member.writes[0].hard_state)):
                 self.write(member)
-        member.key = self.keys.setdefault(member_key(member, self.instance.news), len(self.keys))
+        member.key = self.keys.setdefault(self.member_key(member), len(self.keys))
         return member
+
+    def member_key(self, member: Member_) -> Any:
+        return member_key(member, self.instance.news)
 
     def close(self, state: State, where: int, member: Member_) -> State:
         network = dict(state.network)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.sim.planted import consensus_bugs, coordination_bugs, node_bugs, storage_bugs
+from tests.sim.planted import consensus_bugs, coordination_bugs, member_bugs, node_bugs, storage_bugs
 from tests.sim.planted.bug import Bug
 
 # Not hunted by default: what they break is covered by another defence, or has not been seen to show in the default scenarios.
@@ -16,6 +16,6 @@ ELUSIVE: dict[str, str] = {
 }
 
 ALL: dict[str, Bug] = {
-    bug.name: bug for module in (consensus_bugs, storage_bugs, node_bugs, coordination_bugs) for bug in module.BUGS
+    bug.name: bug for module in (consensus_bugs, storage_bugs, node_bugs, coordination_bugs, member_bugs) for bug in module.BUGS
 }
 BUGS: dict[str, Bug] = {name: bug for name, bug in ALL.items() if name not in ELUSIVE}

@@ -26,13 +26,14 @@ STALE = ("barrier", "read-fresh", "read-monotonic", "reply-zxid")
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """One planted bug. `rule`: its number in the safety rules."""
+    """One planted bug. `rule`: its number in the safety rules. `scenario`: where to hunt, if not in the default rotation."""
 
     name: str
     what: str
     rule: int
     make: Callable[[], Components]
     expected: tuple[str, ...]
+    scenario: str = ""
 
 
 def member(**parts: Any) -> Callable[[], Components]:

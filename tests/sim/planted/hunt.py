@@ -15,7 +15,7 @@ from typing import NamedTuple
 from loggos.app.build import Components
 from loggos.base.errors import DamageError, StorageError
 from loggos.node.membership.record import NodeRemovedError
-from loggos.sim.scenarios.scenario import RunReport, Scenario, ScenarioRun, scenario_for
+from loggos.sim.scenarios.scenario import SCENARIOS, RunReport, Scenario, ScenarioRun, scenario_for
 from tests.sim.planted.bug import Bug
 
 LOOK_EVERY_S = 0.5
@@ -74,7 +74,7 @@ def hunt(
     """Run seeds from `first` on until the bug is found."""
     began_s = time.process_time()
     for seed in range(first, first + seeds):
-        report = run(seed, bug.make(), scenario)
+        report = run(seed, bug.make(), scenario or SCENARIOS.get(bug.scenario))
         found = [violation for violation in report.violations if violation.rule in bug.expected]
         rules = tuple(dict.fromkeys(violation.rule for violation in report.violations if violation.rule != "real-work"))
         if found:

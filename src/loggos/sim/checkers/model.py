@@ -102,6 +102,8 @@ class Tree:
         return self._one(index, session, request)
 
     def _one(self, index: int, session: int, request: Request) -> Result:
+        if request.kind == "other":  # such as a command of another state machine, which leaves the tree alone
+            return Result(OK)
         return _HANDLERS[request.kind](self, index, session, request)
 
     def _put(self, path: str, node: Node | None) -> None:

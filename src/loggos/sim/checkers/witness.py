@@ -89,8 +89,8 @@ class Timeline:
         self.last = log[-1].index if log else 0
 
     def _apply(self, tree: Tree, entry: Applied) -> Result:
-        if entry.code not in MODELLED_CODES or entry.request.kind == "other":
-            return Result(entry.code)  # a rejection or a command that is not modelled: trusted, and without effect
+        if entry.code not in MODELLED_CODES:
+            return Result(entry.code)  # rejected for a reason that is not modelled: trusted, and without effect
         if entry.request.kind in ENDS and entry.code == OK:
             self.ends.setdefault(entry.session, entry.index)
         if entry.request.kind == "expire" and entry.code != OK:

@@ -1,0 +1,61 @@
+"""The checker finds nothing in changes of voters, with and without wiped disks, and finds the planted variants."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from loggos.consensus.engine import Paxos
+from tests.consensus import planted, planted_changes
+from tests.consensus.explore.changes import ChangeExplorer, ChangeInstance
+from tests.consensus.explore.explorer import Found
+
+# Slot 1 holds the first leader's no-op, so the first change takes slot 2.
+ONE_TO_TWO = ChangeInstance(voters=(1, 2), first_voters=(1,), changes=((1, 2),), slots=3, stands={2: 1}, wipes=(2,))
+TWO_TO_ONE = ChangeInstance(voters=(1, 2), first_voters=(1, 2), changes=((2,),), slots=3, stands={2: 1}, wipes=(1,))
+TWO_TO_THREE = ChangeInstance(first_voters=(1, 2), changes=((1, 2, 3),), slots=3, stands={2: 1}, wipes=(2,))
+THREE_TO_TWO = ChangeInstance(changes=((1, 2),), slots=3, stands={3: 1}, wipes=(2,), learns=0)
+LEADER_LEAVES = ChangeInstance(changes=((2, 3),), slots=3, stands={2: 1}, wipes=(1,), learns=0)
+THREE_TO_FOUR = ChangeInstance(voters=(1, 2, 3, 4), changes=((1, 2, 3, 4),), slots=3, stands={2: 1}, wipes=(3,), depth=8)
+TWO_CHANGES = ChangeInstance(first_voters=(1,), changes=((1, 2), (1, 2, 3)), slots=5, stands={2: 1}, wipes=(1,), learns=2, depth=11)
+
+
+def explore(instance: ChangeInstance) -> ChangeExplorer:
+    explorer = ChangeExplorer(instance)
+    print(f"{explorer.run()} states, depth {explorer.depth}")
+    assert any("proposes the voters" in action for action in explorer.reached())
+    assert any("is wiped" in action for action in explorer.reached())
+    return explorer
+
+
+@pytest.mark.parametrize("instance", [ONE_TO_TWO, TWO_TO_ONE], ids=["1-2", "2-1"])
+def test_the_smallest_changes_are_safe_in_every_interleaving(instance: ChangeInstance) -> None:
+    explore(instance)
+
+
+@pytest.mark.full
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize(
+    "instance",
+    [THREE_TO_TWO, LEADER_LEAVES, TWO_TO_THREE, THREE_TO_FOUR, TWO_CHANGES],
+    ids=["3-2", "leader-leaves", "2-3", "3-4", "1-2-3"],
+)
+def test_larger_changes_are_safe(instance: ChangeInstance) -> None:
+    explore(instance)
+
+
+PLANTED = [
+    (planted_changes.ProposesBehindChange, replace(ONE_TO_TWO, proposals=1)),
+    (planted_changes.SkipsSecondPhaseOne, replace(ONE_TO_TWO, proposals=1, wipes=())),
+    (planted_changes.KeepsQuorumSize, ONE_TO_TWO),
+    (planted_changes.RecoversBehindChange, replace(ONE_TO_TWO, first_voters=(1, 2), changes=((1,),), wipes=())),
+    (planted_changes.KeepsPromisesOfRemoved, replace(THREE_TO_TWO, stands={2: 1}, wipes=())),
+    (planted.AnyLifeVotes, replace(THREE_TO_TWO, stands={})),
+]
+
+
+@pytest.mark.parametrize(("engine", "instance"), PLANTED, ids=[engine.__name__ for engine, _ in PLANTED])
+def test_it_finds_planted_bugs(engine: type[Paxos], instance: ChangeInstance) -> None:
+    with pytest.raises(Found, match=r"agreement|counting|promises"):
+        ChangeExplorer(replace(instance, engine=engine, states_max=10_000)).run()
