@@ -150,7 +150,7 @@ def _check_matches(identity: Identity, cluster: str | None, node: NodeId | None,
         theirs, ours = (", ".join(str(voter) for voter in some) for some in (identity.voters, voters))
         raise ConfigError(
             f"the data directory belongs to a cluster with the voters {theirs}; the configuration names {ours}: "
-            "the voters of a cluster cannot change, so configure the original ones or use another directory"
+            "the voters of a cluster cannot change by configuration. Restore the original ones, and use `loggos members`"
         )
 
 

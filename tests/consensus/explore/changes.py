@@ -128,7 +128,7 @@ class ChangeExplorer(Explorer):
         node, old = self.instance.voters[where], state.members[where].disk
         disk = RestoredState(HardState(NO_BALLOT, Slot(0)), Slot(0), self.first_membership, (), SECOND_LIFE)
         self.sent = []
-        state = state._replace(extra=state.extra._replace(lost=(node, promised_on(old), old.entries)))
+        state = state._replace(extra=state.extra._replace(lost=(node, old.hard_state.promised, old.entries)))
         return self.close(state, where, self.settle(Member_(self.boot(node, disk), disk, ()), eager=True))
 
     def may_readmit(self, engine: Paxos, node: NodeId) -> bool:
@@ -183,9 +183,13 @@ class ChangeExplorer(Explorer):
         """A Rejoin replaces one voter of an unchanged set, so entries may follow it on the promises that the term began with."""
         true = self.true_voters(engine, entry.slot)
         lives = [self.disks_of(dict.fromkeys(true, incarnation), engine) for incarnation in (LIFE, SECOND_LIFE)]
-        promises = sum(promised_on(disk) >= entry.ballot for disks in lives for disk in disks)
+        promises = sum(self.promised_on(disk) >= entry.ballot for disks in lives for disk in disks)
         if 2 * promises <= len(true):
             self.broken.append(f"promises: node {engine.node} proposes slot {entry.slot} with {promises} of {sorted(true)}")
+
+    def promised_on(self, disk: RestoredState) -> Ballot:
+        """A node that restarts takes the ballots of its entries for promised, and does not write that promise again."""
+        return max([disk.hard_state.promised, *(entry.ballot for entry in disk.entries if self.instance.crashes)])
 
     def check(self, state: State, key: Any) -> None:
         super().check(state, key)
@@ -198,7 +202,3 @@ class ChangeExplorer(Explorer):
     def reached(self) -> set[str]:
         """The kinds of action that lead to some state, for checking that an instance is not vacuous."""
         return {action for _, action in self.visited.values() if not action.startswith("deliver")}
-
-
-def promised_on(disk: RestoredState) -> Ballot:
-    return max([disk.hard_state.promised, *(entry.ballot for entry in disk.entries)])

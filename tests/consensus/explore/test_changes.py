@@ -12,13 +12,13 @@ from tests.consensus.explore.changes import ChangeExplorer, ChangeInstance
 from tests.consensus.explore.explorer import Found
 
 # Slot 1 holds the first leader's no-op, so the first change takes slot 2.
-ONE_TO_TWO = ChangeInstance(voters=(1, 2), first_voters=(1,), changes=((1, 2),), slots=3, stands={2: 1}, wipes=(2,))
-TWO_TO_ONE = ChangeInstance(voters=(1, 2), first_voters=(1, 2), changes=((2,),), slots=3, stands={2: 1}, wipes=(1,))
+ONE_TO_TWO = ChangeInstance(voters=(1, 2), first_voters=(1,), changes=((1, 2),), slots=4, stands={2: 1}, wipes=(1, 2), proposals=1)
+TWO_TO_ONE = ChangeInstance(voters=(1, 2), first_voters=(1, 2), changes=((2,),), slots=3, stands={2: 1}, wipes=(1, 2), crashes=1)
 TWO_TO_THREE = ChangeInstance(first_voters=(1, 2), changes=((1, 2, 3),), slots=3, stands={2: 1}, wipes=(2,))
 THREE_TO_TWO = ChangeInstance(changes=((1, 2),), slots=3, stands={3: 1}, wipes=(2,), learns=0)
 LEADER_LEAVES = ChangeInstance(changes=((2, 3),), slots=3, stands={2: 1}, wipes=(1,), learns=0)
 THREE_TO_FOUR = ChangeInstance(voters=(1, 2, 3, 4), changes=((1, 2, 3, 4),), slots=3, stands={2: 1}, wipes=(3,), depth=8)
-TWO_CHANGES = ChangeInstance(first_voters=(1,), changes=((1, 2), (1, 2, 3)), slots=5, stands={2: 1}, wipes=(1,), learns=2, depth=11)
+TWO_CHANGES = ChangeInstance(first_voters=(1,), changes=((1, 2), (1, 2, 3)), slots=5, stands={2: 1}, wipes=(1,), learns=2)
 
 
 def explore(instance: ChangeInstance) -> ChangeExplorer:
@@ -46,10 +46,10 @@ def test_larger_changes_are_safe(instance: ChangeInstance) -> None:
 
 
 PLANTED = [
-    (planted_changes.ProposesBehindChange, replace(ONE_TO_TWO, proposals=1)),
-    (planted_changes.SkipsSecondPhaseOne, replace(ONE_TO_TWO, proposals=1, wipes=())),
+    (planted_changes.ProposesBehindChange, ONE_TO_TWO),
+    (planted_changes.SkipsSecondPhaseOne, ONE_TO_TWO),
     (planted_changes.KeepsQuorumSize, ONE_TO_TWO),
-    (planted_changes.RecoversBehindChange, replace(ONE_TO_TWO, first_voters=(1, 2), changes=((1,),), wipes=())),
+    (planted_changes.RecoversBehindChange, replace(THREE_TO_TWO, stands={2: 1}, wipes=())),
     (planted_changes.KeepsPromisesOfRemoved, replace(THREE_TO_TWO, stands={2: 1}, wipes=())),
     (planted.AnyLifeVotes, replace(THREE_TO_TWO, stands={})),
 ]

@@ -5,15 +5,18 @@ from __future__ import annotations
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import NodeRemoved, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Outcome
 from loggos.node.registrations.state_machine import (
     Address,
+    ChangeNodes,
     ChangeState,
     Fence,
     FenceReason,
     Location,
     MembersStateMachine,
+    NodeInfo,
     Register,
     RegistrationState,
 )
@@ -68,3 +71,14 @@ def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_anew(
     assert heard(Fence(1, "data", 4, FenceReason.ENDED))[1] == [RegistrationFenced(1, "data", 4)]
     assert (machine.current(1, "data", 4), machine.registrations[1, "data"].fence_reason) == (None, FenceReason.ENDED)
     assert heard(register(4, life=9)) == (Outcome([0], [9]), []), "nobody need be told twice"
+
+
+def test_a_removed_node_is_fenced_then_announced_and_cannot_register_again() -> None:
+    machine = MembersStateMachine()
+    stamps = Stamps(0, 0, 5)
+    command = Register(2, "data", 7, 1_000, 0, None, (), 0).encoded()
+    machine.apply(Index(1), stamps, command, False)
+    outcome = machine.apply(Index(2), stamps, ChangeNodes((NodeInfo(1, 0, "a:1", True, True),), (2,)).encoded(), False)
+    assert machine.events(outcome, machine.EMITS) == [RegistrationFenced(2, "data", 1), NodeRemoved(2)]
+    assert not len(machine.registrations)
+    assert machine.apply(Index(3), stamps, command, False).reason == "node 2 is not a member of the cluster"

@@ -54,6 +54,9 @@ class MembershipManager:
         self._unpaired_since_s: float | None = None  # since when this leader has been unable to finish a pair of promotions
         replica.on_membership = self.follow_engine
         replica.add_handler(FrameType.MEMBERSHIP, self._on_frame)
+        if replica.engine.membership.voters and not replica.engine.membership.version and roster.record is not None:
+            roster.forget_changes()
+            replica.levels.set_nodes(node for node in roster.nodes if node != replica.node)
         self.follow_engine()
 
     # --- following the log ------------------------------------------------------------------------------------------------------

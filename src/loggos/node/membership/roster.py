@@ -103,6 +103,14 @@ class Roster:
             self._adopt(replace(record, cluster_id=cluster_id, members_slot=0, recovered_from=record.cluster_id))
             await self._save()
 
+    def forget_changes(self) -> None:
+        """Return to the configured members, because a recovery or a restore has resulted in a log without any change of them."""
+        record = self.record
+        if record is not None and record.members and not record.members_slot:
+            self._adopt(replace(record, joined=0, members=tuple(configured_nodes(self._config))))
+            self.drop_departed()
+            self._env.spawner.spawn(self._keep_saving(), "save-members")
+
     def update(self, slot: int, nodes: Iterable[NodeInfo]) -> None:
         """Adopt the members that were chosen in log slot `slot`, unless a newer list is known."""
         if slot <= self.slot:

@@ -1,0 +1,85 @@
+"""Changes of members in one engine: what a leader refuses, which votes a follower ignores, and the encodings."""
+
+from __future__ import annotations
+
+import pytest
+
+from loggos.base.errors import PeerError
+from loggos.base.ids import Incarnation, NodeId, Slot, make_ballot
+from loggos.consensus.codec import batch_of, decode_change, decode_membership, encode_change, encode_membership, encode_rejoin
+from loggos.consensus.engine import Paxos
+from loggos.consensus.types import Accept, Accepted, Entry, EntryKind, Learn, Membership, Rejoin, Voter
+from tests.consensus.harness import FIRST_LIFE, World
+from tests.consensus.planted_changes import CountsVotesFromBeforeChange
+
+OLD, NEW = make_ballot(1, NodeId(1)), make_ballot(2, NodeId(3))
+
+
+def ids(*nodes: int) -> list[NodeId]:
+    return [NodeId(node) for node in nodes]
+
+
+def membership(slot: int, *voters: int) -> Membership:
+    return Membership({node: Voter(FIRST_LIFE, Slot(1)) for node in ids(*voters)}, {}, Slot(slot), b"details")
+
+
+def test_a_leader_changes_one_voter_at_a_time_and_holds_back_writes_and_reads() -> None:
+    world = World(learners=(4, 5))
+    leader = world.elect()
+    world.run(100)
+    engine = leader.engine
+    assert not engine.change_members(ids(1, 2, 3, 4, 5), ())
+    assert not engine.change_members(ids(1, 2, 3, 6), ids(4, 5)), "only a learner is promoted"
+    assert engine.change_members(ids(1, 2, 3, 4), ids(5))
+    context = world.ask_read(leader)
+    assert not engine.can_propose() and not engine.can_change_members() and not engine.rounds
+    world.run(200)
+    assert engine.quorum == 3 and engine.status().settled and world.propose(leader, b"after")
+    assert dict(leader.reads)[context] > engine.membership.version
+
+
+def test_a_voter_without_its_data_does_not_count_for_a_removal() -> None:
+    world = World()
+    leader = world.elect()
+    wiped, other = [node for node in ids(1, 2, 3) if node != leader.node]
+    world.crash(wiped)
+    world.wipe(wiped, 9)
+    leader.engine.admit(wiped, FIRST_LIFE)  # it is not readmitted yet
+    world.run(200)
+    assert leader.engine.is_caught_up(wiped) and not leader.engine.change_members([leader.node, wiped], ())
+    assert leader.engine.change_members([leader.node, other], ())
+
+
+@pytest.mark.parametrize(("engine", "chosen"), [(Paxos, 3), (CountsVotesFromBeforeChange, 4)])
+def test_a_follower_ignores_the_vote_of_a_leader_that_missed_the_changes(engine: type[Paxos], chosen: int) -> None:
+    """Node 4 has fetched how 1, 2 and 3 became 1, 3 and 4. Node 1 was deposed before that, with an entry in slot 4."""
+    world = World(learners=(4,), engine=engine)
+    world.values[Slot(4)] = (EntryKind.NOOP, OLD, b"")  # keeps the harness from judging the count
+    follower = world.nodes[NodeId(4)].engine
+    learned = (
+        Entry(Slot(1), NEW, NEW, EntryKind.NOOP, b""),
+        Entry(Slot(2), NEW, NEW, EntryKind.CONFIG, encode_change(membership(2, 1, 2, 3, 4), b"")),
+        Entry(Slot(3), NEW, NEW, EntryKind.CONFIG, encode_change(membership(3, 1, 3, 4), b"")),
+    )
+    follower.step(NodeId(3), FIRST_LIFE, Learn(learned, Slot(3)))
+    follower.step(NodeId(1), FIRST_LIFE, Accept(OLD, (Entry(Slot(4), OLD, OLD, EntryKind.DATA, b"stale"),), Slot(0)))
+    ready = follower.ready()
+    assert ready is not None
+    follower.persisted(ready.number)
+    follower.step(NodeId(1), FIRST_LIFE, Accepted(OLD, Slot(1), Slot(4), Slot(0)))
+    assert follower.log.chosen == chosen
+
+
+def test_a_change_survives_its_encoding_and_every_truncation_is_rejected() -> None:
+    changed = membership(9, 1, 200)._replace(learners={NodeId(7): Incarnation(0)})
+    entry = Entry(Slot(9), OLD, OLD, EntryKind.CONFIG, encode_change(changed, b"batch"))
+    assert decode_change(entry.payload) == (changed, b"batch") and batch_of(entry) == b"batch"
+    assert batch_of(entry._replace(payload=encode_rejoin(Rejoin(NodeId(1), Incarnation(5))))) == b""
+    encoded = encode_membership(changed._replace(details=b""))
+    for size in range(len(encoded)):
+        with pytest.raises(PeerError):
+            decode_membership(encoded[:size])
+
+
+def test_members_that_never_changed_keep_the_released_encoding() -> None:
+    assert encode_membership(Membership({NodeId(1): Voter(FIRST_LIFE, Slot(1))}, {})).hex() == f"01010001{1:016x}{1:016x}"
