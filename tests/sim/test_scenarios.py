@@ -45,3 +45,16 @@ def test_five_nodes_take_faults_on_two_at_a_time() -> None:
 def test_what_the_others_only_hold_in_memory_says_nothing_of_their_disks(seed: int) -> None:
     """All disks were equally slow, and the leader took the others' quick word that entries had come for the pace of theirs."""
     played(seed, "slow_disks")
+
+
+@pytest.mark.slow
+def test_members_change_under_faults() -> None:
+    report = played(0, "members")
+    assert report.probes["change of members proposed"] >= 5 and report.faults["wipe"]
+
+
+@pytest.mark.full
+@pytest.mark.timeout(3_600)
+def test_three_hundred_seeds_change_members() -> None:
+    failed = complaints(explored([SeedTask(seed, SCENARIOS["members"]) for seed in range(300)]))
+    assert not failed, "\n" + "\n".join(failed)

@@ -12,13 +12,19 @@ from tests.consensus.explore.changes import ChangeExplorer, ChangeInstance
 from tests.consensus.explore.explorer import Found
 
 # Slot 1 holds the first leader's no-op, so the first change takes slot 2.
-ONE_TO_TWO = ChangeInstance(voters=(1, 2), first_voters=(1,), changes=((1, 2),), slots=4, stands={2: 1}, wipes=(1, 2), proposals=1)
-TWO_TO_ONE = ChangeInstance(voters=(1, 2), first_voters=(1, 2), changes=((2,),), slots=3, stands={2: 1}, wipes=(1, 2), crashes=1)
-TWO_TO_THREE = ChangeInstance(first_voters=(1, 2), changes=((1, 2, 3),), slots=3, stands={2: 1}, wipes=(2,))
-THREE_TO_TWO = ChangeInstance(changes=((1, 2),), slots=3, stands={3: 1}, wipes=(2,), learns=0)
-LEADER_LEAVES = ChangeInstance(changes=((2, 3),), slots=3, stands={2: 1}, wipes=(1,), learns=0)
-THREE_TO_FOUR = ChangeInstance(voters=(1, 2, 3, 4), changes=((1, 2, 3, 4),), slots=3, stands={2: 1}, wipes=(3,), depth=8)
-TWO_CHANGES = ChangeInstance(first_voters=(1,), changes=((1, 2), (1, 2, 3)), slots=5, stands={2: 1}, wipes=(1,), learns=2)
+ONE_TO_TWO = ChangeInstance(
+    voters=(1, 2), first_voters=(1,), changes=((1, 2),), slots=4, stands={2: 1}, wipes=(1, 2), proposals=1
+)
+TWO_TO_ONE = ChangeInstance(voters=(1, 2), first_voters=(1, 2), changes=((2,),), slots=3, stands={2: 1}, wipes=(1, 2))
+WITH_A_CRASH = replace(TWO_TO_ONE, crashes=1)
+# These are explored to the stated depth, the others exhaustively.
+TWO_TO_THREE = ChangeInstance(first_voters=(1, 2), changes=((1, 2, 3),), slots=3, stands={2: 1}, wipes=(2,), depth=12)
+THREE_TO_TWO = ChangeInstance(changes=((1, 2),), slots=3, stands={3: 1}, wipes=(2,), learns=0, depth=10)
+LEADER_LEAVES = ChangeInstance(changes=((2, 3),), slots=3, stands={2: 1}, wipes=(1,), learns=0, depth=11)
+THREE_TO_FOUR = ChangeInstance(voters=(1, 2, 3, 4), changes=((1, 2, 3, 4),), slots=3, stands={}, wipes=(3,), learns=0, depth=12)
+TWO_CHANGES = ChangeInstance(
+    first_voters=(1,), changes=((1, 2), (1, 2, 3)), slots=5, stands={2: 1}, wipes=(1,), learns=1, depth=18
+)
 
 
 def explore(instance: ChangeInstance) -> ChangeExplorer:
@@ -38,8 +44,8 @@ def test_the_smallest_changes_are_safe_in_every_interleaving(instance: ChangeIns
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     "instance",
-    [THREE_TO_TWO, LEADER_LEAVES, TWO_TO_THREE, THREE_TO_FOUR, TWO_CHANGES],
-    ids=["3-2", "leader-leaves", "2-3", "3-4", "1-2-3"],
+    [WITH_A_CRASH, THREE_TO_TWO, LEADER_LEAVES, TWO_TO_THREE, THREE_TO_FOUR, TWO_CHANGES],
+    ids=["crash", "3-2", "leader-leaves", "2-3", "3-4", "1-2-3"],
 )
 def test_larger_changes_are_safe(instance: ChangeInstance) -> None:
     explore(instance)

@@ -15,6 +15,8 @@ from loggos.node.registry import StateMachineRegistry
 from tests.node.kit import until
 from tests.node.membership.kit import Machine, Site, simulate
 
+pytestmark = pytest.mark.slow
+
 
 def was_removed(machine: Machine) -> bool:
     return not machine.host.is_running and isinstance(machine.errors[-1], NodeRemovedError)
