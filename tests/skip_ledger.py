@@ -58,6 +58,15 @@ def may_make_pid_namespace() -> bool:
     return shutil.which("unshare") is not None and subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
+@cache
+def may_make_networks() -> bool:
+    """May this user create network namespaces, and connect them with a bridge?"""
+    if not all(shutil.which(program) for program in ("unshare", "nsenter", "ip")):
+        return False
+    command = ["unshare", "--net", "sh", "-c", "ip link add type bridge && ip link add type veth"]
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+
 def has_few_descriptors() -> bool:
     """May no process here open what ten thousand connections take?"""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -119,6 +128,8 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-haproxy": lambda: shutil.which("haproxy") is None,
     "no-mount": lambda: not may_mount(),
     "no-pid-namespace": lambda: not may_make_pid_namespace(),
+    "no-network-namespace": lambda: not may_make_networks(),
+    "no-systemd": lambda: shutil.which("systemd-analyze") is None,
     "not-root": lambda: os.geteuid() != 0,
     "not-linux": lambda: sys.platform != "linux",
     "no-history": lambda: not has_released_commit(),

@@ -87,7 +87,7 @@ class _ProgressDisplay:
 
 
 @contextmanager
-def _working() -> Iterator[_ProgressDisplay]:
+def working() -> Iterator[_ProgressDisplay]:
     """Provide a progress display, and turn the failure of a backup or restore into exit code 1."""
     from loggos.app.backup.messages import BackupError
     from loggos.client.admin_api import AdminError
@@ -135,7 +135,7 @@ def create(
 
     repository = Repository(url)
     session = BackupSession(admin_client(profile, console, secrets, cluster))
-    with _working() as progress:
+    with working() as progress:
         manifest, read_bytes, stored_bytes = take_backup(session, repository, progress, is_full=full)
     if as_json:
         print(json.dumps({**_summary(manifest), "read_bytes": read_bytes, "stored_bytes": stored_bytes}))
@@ -154,7 +154,7 @@ def ls(url: Url, as_json: JsonOption = False) -> None:
     from loggos.cli.tables import show
 
     repository = Repository(url)
-    with _working():
+    with working():
         names = repository.names()
     found = []
     for name in names:
@@ -190,7 +190,7 @@ def verify(
     from loggos.app.backup.repository import Repository
 
     repository = Repository(url)
-    with _working() as progress:
+    with working() as progress:
         found = Verifier(repository, progress).check([name] if name else repository.existing_names())
     if as_json:
         print(json.dumps({"backups": [{"name": each, "problems": problems} for each, problems in found.items()]}))
@@ -220,7 +220,7 @@ def prune(
     from loggos.app.backup import maintenance
     from loggos.app.backup.repository import Repository
 
-    with _working():
+    with working():
         pruned = maintenance.prune(Repository(url), keep, is_dry_run=dry_run)
     if as_json:
         print(json.dumps(pruned._asdict()))
@@ -253,7 +253,7 @@ def restore(
     if (config is None) == (data is None) or (config is not None and nodes is not None):
         raise ConfigError("name either a node's configuration with --config, or a directory for `loggos up` with --data")
     repository = Repository(url)
-    with _working() as progress:
+    with working() as progress:
         manifest = repository.manifest(name)
         configs = [load(config, sections=sections())] if data is None else _local_configs(data, nodes or 3, manifest.is_secured)
         check_target(manifest, configs[0])  # also before the check of the backup, which takes long

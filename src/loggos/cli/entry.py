@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from loggos.host.signals import exit_on_stop_signals
 
-SERVER_COMMANDS = ("node", "up")  # these run until a signal stops them
+SERVER_COMMANDS = ("node", "up", "init", "join")  # these run until a signal stops them
 SHORT_LIVED_COMMANDS = ("job", "fs", "hadoop")  # imports dominate their run time, and garbage collection is a tenth of that
 
 

@@ -25,6 +25,9 @@ from loggos.cli.framework import SHORT_HELP, CommandGroup, narrowed, use_termina
 _CLUSTER, _DATA, _PLANNING = "Run a cluster", "Use a cluster", "Plan capacity"
 COMMANDS: Final = (
     Command("up", _CLUSTER, "Start a cluster on this machine.", "loggos.cli.cluster:up"),
+    Command("init", _CLUSTER, "Start a secured cluster that other machines can join.", "loggos.cli.setup_commands:init"),
+    Command("join", _CLUSTER, "Add this machine to a cluster.", "loggos.cli.setup_commands:join"),
+    Command("members", _CLUSTER, "List, add, drain, remove and replace nodes.", "loggos.cli.members:members_app"),
     Command("node", _CLUSTER, "Run one node of a cluster.", "loggos.cli.cluster:node"),
     Command("status", _CLUSTER, "Show the addresses and health of nodes and services.", "loggos.cli.cluster:status"),
     Command("recover", _CLUSTER, "Recover after a majority of nodes has lost its data.", "loggos.cli.cluster:recover"),

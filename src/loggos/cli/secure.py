@@ -119,13 +119,17 @@ def rotate_ca(
 
 @secure_app.command("update-profile")
 def update_profile(profile: ProfileOption = None, console: ConsoleOption = "") -> None:
-    """Write the CAs that the cluster uses into a profile.
+    """Write the cluster's current CAs and addresses into a profile.
 
     Example: loggos secure update-profile --profile alice.profile
     """
     if profile is None:
         raise ConfigError("there is no profile to update: name one with --profile or LOGGOS_PROFILE")
-    _replace_ca(profile, admin_client(profile, console).call("security/ca")["ca"])
+    from loggos.cli.members_client import refresh_profile
+
+    api = admin_client(profile, console)
+    _replace_ca(profile, api.call("security/ca")["ca"])
+    refresh_profile(api, profile, is_forced=bool(console))
     print(f"Updated {profile}.")
 
 

@@ -40,6 +40,7 @@ class AdminClient:
     def __init__(self, consoles: Sequence[str], profile: Profile | None = None) -> None:
         self.consoles = tuple(consoles)
         self.profile = profile
+        self._last_served = ""  # asked first, so that a machine that is down delays only one call
         self._context = profile.ssl_context() if profile is not None else None
 
     def at(self, consoles: Sequence[str]) -> AdminClient:
@@ -53,7 +54,7 @@ class AdminClient:
         lost after the call was sent.
         """
         reasons: dict[str, str] = {}
-        for address in self.consoles:
+        for address in sorted(self.consoles, key=lambda each: each != self._last_served):
             try:
                 connection = self._connect(address)
             except OSError as error:
@@ -67,6 +68,7 @@ class AdminClient:
             elif status != http.client.OK:
                 raise AdminError(result, status)
             else:
+                self._last_served = address
                 return result
         details = "; ".join(f"{address}: {reason}" for address, reason in reasons.items())
         raise ConnectError(f"cannot use the admin API at {details or 'any address'}")

@@ -88,7 +88,7 @@ class Gateway:
             arguments = msgspec.json.decode(request.body or b"{}", type=route.arguments)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise ApiError(f"invalid arguments for {name}: {error}") from None
-        result = await route.handler(Call(self._node, principal, request.client), arguments)
+        result = await route.handler(Call(self._node, principal, request.client, admitted), arguments)
         if isinstance(result, bytes):
             return ConsoleResponse("application/octet-stream", result)
         return ConsoleResponse(JSON, msgspec.json.encode(result))

@@ -155,6 +155,11 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The "host:port" at which ZooKeeper clients reach this node, or "" if the system picks the port."""
         return self.address_of(self.ports.zookeeper) if self.ports.zookeeper else ""
 
+    @property
+    def console_address(self) -> str:
+        """The "host:port" at which others reach this node's console and admin API, or "" if the system picks the port."""
+        return self.address_of(self.ports.console) if self.ports.console else ""
+
     def address_of(self, port: int) -> str:
         """Return the "host:port" at which others reach a port of this node, whatever address it binds to."""
         host = self.own_address[0]

@@ -233,9 +233,8 @@ class ClusterMember:
     def _hello(self, bootstrap_state: BootstrapState, incarnation: int, cluster_id: int) -> Hello:
         cluster = self.config.cluster
         voters = [int(n) for n in self._voters]
-        return Hello(
-            PROTOCOL, cluster, self.config.id, incarnation, bootstrap_state, voters, cluster_id, self.config.client_address
-        )
+        hello = Hello(PROTOCOL, cluster, self.config.id, incarnation, bootstrap_state, voters, cluster_id)
+        return msgspec.structs.replace(hello, client=self.config.client_address, console=self.config.console_address)
 
     def _hello_for(self, opened: _DataDirectory) -> Hello:
         bootstrap_state = BootstrapState.ESTABLISHED
@@ -528,6 +527,10 @@ class ClusterMember:
         addresses = {node: hello.client for node, hello in self._hellos.items()}
         addresses[self.config.node] = self.config.client_address
         return {node: addresses.get(node, "") for node in self.roster.nodes}
+
+    def console_addresses(self) -> dict[NodeId, str]:
+        """Return the console address of each node that has connected, and of this one."""
+        return {node: hello.console for node, hello in self._hellos.items()} | {self.config.node: self.config.console_address}
 
     def disconnected_peers(self) -> list[int]:
         """Return the ids of the nodes that this one is not connected to."""

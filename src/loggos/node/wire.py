@@ -92,6 +92,7 @@ class Hello(msgspec.Struct, frozen=True):
     levels: tuple[int, int] = (0, 0)  # its oldest and newest feature level; zeros until it has recovered
     requests_hello: bool = msgspec.field(default=False, name="asks")  # the sender lacks the receiver's hello
     has_space: bool = msgspec.field(default=True, name="has_room")  # more than the reserve is free (disk_space.py)
+    console: str = ""  # its address for the admin API, for profiles; "" if unknown
     # Only a node that takes its members from the log (membership/roster.py) sets the following. Older releases ignore them.
     address: str = ""  # its own peer address
     joined: int = 0  # the log slot in which it joined

@@ -150,7 +150,11 @@ class AccessControl:
         self._failures.pop(client.host, None)
         logger.info("audit sign-in", {"user": principal.name, "protocol": client.protocol, "client": client.host})
 
-    def _record_failure(self, user: str, client: Client) -> float:
+    async def delay_failure(self, client: Client, why: str) -> None:
+        """Log, count and delay a failed sign-in whose credential is not a user's, such as a join token."""
+        await asyncio.sleep(self._record_failure("", client, why))
+
+    def _record_failure(self, user: str, client: Client, why: str = "unknown user") -> float:
         """Log and count a failed sign-in, and return the seconds by which to delay its response."""
         self.failed_sign_ins += 1
         failures = self._failures[client.host] = self._failures.pop(client.host, 0) + 1
@@ -158,7 +162,7 @@ class AccessControl:
             del self._failures[next(iter(self._failures))]
         # An unknown name is not logged, because it may be a secret that was typed into the wrong field.
         is_known = user in self.users.users or user == NODE_USER
-        reason = {"user": user, "why": "wrong or expired secret"} if is_known else {"why": "unknown user"}
+        reason = {"user": user, "why": "wrong or expired secret"} if is_known else {"why": why}
         logger.warning("audit sign-in failed", {**reason, "protocol": client.protocol, "client": client.host})
         return min(FAILURE_DELAY_FIRST_S * (1 << min(failures - 1, 16)), FAILURE_DELAY_MAX_S)
 

@@ -15,6 +15,7 @@ from loggos.base.state_machine import Command, CommandRejectedError, TableStateM
 from loggos.base.table import Record, Table
 from loggos.security.credentials import Credential, ScramVerifier
 from loggos.security.grants import ADMIN_ROLE, PATH_TYPES, WILDCARD, Grant, Principal, role_subject, user_subject
+from loggos.security.join_tokens import JoinTokens
 
 USERS: Final = 5  # the state machine's id
 NODE_USER: Final = "loggos-node"  # a built-in administrator, whose secret is derived from a node's secrets directory
@@ -104,7 +105,7 @@ class Enforce(Command, frozen=True, tag=8):
 
 
 class UsersStateMachine(TableStateMachine):
-    """The users by name, the grants, and whether security is enforced."""
+    """The users by name, the grants, whether security is enforced, and the join tokens."""
 
     ID = USERS
     LEVEL = 5
@@ -115,8 +116,9 @@ class UsersStateMachine(TableStateMachine):
         self.switches: Table[str, Switch] = Table(Switch, lambda switch: switch.name)
         self._by_subject = self.grants.group(lambda grant: grant.subject)
         self._by_admin = self.users.group(lambda user: ADMIN_ROLE in user.roles)
+        self.join_tokens = JoinTokens()
         super().__init__(
-            (self.users, self.grants, self.switches),
+            (self.users, self.grants, self.switches, self.join_tokens.table),
             {
                 AddUser: self._add_user,
                 RemoveUser: self._remove_user,
@@ -126,6 +128,7 @@ class UsersStateMachine(TableStateMachine):
                 ChangeGrants: self._change_grants,
                 AlterScram: self._alter_scram,
                 Enforce: self._enforce,
+                **self.join_tokens.handlers,
             },
         )
 

@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 CLUSTER_SERVER_NAME: Final = "node.loggos.internal"
 RENEW_AFTER_S: Final = 30 * 86_400  # a third of a certificate's lifetime
 _CLOCK_STEP_S: Final = 3_600  # if the clock is set back by more, the certificate is issued again
-_NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which `ssl` does not name
+NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which `ssl` does not name
 _PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
@@ -160,7 +160,7 @@ class NodeContexts:
         for context in (contexts.for_nodes, contexts.to_nodes):
             context.check_hostname = False  # all nodes are trusted alike, and may change their addresses
             context.verify_mode = ssl.CERT_REQUIRED
-            context.verify_flags |= _NO_CHECK_TIME  # a wrong clock must not split the cluster (safety rule 35)
+            context.verify_flags |= NO_CHECK_TIME  # a wrong clock must not split the cluster (safety rule 35)
             context.load_verify_locations(cadata="".join(authority.certificate for authority in authorities))
         has_distrusted = any(authority not in authorities for authority in self._authorities)
         self._contexts = contexts

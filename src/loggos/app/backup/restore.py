@@ -40,6 +40,7 @@ from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import RECOVERED_INCARNATION, new_identity, write_recovered_state
 from loggos.node.membership.record import founder_record
 from loggos.node.registrations.state_machine import MEMBERS, MembersStateMachine
+from loggos.security.state_machine import USERS, UsersStateMachine
 from loggos.storage import identity as identities
 from loggos.storage import snapshots
 from loggos.storage.identity import Identity
@@ -135,7 +136,8 @@ class Restore:
         members = cast(MembersStateMachine, registry.machines[MEMBERS])
         end_sessions(registry, cast(CoordinationStateMachine, registry.machines[MACHINE_ID]))
         fence_data_processes(registry, members)
-        for table in members.tables:
+        tokens = cast(UsersStateMachine, registry.machines[USERS]).join_tokens.table  # some may have been used since
+        for table in (*members.tables, tokens):
             table.replace_contents(table.empty_copy())
         abort = encode_run(STREAMS, NO_NODE, 0, abort_open_transactions(self._streams.transactions).encoded())
         registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, [abort]))

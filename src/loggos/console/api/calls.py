@@ -40,11 +40,12 @@ class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Call(NamedTuple):
-    """The node that serves a call, and the caller."""
+    """The node that serves a call, and the caller. An open route calls `lift_deadline` once it has recognised the caller."""
 
     node: Node
     principal: Principal
     client: Client
+    lift_deadline: Callable[[], None] = lambda: None
 
     def audit(self, action: str, **details: object) -> None:
         """Log a change that the call has made. `details` must hold no secret."""

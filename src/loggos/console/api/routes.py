@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.console.api import backup, security, users
+from loggos.console.api import backup, joining, members, security, users
 from loggos.console.api.calls import Route
 
 ROUTES: Final[dict[str, Route]] = {
+    **joining.ROUTES,
+    **members.ROUTES,
     **security.ROUTES,
     **backup.ROUTES,
     **users.ROUTES,

@@ -1,0 +1,184 @@
+"""`loggos join`: adds this machine to a cluster.
+
+1. Fetch the cluster's CA certificates without verifying the server, and keep the one with the token's fingerprint.
+2. Over a connection that this CA verifies, send the secret, and have the cluster connect to this machine's peer port.
+3. If that connection arrived, use the token up. The cluster adds a member, and returns the CAs' keys and its settings.
+
+Until the third step nothing has changed in the cluster, so a mistyped address leaves the token valid.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import secrets
+import socket
+import ssl
+import sys
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from loggos.app.member_records import SecretsRecordStore
+from loggos.base.addresses import join_address
+from loggos.base.errors import ConfigError
+from loggos.cli import systemd
+from loggos.cli.bootstrap import FOUNDER, StartOptions, check_no_data, start_member, update_config
+from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.members_client import call_repeatable
+from loggos.cli.node_files import INIT_PENDING, JOIN_CLAIM, JOIN_DONE, NodeFiles
+from loggos.cli.node_process import make_data_directory
+from loggos.cli.node_settings import MachineOptions, first_settings, validated, with_cluster_settings
+from loggos.cli.ports import check_ports_free
+from loggos.client.admin_api import CALL_TIMEOUT_S, CONNECT_TIMEOUT_S, AdminClient, describe_connect_error
+from loggos.client.errors import ConnectError
+from loggos.console.api.joining import Admission
+from loggos.node.config import NodeConfig, Ports, is_host, parse_address
+from loggos.security.join_tokens import ANOTHER_TOKEN, TOKEN_PREFIX, JoinToken, parse_token
+from loggos.security.profile import Profile
+from loggos.security.secrets_directory import SecretsDirectory
+from loggos.security.tls_contexts import NO_CHECK_TIME
+
+_TOKEN_CHARS_MAX: Final = 4_096
+_CERTIFICATES_BYTES_MAX: Final = 64 << 10
+_CLAIM_BYTES: Final = 16
+_PROBE_WAIT_S: Final = 2.0  # the cluster has already sent its probe when the wait begins
+_PROBE_CONNECTIONS_MAX: Final = 64  # nodes that still dial a former member at this address connect too
+
+
+class _JoinerProfile(Profile, frozen=True):
+    """Trusts the token's CA whatever the dates of its certificates, as nodes do, since a fresh machine's clock may be wrong."""
+
+    def ssl_context(self) -> ssl.SSLContext:
+        context = super().ssl_context()
+        context.verify_flags |= NO_CHECK_TIME
+        return context
+
+
+def read_token(argument: str | None, file: Path | None) -> JoinToken | None:
+    """Return the token in the file, or in the argument, or on standard input if that is "-". Raises ConfigError."""
+    try:
+        if file is not None:
+            with open(file, encoding="ascii", errors="replace") as opened:
+                return parse_token(opened.read(_TOKEN_CHARS_MAX))
+        if argument == "-":
+            return parse_token(sys.stdin.buffer.readline(_TOKEN_CHARS_MAX).decode("ascii", "replace"))
+    except OSError as error:
+        raise ConfigError(f"cannot read the join token from {file or 'standard input'}: {error.strerror}") from None
+    return parse_token(argument) if argument else None
+
+
+def parse_console(address: str) -> tuple[str, int]:
+    """Return the host and port of a node's console. The port is optional. Raises ConfigError."""
+    if TOKEN_PREFIX in address and len(address) > 64:  # the error must not quote a token
+        raise ConfigError("the address of a node goes before the token: loggos join ADDRESS TOKEN")
+    return (address, Ports().console) if is_host(address) else parse_address(address)
+
+
+def join(
+    files: NodeFiles, address: str, token: JoinToken | None, machine: MachineOptions, start: StartOptions, *, wants_vote: bool
+) -> int:
+    """Add this machine to the cluster at `address` unless it has joined already, and start its node. Return the exit code."""
+    console = parse_console(address)
+    if start.install:
+        systemd.check_installable(files, start.units)
+    if files.is_configured and (token is None or files.read(JOIN_DONE) == _digest(token)):
+        return start_member(files, update_config(files, machine), start)
+    if token is None:
+        raise ConfigError("the join token is missing: give it after the address, with --token-file, or in LOGGOS_JOIN_TOKEN")
+    if files.is_configured and files.has_data:
+        _check_same_cluster(files, token)
+        warn(f"the token is not used, because {files.data} holds the data of a node that has joined before")
+        return start_member(files, update_config(files, machine), start)
+    return start_member(files, enrol(files, console, token, machine, wants_vote=wants_vote), start)
+
+
+def enrol(
+    files: NodeFiles, console: tuple[str, int], token: JoinToken, machine: MachineOptions, *, wants_vote: bool = True
+) -> NodeConfig:
+    """Make this machine a member, and write its secrets and configuration. Starts nothing, and can be repeated if interrupted."""
+    _check_same_cluster(files, token)
+    check_no_data(files)
+    ca, own_host = fetch_authority(console, token.fingerprint)
+    table = first_settings(files, "loggos", FOUNDER, machine, lambda: own_host)  # the cluster supplies its name and the id
+    draft = validated(table, files)
+    check_ports_free(draft)
+    make_data_directory(files.data)
+    claim = files.read(JOIN_CLAIM) or secrets.token_hex(_CLAIM_BYTES)
+    files.write(JOIN_CLAIM, claim)
+    consoles = (join_address(*console),)
+    api = AdminClient(consoles, _JoinerProfile((), consoles, "", "", ca))
+    request = {"secret": token.secret, "claim": claim, "address": draft.address}
+    _check_reachable(api, draft, request)
+    admission = msgspec.convert(call_repeatable(api, "members/join", **request, wants_vote=wants_vote), Admission)
+
+    table = with_cluster_settings({**table, "cluster": admission.cluster, "id": admission.record.node}, admission.sections)
+    if not admission.is_enforced:
+        table["security"] = {**table["security"], "mode": "mixed"}
+        table["insecure"] = True
+    config = validated(table, files)
+    SecretsDirectory(files.secrets).write_authorities(admission.authorities)
+    SecretsRecordStore(str(files.secrets), config.id).write(admission.record)
+    files.write_config(table)
+    files.write(JOIN_DONE, _digest(token))
+    files.write(JOIN_CLAIM, None)
+    files.write(INIT_PENDING, None)
+    return config
+
+
+def _digest(token: JoinToken) -> str:
+    return hashlib.sha256(token.text.encode()).hexdigest()
+
+
+def _check_same_cluster(files: NodeFiles, token: JoinToken) -> None:
+    """Raise ConfigError if joining would overwrite another cluster's secrets."""
+    directory = SecretsDirectory(files.secrets)
+    if directory.exists() and token.fingerprint not in [authority.fingerprint for authority in directory.authorities()]:
+        hint = "name another --data and --config-dir, or delete both directories"
+        raise ConfigError(f"the join token is for another cluster than the CA in {files.secrets}: {hint}")
+
+
+def fetch_authority(console: tuple[str, int], fingerprint: str) -> tuple[str, str]:
+    """Return the CA certificate with this fingerprint as PEM, and the IP address from which this machine reaches the node.
+
+    The server is not verified yet, so it is sent no secret. Raises ConnectError, or CommandError if it is another cluster's.
+    """
+    address = join_address(*console)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    with closing(http.client.HTTPSConnection(*console, timeout=CONNECT_TIMEOUT_S, context=context)) as connection:
+        try:
+            connection.connect()
+        except OSError as error:
+            raise ConnectError(f"cannot connect to {address}: {describe_connect_error(error)}") from None
+        try:
+            own_host = connection.sock.getsockname()[0]
+            connection.sock.settimeout(CALL_TIMEOUT_S)
+            connection.request("POST", "/api/v1/members/authorities", b"{}", {"Content-Type": "application/json"})
+            certificates = msgspec.json.decode(connection.getresponse().read(_CERTIFICATES_BYTES_MAX), type=list[bytes])
+        except (OSError, http.client.HTTPException, msgspec.MsgspecError, UnicodeDecodeError):
+            hint = "use the address that `loggos members token` prints"
+            raise ConnectError(f"{address} does not respond like the console of a secured node: {hint}") from None
+    for certificate in certificates:
+        if hashlib.sha256(certificate).hexdigest() == fingerprint:
+            return ssl.DER_cert_to_PEM_cert(certificate), own_host
+    reason = f"the node at {address} belongs to another cluster than the join token, or its CA was replaced"
+    raise CommandError(Situation.REJECTED, f"{reason}: check the address, or {ANOTHER_TOKEN}")
+
+
+def _check_reachable(api: AdminClient, config: NodeConfig, request: dict[str, Any]) -> None:
+    """Have the cluster connect to this machine's peer port. Raises CommandError if its connection went elsewhere."""
+    family, _, _, _, address = socket.getaddrinfo(config.host, config.own_address[1], type=socket.SOCK_STREAM)[0]
+    with socket.create_server(address, family=family, backlog=_PROBE_CONNECTIONS_MAX) as server:
+        expected = call_repeatable(api, "members/probe", **request)["sent"].encode()
+        server.settimeout(_PROBE_WAIT_S)
+        with suppress(TimeoutError):
+            for _ in range(_PROBE_CONNECTIONS_MAX):
+                with server.accept()[0] as connection, suppress(OSError):
+                    connection.settimeout(_PROBE_WAIT_S)
+                    if connection.recv(len(expected), socket.MSG_WAITALL) == expected:
+                        return
+    raise CommandError(Situation.REJECTED, f"the cluster reaches another machine at {config.address}: correct --advertise")

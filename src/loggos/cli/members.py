@@ -1,0 +1,278 @@
+"""`loggos members`: list the cluster's nodes, print join commands, and drain, remove and replace nodes."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client
+from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+from loggos.cli.members_client import (
+    Member,
+    avoiding,
+    call_repeatable,
+    describe_loss,
+    describe_remaining,
+    find_member,
+    join_command,
+    member_id,
+    refresh_profile,
+    removal_obstacle,
+    voter_warnings,
+    wait_for_drain,
+)
+from loggos.cli.node_files import NodeFiles, default_directories
+from loggos.cli.tables import show
+from loggos.client.admin_api import AdminClient, AdminError
+
+members_app = command_group(
+    "List, add, drain, remove and replace nodes.\n\n"
+    "On a machine that `loggos init` or `loggos join` has set up, these commands need no profile."
+)
+
+_MINUTES_MAX: Final = 30 * 24 * 60
+NodeArgument = Annotated[int, Argument(metavar="NODE", help="The node's id, from `loggos members ls`")]
+NodeDirOption = Annotated[
+    Path | None, Option("--config-dir", metavar="DIR", help="Use the node of this machine whose configuration is in DIR")
+]
+ReduceOption = Annotated[
+    bool, Option("--reduce-replication", help="Allow fewer replicas than a topic's or a file's replication factor")
+]
+LossOption = Annotated[bool, Option("--accept-loss", help="Give up the data of which the node has the last copy")]
+ExpiresOption = Annotated[
+    int, Option("--expires-minutes", metavar="N", min=1, max=_MINUTES_MAX, help="How long the join token is valid")
+]
+
+
+@dataclass(frozen=True, slots=True)
+class _Session:
+    """A client of the admin API, the nodes that it has listed, and the file of its profile if it has one."""
+
+    api: AdminClient
+    members: list[Member]
+    profile: Path | None
+
+
+def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: Path | None, cluster: str) -> _Session:
+    """Sign in as the options say, or else with the secrets of this machine's node. List the nodes, and update the profile."""
+    is_unspecified = profile is None and secrets is None and not console and cluster == DEFAULT_CLUSTER
+    if config_dir is None and is_unspecified and NodeFiles(*default_directories()).is_configured:
+        config_dir = default_directories()[1]
+    if config_dir is not None:
+        from loggos.app.services.registry import sections
+        from loggos.cli.node_settings import as_seen_locally
+        from loggos.node.config import load
+
+        config = load(NodeFiles.locate(None, config_dir).config, sections=sections())
+        secrets = Path(config.security.secrets)
+        console = console or as_seen_locally(config).console_address
+    api = admin_client(profile, console, secrets, cluster)
+    session = _Session(api, api.call("members/list"), profile if secrets is None else None)
+    if session.profile is not None:
+        refresh_profile(api, session.profile)
+    return session
+
+
+def _confirm(description: str, yes: bool) -> None:
+    from loggos.cli.recover import confirm
+
+    if not yes and not confirm(description, yes):
+        raise CommandError(Situation.REJECTED, "nothing was changed")
+
+
+def _state(member: Member) -> str:
+    if not member["is_connected"]:
+        state = "down"
+    else:
+        state = "catching up" if member["is_caught_up"] is False else "up"
+    return f"{state}, draining" if member["is_draining"] else state
+
+
+def _row(member: Member) -> tuple[str, ...]:
+    data = member["data"]
+    counts = (str(data["partitions"]), str(data["blocks"])) if data else ("", "")
+    role = "leader" if member["is_leader"] else member["role"]
+    return (str(member["node"]), member["address"], role, _state(member), member["zone"], *counts)
+
+
+@members_app.command()
+def ls(
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    config_dir: NodeDirOption = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """List the nodes with their roles, states and data, and warn if the cluster could not lose one.
+
+    Example: loggos members ls
+    """
+    session = _open(profile, console, secrets, config_dir, cluster)
+    members = session.members
+    has_leader = any(member["is_leader"] for member in members)
+    warnings = voter_warnings(members) if has_leader else ["the cluster has no leader, so this is one node's view"]
+    for member in members:
+        member["data"] = call_repeatable(session.api, "members/progress", **member_id(member)) if has_leader else None
+        if member["data"] and len(members) > 1 and (loss := describe_loss(member["data"])):
+            warnings.append(f"node {member['node']} has the only copy of {loss}")
+    if as_json:
+        print(json.dumps({"members": members, "warnings": warnings}))
+        return
+    show("members", ("node", "address", "role", "state", "zone", "partitions", "blocks"), [_row(member) for member in members])
+    for warning in warnings:
+        warn(warning)
+
+
+def _print_join_command(issued: dict[str, Any], as_json: bool) -> None:
+    print(json.dumps({**issued, "command": join_command(issued)}) if as_json else join_command(issued))
+
+
+@members_app.command()
+def token(
+    expires_minutes: ExpiresOption = 60,
+    revoke_all: Annotated[bool, Option("--revoke-all", help="Make all join tokens invalid, and print none")] = False,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    config_dir: NodeDirOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Print the command with which one more machine joins.
+
+    Its token works once. Keep it secret until then: the machine that uses it gets full access to the cluster.
+
+    Example: loggos members token
+    """
+    api = _open(profile, console, secrets, config_dir, DEFAULT_CLUSTER).api
+    if revoke_all:
+        result = call_repeatable(api, "members/revoke-tokens")
+        print(json.dumps(result) if as_json else f"Revoked {result['revoked']} unused join tokens.")
+    else:
+        _print_join_command(call_repeatable(api, "members/token", lifetime_ms=expires_minutes * 60_000), as_json)
+
+
+@members_app.command()
+def drain(
+    node: NodeArgument,
+    cancel: Annotated[bool, Option("--cancel", help="End the drain, so that the node takes its share again")] = False,
+    wait: Annotated[bool, Option(help="Show the progress until the node holds no data")] = True,
+    reduce_replication: ReduceOption = False,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    config_dir: NodeDirOption = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Move a node's partitions and blocks to the other nodes.
+
+    The node stays a member, and keeps voting and serving clients. The drain continues if this command is interrupted.
+
+    Example: loggos members drain 3
+    """
+    if cancel and reduce_replication:
+        raise ConfigError("--cancel takes no --reduce-replication")
+    session = _open(profile, console, secrets, config_dir, cluster)
+    member = find_member(session.members, node)
+    api = avoiding(session.api, session.members, member)
+    if cancel:
+        api.call("members/cancel-drain", **member_id(member))
+    else:
+        call_repeatable(api, "members/drain", **member_id(member), reduce_replication=reduce_replication)
+    progress = wait_for_drain(api, member, lambda each: cancel or not wait or each["partitions"] == each["blocks"] == 0)
+    state = "draining" if progress["is_draining"] else "not draining"
+    print(json.dumps(progress) if as_json else f"Node {node} is {state}, and holds {describe_remaining(progress)}.")
+
+
+@members_app.command()
+def remove(
+    node: NodeArgument,
+    reduce_replication: ReduceOption = False,
+    accept_loss: LossOption = False,
+    yes: YesOption = False,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    config_dir: NodeDirOption = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Drain a node, and remove it from the cluster.
+
+    A removal that would cost the quorum is refused. If the command is interrupted, run it again.
+
+    Example: loggos members remove 3
+    """
+    session = _open(profile, console, secrets, config_dir, cluster)
+    member = find_member(session.members, node)
+    if obstacle := removal_obstacle(session.members, member):
+        raise CommandError(Situation.REJECTED, obstacle)
+    api = avoiding(session.api, session.members, member)
+    progress = call_repeatable(api, "members/progress", **member_id(member))
+    lines = [f"Node {node} at {member['address']} ({member['role']}, {_state(member)}) holds {describe_remaining(progress)}."]
+    if accept_loss and (loss := describe_loss(progress)):
+        lines.append(f"It has the last copy of {loss}. What it cannot hand over is lost permanently.")
+    warnings = voter_warnings([each for each in session.members if each is not member])
+    _confirm("\n".join([*lines, "It will be drained and removed.", *(f"Afterwards, {each}." for each in warnings)]), yes)
+
+    call_repeatable(api, "members/drain", **member_id(member), reduce_replication=reduce_replication, accept_loss=accept_loss)
+    progress = wait_for_drain(api, member, lambda each: each["can_remove"])
+    _remove_drained(api, member)
+    if session.profile is not None:
+        refresh_profile(api, session.profile, is_forced=member["console"] in session.api.consoles)
+    if loss := describe_loss(progress):
+        warnings.append(f"the last copy of {loss} is gone; `loggos fs fsck` lists the damaged files")
+    if api.profile is not None:
+        warnings.append(_key_warning(node))
+    done = f"Removed node {node}. It stops by itself; if systemd runs it, run `systemctl disable --now loggos` on its machine."
+    print(json.dumps({"removed": node, "data": progress, "warnings": warnings}) if as_json else done)
+    for warning in warnings:
+        warn(warning)
+
+
+def _remove_drained(api: AdminClient, member: Member) -> None:
+    try:
+        call_repeatable(api, "members/remove", **member_id(member))
+    except AdminError as error:
+        hint = f"The node stays drained; `loggos members drain {member['node']} --cancel` undoes that"
+        raise CommandError(Situation.REJECTED, f"{error}. {hint}") from None
+
+
+def _key_warning(node: int) -> str:
+    return f"the machine that was node {node} still knows the CA's key: `loggos secure rotate-ca` replaces it"
+
+
+@members_app.command()
+def replace(
+    node: NodeArgument,
+    accept_loss: LossOption = False,
+    expires_minutes: ExpiresOption = 60,
+    yes: YesOption = False,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    config_dir: NodeDirOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Print the command with which a machine takes the place of a node that is down.
+
+    The machine gets the node's id and role, and copies its data from the other nodes. Until it joins, the node may return.
+
+    Example: loggos members replace 3
+    """
+    session = _open(profile, console, secrets, config_dir, DEFAULT_CLUSTER)
+    member = find_member(session.members, node)
+    api = avoiding(session.api, session.members, member)
+    if accept_loss and (loss := describe_loss(call_repeatable(api, "members/progress", **member_id(member)))):
+        _confirm(f"Node {node} has the last copy of {loss}, which will be lost permanently.", yes)
+        warn(f"the last copy of {loss} is lost when the machine joins")
+    request = {"lifetime_ms": expires_minutes * 60_000, "replaces": member_id(member), "accept_loss": accept_loss}
+    _print_join_command(call_repeatable(api, "members/token", **request), as_json)
+    warn(f"run this on the machine that replaces node {node}; {_key_warning(node)}")

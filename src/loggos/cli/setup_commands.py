@@ -1,0 +1,116 @@
+"""The commands that set up a machine of a cluster: `init` and `join`. This module only declares their options."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.framework import JsonOption
+
+DataOption = Annotated[
+    str | None,
+    Option("--data", metavar="DIR", help="Data directory [default: /var/lib/loggos for root, else ~/.local/share/loggos]"),
+]
+ConfigDirOption = Annotated[
+    str | None,
+    Option(
+        "--config-dir",
+        metavar="DIR",
+        help="Directory of the configuration and secrets [default: /etc/loggos, ~/.config/loggos, or DIR-config for --data DIR]",
+    ),
+]
+AdvertiseOption = Annotated[
+    str, Option("--advertise", metavar="HOST", help="Host at which others reach this machine [default: detected]")
+]
+ListenOption = Annotated[
+    str, Option("--listen", metavar="ADDRESS", help="Address to listen on, such as 0.0.0.0 behind NAT [default: the advertised]")
+]
+BasePortOption = Annotated[
+    int | None, Option("--base-port", metavar="PORT", help="First of the node's seven ports [default: standard ports]")
+]
+ZoneOption = Annotated[str | None, Option("--zone", metavar="NAME", help="Failure domain; replicas are spread over zones")]
+InstallOption = Annotated[bool, Option("--install", help="Run the node as a systemd service instead of in the foreground")]
+UnitDirOption = Annotated[
+    Path | None, Option("--unit-dir", metavar="DIR", help="Write and enable the systemd unit in DIR, and do not start it")
+]
+
+
+def init(
+    name: Annotated[str | None, Option("--name", metavar="NAME", help="Name of the cluster [default: loggos]")] = None,
+    restore: Annotated[str | None, Option(metavar="URL", help="Begin with a backup from this folder or fsspec URL")] = None,
+    backup: Annotated[str, Option(metavar="NAME", help="With --restore, the backup to restore [default: the newest]")] = "",
+    data: DataOption = None,
+    config_dir: ConfigDirOption = None,
+    advertise: AdvertiseOption = "",
+    listen: ListenOption = "",
+    base_port: BasePortOption = None,
+    zone: ZoneOption = None,
+    install: InstallOption = False,
+    unit_dir: UnitDirOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Start a secured cluster with this machine as its first node.
+
+    This creates the cluster's CA and the user admin, and prints the commands with which other machines join. On a machine that
+    already has a node, it only starts that node.
+
+    Example: loggos init --install
+    """
+    from loggos.cli import bootstrap
+    from loggos.cli.node_files import NodeFiles
+    from loggos.cli.node_settings import MachineOptions
+
+    machine = MachineOptions(advertise, base_port, zone, listen)
+    start = bootstrap.StartOptions(install or unit_dir is not None, unit_dir, as_json)
+    files = NodeFiles.locate(data, config_dir)
+    if restore is not None:
+        bootstrap.init_from_backup(files, name, machine, start, restore, backup)
+    if backup:
+        raise ConfigError("--backup needs the place of the backups: add --restore URL")
+    raise typer.Exit(bootstrap.init(files, name, machine, start))
+
+
+def join(
+    address: Annotated[str, Argument(metavar="ADDRESS", help="Console address of any node; the default port is 8080")],
+    token: Annotated[
+        str | None, Argument(envvar="LOGGOS_JOIN_TOKEN", help="The join token, or - to read it from standard input")
+    ] = None,
+    token_file: Annotated[Path | None, Option(metavar="FILE", help="Read the join token from a file")] = None,
+    no_vote: Annotated[bool, Option("--no-vote", help="Join as a data node, which serves clients but never votes")] = False,
+    data: DataOption = None,
+    config_dir: ConfigDirOption = None,
+    advertise: AdvertiseOption = "",
+    listen: ListenOption = "",
+    base_port: BasePortOption = None,
+    zone: ZoneOption = None,
+    install: InstallOption = False,
+    unit_dir: UnitDirOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Add this machine to a cluster, and start its node.
+
+    `loggos init` and `loggos members token` print this command. On a machine that has already joined, it only starts the node.
+
+    Example: loggos join 10.0.0.1:8080 --token-file token.txt --install
+    """
+    from loggos.cli import join as joining
+    from loggos.cli.bootstrap import StartOptions
+    from loggos.cli.node_files import NodeFiles
+    from loggos.cli.node_settings import MachineOptions
+
+    machine = MachineOptions(advertise, base_port, zone, listen)
+    start = StartOptions(install or unit_dir is not None, unit_dir, as_json)
+    files = NodeFiles.locate(data, config_dir)
+    try:
+        found = joining.read_token(token, token_file)
+    except ConfigError:
+        was_consumed = token == "-" or (token_file is not None and not token_file.exists())
+        if not (files.is_configured and was_consumed):
+            joining.parse_console(address)  # if the two arguments were swapped, that is the better message
+            raise
+        found = None
+    raise typer.Exit(joining.join(files, address, found, machine, start, wants_vote=not no_vote))

@@ -1,0 +1,156 @@
+"""The routes through which a machine joins the cluster. Its right is a join token, since it has no user (cli/join.py)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import ssl
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from loggos.app.build import Node
+from loggos.app.services.registry import sections
+from loggos.base.errors import NotReadyError
+from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
+from loggos.node.config import is_loopback, parse_address, parse_ip
+from loggos.node.config_keys import with_current_keys
+from loggos.node.membership.record import MemberRecord
+from loggos.security.authority import Authority
+from loggos.security.credentials import hash_secret
+from loggos.security.join_tokens import ANOTHER_TOKEN, ClaimToken, IssuedToken
+from loggos.security.secrets_directory import SecretsDirectory
+
+PROBE_TIMEOUT_S: Final = 5.0
+_PROBE_BYTES: Final = 16
+Word = Annotated[str, msgspec.Meta(min_length=1, max_length=300)]
+
+
+class JoinRequest(Arguments, frozen=True):
+    """A join token's secret, the machine's claim on it (security/join_tokens.py), and the machine's peer address."""
+
+    secret: Word
+    claim: Word
+    address: Word
+    wants_vote: bool = True
+
+    def __repr__(self) -> str:
+        return f"JoinRequest({self.address!r})"
+
+
+class Admission(msgspec.Struct, frozen=True):
+    """What a machine needs to run as a member. `sections` has the configuration sections that all nodes share."""
+
+    cluster: str
+    record: MemberRecord
+    authorities: tuple[Authority, ...]
+    is_enforced: bool
+    sections: dict[str, dict[str, Any]]
+
+
+def secrets_of(node: Node) -> SecretsDirectory:
+    """Return the node's secrets directory. Raises ApiError if the node is not secured."""
+    if node.security.tls is None:
+        raise ApiError("machines can join only a secured cluster: add a [security] section to the configuration", 409)
+    return node.security.tls.secrets
+
+
+async def list_authorities(call: Call, arguments: Arguments) -> list[bytes]:
+    """Return the certificates of the cluster's CAs as DER. They are public."""
+    return [ssl.PEM_cert_to_DER_cert(authority.certificate) for authority in secrets_of(call.node).authorities()]
+
+
+async def _valid_token(call: Call, request: JoinRequest) -> IssuedToken:
+    """Return the token that the request presents. Raises ApiError with the cause, after a delay that slows guessing."""
+    node = call.node
+    signer = secrets_of(node).authorities()[0].fingerprint
+    if not node.is_serving:
+        raise NotReadyError("the cluster has no leader: start a majority of its nodes")
+    await node.access.catch_up()
+    token = node.access.users.join_tokens.table.get(hash_secret(request.secret.encode()))
+    if token is None:
+        reason = f"the join token is wrong: copy it again, or {ANOTHER_TOKEN}"
+    elif token.authority != signer:
+        reason = f"the join token was issued before the cluster's CA was replaced: {ANOTHER_TOKEN}"
+    else:
+        reason = token.rejection_reason(hash_secret(request.claim.encode()), node.env.clock.wall_ms())
+    if token is None or reason:
+        await node.access.delay_failure(call.client, reason.partition(": ")[0])
+        raise ApiError(reason, 401)
+    call.lift_deadline()
+    if len(secrets_of(node).authorities()) > 1:  # a token that a removed node knows must not fetch the next CA's key
+        raise ApiError("the cluster's CA is being replaced: run `loggos secure rotate-ca --finish`, and get another token", 409)
+    return token
+
+
+def _checked_address(node: Node, address: str) -> tuple[str, int]:
+    """Return the host and port of a joining machine. Raises an error if not all members could reach each other with it."""
+    host, port = parse_address(address)
+    if getattr(parse_ip(host), "is_unspecified", False):
+        raise ApiError(f"no machine can be reached at {host}: correct --advertise", 409)
+    own = node.config.own_address[0]
+    if is_loopback(host) != is_loopback(own):
+        hint = "give all nodes loopback addresses or none, with --advertise"
+        raise ApiError(f"a node at {host} cannot join node {node.config.id} at {own}: {hint}", 409)
+    return host, port
+
+
+async def probe(call: Call, request: JoinRequest) -> dict[str, str]:
+    """Send a random word to the machine's peer port, and return it, so that the machine can tell that it was reached."""
+    await _valid_token(call, request)
+    host, port = _checked_address(call.node, request.address)
+    word = call.node.env.entropy.token(_PROBE_BYTES).hex()
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            transport, _ = await call.node.env.loop.create_connection(asyncio.Protocol, host, port)  # it has no certificate yet
+    except OSError as error:
+        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or "timed out"
+        hint = "correct --advertise or open the firewall, and use the same token again"
+        raise ApiError(f"the cluster cannot reach this machine at {request.address} ({reason.lower()}): {hint}", 409) from None
+    transport.write(word.encode())
+    transport.close()
+    return {"sent": word}
+
+
+async def join(call: Call, request: JoinRequest) -> Admission:
+    """Use the token up, and make the machine a learner or the successor of a member. The same machine may repeat the call."""
+    node = call.node
+    token = await _valid_token(call, request)
+    _checked_address(node, request.address)
+    members = node.membership.members()
+    if token.replaces:
+        current = next((member for member in members if member.node == token.replaces), None)
+        is_successor = current is not None and current.address == token.address
+        if current is None or not (current.joined == token.replaces_joined or is_successor):
+            raise ApiError(f"node {token.replaces} was removed or replaced since the token was issued: {ANOTHER_TOKEN}", 409)
+    elif token.address != request.address:
+        added = next((member for member in members if member.address == token.address), None)
+        if added is not None:
+            hint = f"use that address, or run `loggos members remove {added.node}`"
+            raise ApiError(f"this join token has already added node {added.node} at {added.address}: {hint}", 409)
+    await node.security.change(ClaimToken(token.sha256, hash_secret(request.claim.encode()), request.address))
+    if token.replaces:
+        record = await node.membership.replace(token.replaces, request.address)
+    else:
+        record = await node.membership.add(request.address, wants_vote=request.wants_vote)
+    call.audit("replace node" if token.replaces else "add node", node=record.node, address=request.address)
+    return Admission(node.config.cluster, record, secrets_of(node).authorities(), node.access.is_enforced, shared_sections(node))
+
+
+def shared_sections(node: Node) -> dict[str, dict[str, Any]]:
+    """Return the node's [coordination], [streams] and [files] settings without the keys that describe its own machine."""
+    coordination = node.config.coordination
+    defaults = msgspec.structs.asdict(type(coordination)())
+    changed = {key: value for key, value in msgspec.structs.asdict(coordination).items() if value != defaults[key]}
+    shared = {"coordination": changed} if changed else {}
+    for name, section in node.config.services.items():
+        table = with_current_keys(section, sections()[name], name)
+        shared[name] = {key: value for key, value in table.items() if key != "advertised" and key.split("_")[-1] != "port"}
+    return shared
+
+
+ROUTES: Final = {
+    "members/authorities": Route(Right.ANYONE, Arguments, list_authorities),
+    "members/probe": Route(Right.ANYONE, JoinRequest, probe),
+    "members/join": Route(Right.ANYONE, JoinRequest, join),
+}

@@ -1,0 +1,184 @@
+"""The routes that list, drain and remove the cluster's nodes, and issue join tokens.
+
+Node ids are reused, so a call that changes a node also names the log slot in which that node joined. Each such call is safe to
+repeat.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
+from loggos.console.api.joining import secrets_of
+from loggos.node.config import parse_address
+from loggos.node.membership.messages import MemberStatus
+from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
+from loggos.security.join_tokens import LIFETIME_MS, IssueToken, JoinToken, RevokeTokens
+
+
+class MemberView(msgspec.Struct, frozen=True):
+    """One node as `loggos members ls` shows it.
+
+    `role` is "voter", "learner" for a node that waits to become a voter, or "data" for one that never votes. `zookeeper` and
+    `console` are "" if the node has not been connected lately. `is_caught_up` is None without a leader.
+    """
+
+    node: int
+    joined: int
+    address: str
+    role: str
+    is_leader: bool
+    is_connected: bool
+    is_caught_up: bool | None
+    is_draining: bool
+    zone: str
+    zookeeper: str
+    console: str
+
+
+class MemberId(Arguments, frozen=True):
+    """Names a node by its id, and by the log slot in which it joined."""
+
+    node: int
+    joined: int
+
+
+class Drain(MemberId, frozen=True):
+    """Names a node, and what the operator accepts so that it can leave."""
+
+    reduce_replication: bool = False
+    accept_loss: bool = False
+
+
+class TokenRequest(Arguments, frozen=True):
+    """Asks for a join token. With `replaces`, its machine takes that node's place."""
+
+    lifetime_ms: int = LIFETIME_MS
+    replaces: MemberId | None = None
+    accept_loss: bool = False
+
+
+async def list_members(call: Call, arguments: Arguments) -> list[MemberView]:
+    """Return all nodes as the leader sees them, or as this node does if there is no leader."""
+    node = call.node
+    statuses = await node.membership.describe()
+    leader = node.member.replica.leader if node.member.replica is not None else 0
+    zones = {each.node: each.place.zone for each in node.members.registrations if each.place is not None}
+    zookeeper: dict[Any, str] = node.member.client_addresses()
+    consoles: dict[Any, str] = node.member.console_addresses()
+    draining = node.placement.draining()
+    return [
+        MemberView(
+            node=status.node,
+            joined=status.joined,
+            address=status.address,
+            role="voter" if status.is_voter else "learner" if status.wants_vote else "data",
+            is_leader=status.node == leader,
+            is_connected=status.is_connected,
+            is_caught_up=status.is_caught_up,
+            is_draining=status.node in draining,
+            zone=zones.get(status.node, ""),
+            zookeeper=zookeeper.get(status.node, ""),
+            console=consoles.get(status.node, ""),
+        )
+        for status in statuses
+    ]
+
+
+async def list_addresses(call: Call, arguments: Arguments) -> list[dict[str, str]]:
+    """Return each node's host, and its ZooKeeper and console addresses if they are known, for a profile."""
+    members = await list_members(call, arguments)
+    return [{"host": parse_address(each.address)[0], "zookeeper": each.zookeeper, "console": each.console} for each in members]
+
+
+async def _find(call: Call, member: MemberId) -> MemberStatus | None:
+    statuses = await call.node.membership.describe()
+    return next((status for status in statuses if (status.node, status.joined) == (member.node, member.joined)), None)
+
+
+async def _require(call: Call, member: MemberId) -> MemberStatus:
+    status = await _find(call, member)
+    if status is None:
+        raise ApiError(f"node {member.node} was removed or replaced meanwhile: see `loggos members ls`", 409)
+    return status
+
+
+async def show_progress(call: Call, arguments: MemberId) -> object:
+    """Return what a node still has to hand over, and what would be lost without it."""
+    await _require(call, arguments)
+    return await call.node.placement.progress(arguments.node)
+
+
+async def drain(call: Call, arguments: Drain) -> None:
+    """Start to move a node's partitions and blocks to the other nodes."""
+    await _require(call, arguments)
+    accepted = {"reduce_replication": arguments.reduce_replication, "accept_loss": arguments.accept_loss}
+    await call.node.placement.drain(arguments.node, **accepted)
+    call.audit("drain node", node=arguments.node, **accepted)
+
+
+async def cancel_drain(call: Call, arguments: MemberId) -> None:
+    """Let a draining node keep its data, and take its share again."""
+    await _require(call, arguments)
+    await call.node.placement.cancel_drain(arguments.node)
+    call.audit("cancel drain", node=arguments.node)
+
+
+async def remove(call: Call, arguments: MemberId) -> None:
+    """Remove a node that has been drained (safety rule 42). It does nothing if the node is already gone."""
+    if await _find(call, arguments) is None:
+        return
+    if not (await call.node.placement.progress(arguments.node)).can_remove:
+        raise ApiError(f"node {arguments.node} has not handed over its data: run `loggos members remove {arguments.node}`", 409)
+    await call.node.membership.remove(arguments.node)
+    call.audit("remove node", node=arguments.node)
+
+
+async def issue_token(call: Call, arguments: TokenRequest) -> dict[str, Any]:
+    """Return a join token, this node's console address, and when the token expires in milliseconds since 1970."""
+    node = call.node
+    fingerprint = secrets_of(node).authorities()[0].fingerprint
+    replaced = arguments.replaces or MemberId(0, 0)
+    if arguments.replaces is not None:
+        await _prepare_replacement(call, replaced, arguments.accept_loss)
+    token = JoinToken(fingerprint, format_secret(node.env.entropy.token(SECRET_BYTES)))
+    command = IssueToken(hash_secret(token.secret.encode()), fingerprint, arguments.lifetime_ms, replaced.node, replaced.joined)
+    expires_ms = await node.security.change(command)
+    call.audit("issue join token", replaces=replaced.node, expires_ms=expires_ms)
+    return {"token": token.text, "address": node.config.console_address, "expires_ms": expires_ms}
+
+
+async def _prepare_replacement(call: Call, member: MemberId, accept_loss: bool) -> None:
+    """Raise ApiError unless the node is down and can be given up. End its drain, which its successor would inherit."""
+    placement = call.node.placement
+    if (await _require(call, member)).is_connected:
+        hint = f"join the other machine with `loggos members token`, then run `loggos members remove {member.node}`"
+        raise ApiError(f"node {member.node} is running, and only a node that is down can be replaced: {hint}", 409)
+    progress = await placement.progress(member.node)
+    if (progress.lost_partition_count or progress.lost_blocks) and not accept_loss:
+        lost = f"{progress.lost_partition_count} partitions and {progress.lost_blocks} blocks"
+        raise ApiError(f"node {member.node} has the last copy of {lost}: bring it back, or add --accept-loss", 409)
+    if progress.is_draining:
+        await placement.cancel_drain(member.node)
+
+
+async def revoke_tokens(call: Call, arguments: Arguments) -> dict[str, int]:
+    """Make all join tokens invalid, and return how many were unused."""
+    secrets_of(call.node)
+    revoked = await call.node.security.change(RevokeTokens())
+    call.audit("revoke join tokens", count=revoked)
+    return {"revoked": revoked}
+
+
+ROUTES: Final = {
+    "members/list": Route(Right.MONITOR, Arguments, list_members),
+    "members/addresses": Route(Right.USER, Arguments, list_addresses),
+    "members/progress": Route(Right.MONITOR, MemberId, show_progress),
+    "members/drain": Route(Right.ADMIN, Drain, drain),
+    "members/cancel-drain": Route(Right.ADMIN, MemberId, cancel_drain),
+    "members/remove": Route(Right.ADMIN, MemberId, remove),
+    "members/token": Route(Right.ADMIN, TokenRequest, issue_token),
+    "members/revoke-tokens": Route(Right.ADMIN, Arguments, revoke_tokens),
+}
