@@ -82,6 +82,14 @@ def test_a_drain_names_the_node_that_it_waits_for():
     assert progress(blocks, 3).blockers == ("blocks wait for node 2, which is down: start or remove it",)
 
 
+def test_a_dead_node_is_not_removed_while_the_other_copies_are_down_too():
+    blocks = manager("abcd", (1, 3))
+    blocks.leave(3)
+    assert progress(blocks, 3).can_remove
+    blocks.leave(1)
+    assert not progress(blocks, 3).can_remove and "start one of the nodes [1, 3]" in progress(blocks, 3).blockers[0]
+
+
 def test_removing_a_dead_node_drops_its_replicas_and_its_last_copies_only_with_consent():
     blocks = manager("abc", (1, 3), (3,))
     blocks.leave(3)

@@ -11,7 +11,7 @@ from loggos.files.blocks.records import AdminState, Block, DataNodes
 from loggos.node.registrations.state_machine import Drain
 from loggos.streams.topics.rebalancing import BrokerLayout
 from loggos.streams.topics.records import PartitionRow
-from loggos.streams.topics.removal import is_last_copy
+from loggos.streams.topics.removal import is_last_copy, may_have_data
 from loggos.streams.topics.rules import Topics
 
 LISTED_MAX: Final = 20  # partitions that are named, and blockers that are reported
@@ -55,6 +55,7 @@ class DrainSurvey:
         self._other_stores = [store for store in stores if store.node != node and store.mode is not AdminState.DECOMMISSION]
         self._progress = DrainProgress(node=node, is_draining=False, is_down=node not in topics.brokers)
         self._blockers: dict[str, str] = {}  # the first message for each cause
+        self._is_needed = False  # some of its data has other copies, but none on a live node
         self.refusal = ""
 
     def result(self, *, is_draining: bool) -> DrainProgress:
@@ -65,8 +66,9 @@ class DrainSurvey:
         if accepts_blocks:
             self._block("mode", f"the block store of node {self._node} is not being decommissioned: drain the node again")
         is_empty = not progress.partitions and not progress.blocks and not accepts_blocks
+        is_dispensable = progress.is_down and (self._drain.accepts_loss or not self._is_needed)
         progress.is_draining = is_draining
-        progress.can_remove = is_draining and not self.refusal and (is_empty or progress.is_down)
+        progress.can_remove = is_draining and not self.refusal and (is_empty or is_dispensable)
         progress.blockers = tuple(self._blockers.values())[:LISTED_MAX]
         return progress
 
@@ -116,11 +118,13 @@ class DrainSurvey:
             progress.under_replicated_partitions += 1
         others = len(self._other_brokers)
         self._check_factor(f"topic {topic.name}", row.replication_factor, others)
-        if self._is_given_up(f"partition {name}", others, is_unreadable=is_last and not topics.has_leader(row)):
+        is_unreadable = is_last and (progress.is_down or not any(may_have_data(topics, replica) for replica in row.isr))
+        if self._is_given_up(f"partition {name}", others, is_unreadable=is_unreadable):
             return
+        self._is_needed |= self._node in row.in_sync and not any(map(topics.is_replica_live, row.isr))
         progress.partitions += 1
         progress.leaderships += row.leader == self._node and topics.has_leader(row)
-        if not is_last or topics.has_leader(row):
+        if not is_unreadable:
             self._explain_partition(row, name)
 
     def _explain_partition(self, row: PartitionRow, name: str) -> None:
@@ -156,6 +160,9 @@ class DrainSurvey:
         is_unreadable = is_last and block.length > 0 and (progress.is_down or node in block.damaged)
         if self._is_given_up("blocks of files (see `loggos fs fsck`)", others, is_unreadable=is_unreadable):
             return
+        if block.length and not is_last and not placement.live_holders(block, self._stores):
+            self._is_needed = True
+            self._block("source", f"blocks have no live replica to copy from: start one of the nodes {list(block.holders)}")
         # A block that is still being written may grow on this node.
         if serving < max(min(block.target_replication, others), 1) or not block.is_sealed:
             progress.blocks += 1

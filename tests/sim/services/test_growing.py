@@ -71,12 +71,16 @@ def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
     async def scenario(site):
         await site.configure(4)
         await site.create_topic("t", 4)
+        await site.put("/large", 200_000)
         site.start_load("t")
         await site.settle()
         site.machines[3].host.crash()
         await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
+        is_repaired = lambda block: not block.length or {1, 2, 4} <= set(block.holders)
+        await until(lambda: all(map(is_repaired, site.blocks.all)), "the blocks are replicated elsewhere", 20)
         await site.replace(3)
         await site.settle()
+        assert stored_bytes(site)[3] > stored_bytes(site).total() / 8
         await site.create_topic("alone", 1, replicas=(1,))
         await site.put("/alone", 5_000, replication=1)
         site.machines[1].host.crash()

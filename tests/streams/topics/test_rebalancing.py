@@ -263,6 +263,23 @@ def test_the_last_copy_on_a_dead_node_is_given_up_only_with_consent():
         assert cluster.topics.has_leader(cluster.row("alone")) == accepts_loss
 
 
+def test_a_node_that_restarted_is_not_taken_for_one_that_lost_its_data():
+    cluster = Cluster("", "")
+    cluster.create("t", assignment=((2,),))
+    cluster.start(2)
+    assert not cluster.topics.has_leader(cluster.row("t"))
+    assert not cluster.survey(2).refusal and not cluster.progress(2, accepts_loss=True).can_remove
+
+
+def test_a_dead_node_is_not_removed_while_the_other_in_sync_replicas_are_down_too():
+    cluster = Cluster("", "", "")
+    cluster.create("t", assignment=((2, 3),))
+    cluster.stop(2)
+    assert cluster.progress(2).can_remove
+    cluster.stop(3)
+    assert not cluster.progress(2).can_remove and "start one of the nodes [2, 3]" in cluster.progress(2).blockers[0]
+
+
 def test_a_removed_node_is_forgotten_after_an_unclean_election():
     cluster = Cluster("", "")
     cluster.create("t", assignment=((2, 1),))

@@ -103,7 +103,8 @@ class BlockReconciler(BaseLogListener):
                     self.report_if_missing(block)
                 rack = "/".join([name for name in (location.region, location.zone, location.rack) if name])
                 joined = files.sender.send(JoinStore(rack, files.superuser.user))
-                if files.context.members.has_changed and files.machine.blocks.member(self._node) is None:
+                is_empty = files.machine.blocks.member(self._node) is None or not self._block_store.held
+                if is_empty and files.context.members.has_changed:
                     files.sender.send(SetFilling(is_filling=True))
                 await joined
                 files.has_joined.set()

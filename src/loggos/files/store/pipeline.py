@@ -169,6 +169,8 @@ class PipelineFactory:
                     available, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
                 )
                 block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
+                if any(self._stores[node].mode is AdminState.DECOMMISSION for node in holders):
+                    continue  # its drain began meanwhile, and may have been found complete without this block
                 pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
                 await pipeline.call(BlockRequest(FrameType.CREATE, block))
                 await pipeline.flush()

@@ -16,10 +16,11 @@ from loggos.streams.topics.rules import Topics
 def is_last_copy(topics: Topics, partition: PartitionRow, node: int) -> bool:
     """Return whether no node other than `node` can have all acknowledged records of the partition, while `node` may."""
     others = [replica for replica in partition.isr if replica.node != node]
-    return node in partition.in_sync and not any(_may_have_data(topics, replica) for replica in others)
+    return node in partition.in_sync and not any(may_have_data(topics, replica) for replica in others)
 
 
-def _may_have_data(topics: Topics, replica: Replica) -> bool:
+def may_have_data(topics: Topics, replica: Replica) -> bool:
+    """Return False if the broker of an ISR member has come back with another data directory, and otherwise True."""
     broker = topics.brokers.get(replica.node)
     return broker is None or broker.directory == replica.directory
 
