@@ -181,7 +181,7 @@ async def _build_recovered(
     for service in registry.machines.values():
         if isinstance(service, StreamsMachine) and registry.stamps.level >= service.LEVEL:
             retire_transactional_producers(service.transactions)
-            partitions = recover_topics(service.topics, identity.node, directory, kept, floor)
+            partitions = recover_topics(service.topics, identity.node, directory, kept, floor, registry.stamps.level)
             summary = replace(summary, partitions_elsewhere=partitions)
         elif isinstance(service, FilesStateMachine) and registry.stamps.level >= service.LEVEL:
             summary = replace(summary, blocks_elsewhere=recover_files(service, identity.node, kept, floor))

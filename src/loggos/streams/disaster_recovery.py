@@ -8,16 +8,18 @@ from msgspec.structs import replace
 
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.streams.topics.records import RECOVERED_PRODUCERS, Counter, PartitionRow
-from loggos.streams.topics.rules import Topics
+from loggos.streams.topics.rules import REBALANCE_LEVEL, Topics
 from loggos.streams.transactions.records import ProducerIdentity, TransactionState
 from loggos.streams.transactions.rules import EPOCH_LAST, Transactions
 
 
-def recover_topics(topics: Topics, node: int, directory: int, voters: Collection[int], floor: RecoveryFloor) -> list[str]:
+def recover_topics(
+    topics: Topics, node: int, directory: int, voters: Collection[int], floor: RecoveryFloor, level: int = 0
+) -> list[str]:
     """Adjust the topic metadata for a cluster that is rebuilt from one surviving `node` and its data directory `directory`.
 
     Producer ids and partition epochs jump ahead, so that none is issued twice. A partition whose ISR includes this node's replica
-    loses its replicas on nodes outside `voters`.
+    loses its replicas on nodes outside `voters`. If the feature `level` allows, it regains them when nodes join.
 
     Returns the other partitions, as "topic-number". They keep all their replicas, because a broker deletes its copy of a
     partition that is not assigned to it, and another node's copy may be the only complete one.
@@ -29,7 +31,8 @@ def recover_topics(topics: Topics, node: int, directory: int, voters: Collection
     elsewhere = []
     for partition in list(topics.partitions):
         if any((replica.node, replica.directory) == (node, directory) for replica in partition.isr):
-            partition = _restricted(partition, voters)
+            restricted = _restricted(partition, voters)
+            partition = restricted.with_factor(partition.replication_factor) if level >= REBALANCE_LEVEL else restricted
         else:
             elsewhere.append(f"{topics.topics[partition.topic].name}-{partition.number}")
         leader_epoch = floor.next_epoch(partition.leader_epoch)

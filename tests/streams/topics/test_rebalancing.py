@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from loggos.app.drain_survey import DrainSurvey
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import PARTITION_MOVES_MAX, REBALANCE_PAUSE_MS
+from loggos.base.recovery_floor import RecoveryFloor
 from loggos.files.blocks.manager import BlockManager
 from loggos.node.config import NodeConfig
 from loggos.node.feature_levels import NEWEST_LEVEL
@@ -28,10 +29,11 @@ from loggos.node.registrations.state_machine import (
     RegistrationState,
     StartDrain,
 )
+from loggos.streams.disaster_recovery import recover_topics
 from loggos.streams.layout import REPLICAS, broker_layout
 from loggos.streams.machine import StreamsMachine
 from loggos.streams.topics.changes import ElectUnclean, MovePartition, ReassignPartition
-from loggos.streams.topics.creation import TopicSpec, plan_topic, with_goal
+from loggos.streams.topics.creation import TopicSpec, plan_partitions, plan_topic, with_goal
 from loggos.streams.topics.placement import place_replicas
 from loggos.streams.topics.rebalancing import MovePlan, Rebalancer
 from loggos.streams.topics.rules import DATA, ChangeIsr, ElectLeaders
@@ -147,6 +149,23 @@ def test_nodes_that_join_add_the_missing_replicas_and_take_their_share():
     assert {len(cluster.row("single", number).replicas) for number in range(5)} == {1}
     assert cluster.load() == dict.fromkeys(range(1, 6), 7)
     assert all(2 <= cluster.topics.led_by.count(node) <= 4 for node in range(1, 6))
+
+
+def test_partitions_that_are_added_during_a_drain_avoid_the_node_and_keep_the_factor():
+    cluster = Cluster("", "", "")
+    cluster.create("t")
+    cluster.drain(3)
+    commands = plan_partitions(cluster.topics, cluster.layout.racks, cluster.topics.named("t"), 2)
+    cluster.apply(cluster.streams, *with_goal(commands, 3, is_pinned=False))
+    assert (sorted(cluster.row("t", 1).replicas), cluster.row("t", 1).replication_factor) == ([1, 2], 3)
+
+
+def test_a_recovery_onto_one_node_remembers_the_factor_if_the_feature_level_allows():
+    for level, factor in ((4, 1), (NEWEST_LEVEL, 3)):
+        cluster = Cluster("", "", "")
+        cluster.create("t")
+        recover_topics(cluster.topics, 1, cluster.topics.brokers[1].directory, [1], RecoveryFloor(0), level)
+        assert (cluster.row("t").replicas, cluster.row("t").replication_factor) == ((1,), factor)
 
 
 def test_a_restart_moves_nothing():
