@@ -240,7 +240,7 @@ def restore(
     """Start a new cluster from a backup.
 
     The whole backup is checked first, and then written into the empty data directory of one node. The other nodes start empty,
-    and copy their share from it.
+    and copy their share from it. On a fresh machine that others will join, use `loggos init --restore URL` instead.
 
     Example: loggos restore /mnt/backups/loggos --config /etc/loggos.toml
     """
@@ -251,7 +251,10 @@ def restore(
     from loggos.node.config import load
 
     if (config is None) == (data is None) or (config is not None and nodes is not None):
-        raise ConfigError("name either a node's configuration with --config, or a directory for `loggos up` with --data")
+        raise ConfigError(
+            "name either a node's configuration with --config, or a directory for `loggos up` with --data. "
+            "On a fresh machine, run `loggos init --restore URL`"
+        )
     repository = Repository(url)
     with working() as progress:
         manifest = repository.manifest(name)

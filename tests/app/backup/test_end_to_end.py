@@ -9,7 +9,7 @@ import subprocess
 import threading
 import time
 from collections import Counter
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -22,10 +22,13 @@ from kazoo.exceptions import NoAuthError
 from kazoo.security import make_digest_acl
 from msgspec.structs import replace
 
+from loggos.app.ports import KAFKA
 from loggos.base.users import process_user
 from loggos.client.admin_api import AdminClient
 from loggos.security.grants import Operation, ResourceType
+from loggos.security.profile import load_profile
 from tests.cli.kit import LOGGOS, environment, error_line, loggos, loggos_json
+from tests.members.machines import Machine
 from tests.reserved_ports import reserved_base
 from tests.security.secured import secured_cluster
 
@@ -215,6 +218,17 @@ def check_transactions(cluster, backed_up):
     assert counts == dict.fromkeys([b"restored", *[b"%d" % number for number in range(1, last + 1)]], PARTITIONS)
 
 
+def wait_until_replicated(cluster):
+    admin = KafkaAdmin(cluster.kafka)
+
+    def replication():
+        topics = admin.list_topics(timeout=DEADLINE_S).topics
+        return {name: {(len(each.replicas), len(each.isrs)) for each in topics[name].partitions.values()} for name in topics}
+
+    factors = {"ledger": 3, "plain": 3, "memory": 3, "emptied": 2, "single": 1}
+    eventually(lambda: replication() == {name: {(factor, factor)} for name, factor in factors.items()})
+
+
 def fresh_ids(cluster):
     """A lock token, a file id and the id of a block, all issued by this call."""
     with zookeeper(cluster) as client:
@@ -252,20 +266,44 @@ def test_a_second_restore_onto_three_nodes_replicates_and_reuses_no_id_of_the_fi
     with running(tmp_path / "three", 3) as cluster:
         check_contents(cluster, backed_up)
         assert all(later > earlier for later, earlier in zip(fresh_ids(cluster), first_ids, strict=True))
-        admin = KafkaAdmin(cluster.kafka)
-
-        def replication():
-            topics = admin.list_topics(timeout=DEADLINE_S).topics
-            return {name: {(len(each.replicas), len(each.isrs)) for each in topics[name].partitions.values()} for name in topics}
-
-        factors = {"ledger": 3, "plain": 3, "memory": 3, "emptied": 2, "single": 1}
-        eventually(lambda: replication() == {name: {(factor, factor)} for name, factor in factors.items()})
+        wait_until_replicated(cluster)
         locations = lambda: webhdfs(cluster, "GET", "/large", "GETFILEBLOCKLOCATIONS").json()["BlockLocations"]["BlockLocation"]
         eventually(lambda: all(len(block["names"]) == 3 for block in locations()))
         assert records(cluster, "single", 3) == [(0, 0, b"a"), (0, 1, b"b"), (0, 2, b"c")]
         again = loggos_json("backup", backed_up.url, "--cluster", cluster.zookeeper)
     assert again["read_bytes"] < len(LARGE) / 10  # the restored cluster continues the history of backups
     os.remove(f"{backed_up.url}/backups/{again['name']}.json")
+
+
+@pytest.mark.full
+def test_machines_that_join_a_restored_one_get_their_replicas(backed_up, tmp_path):
+    base = reserved_base(3)
+    with ExitStack() as stack:
+        machines = [
+            Machine(tmp_path / str(port), flags=("--advertise", "127.0.0.1", "--base-port", str(port)))
+            for port in range(base, base + 30, 10)
+        ]
+        for machine in machines:
+            stack.callback(machine.kill)
+        started = machines[0].start("init", "--restore", backed_up.url)
+        for machine, command in zip(machines[1:], started["join"], strict=True):
+            machine.start(*command.split()[1:])
+        admin = load_profile(started["profile"])
+        kafka = {
+            "bootstrap.servers": f"127.0.0.1:{base + KAFKA}",
+            "security.protocol": "SASL_SSL",
+            "ssl.ca.location": str(machines[0].files.secrets / "ca.pem"),
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": admin.user,
+            "sasl.password": admin.secret,
+        }
+        cluster = SimpleNamespace(kafka=kafka)
+        wait_until_replicated(cluster)
+        check_transactions(cluster, backed_up)
+        blocks = lambda machine: sorted(path.name for path in (machine.files.data / "data" / "blocks").glob("*"))
+        eventually(lambda: blocks(machines[0]) == blocks(machines[1]) == blocks(machines[2]) != [])
+        again = loggos_json("backup", str(tmp_path / "again"), "--profile", started["profile"])
+    assert (again["partitions"], again["blocks"]) == (backed_up.second["partitions"], backed_up.second["blocks"])
 
 
 def test_a_secured_cluster_keeps_its_users_and_gets_another_ca(tmp_path):

@@ -36,6 +36,7 @@ from loggos.streams.backup import PartitionCut
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.machine import STREAMS
 from loggos.streams.topics.records import PartitionRow, Setting, Topic
+from tests.cli.kit import loggos
 from tests.streams.log.test_compaction import batch_of
 
 NAMES = [f"2026010{day}T000000.000Z-00000000" for day in (1, 2, 3)]
@@ -245,3 +246,19 @@ def test_a_restore_that_cannot_succeed_touches_nothing(tmp_path):
     with pytest.raises(BackupError, match="is missing"):
         restore(repository, manifest, config)
     assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.process
+def test_the_commands_restore_a_configured_node_and_report_damage(tmp_path):
+    url = str(tmp_path / "backups")
+    repository = Repository(url)
+    manifest = backup_of_topic(repository, [2])
+    damaged = add_backup(repository, NAMES[1], b"lost")
+    repository.remove(object_path(next(damaged.pieces()).sha256))
+    config = tmp_path / "node.toml"
+    config.write_text(f'id = 2\ndata = "{tmp_path}/data"\n[voters]\n1 = "127.0.0.1:1"\n2 = "127.0.0.1:2"\n[streams]\n')
+    report = loggos("backup", "verify", url, code=1).stdout.decode()
+    assert f"{manifest.name}: intact" in report and f"{damaged.name}: CANNOT BE RESTORED" in report
+    assert b"Nothing was restored" in loggos("restore", url, "--config", str(config), code=1).stderr
+    assert b"Start nodes 1 with empty" in loggos("restore", url, "--config", str(config), "--backup", manifest.name).stdout
+    assert [row.in_sync for row in restored_topics(tmp_path / "data").partitions] == [(2,)]
