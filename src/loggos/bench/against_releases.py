@@ -88,7 +88,7 @@ def running_brokers(source: Path, directory: Path) -> Iterator[Brokers]:
 
 
 def measure_znodes(source: Path, directory: Path, seconds: float) -> Metrics:
-    """Measure the znode write rate of 50 clients."""
+    """Measure the znode write rate of 50 clients, on a cluster that runs the Loggos code in the directory `source`."""
     nodes = Nodes(directory)
     nodes.source = source
     try:
@@ -112,7 +112,7 @@ def measure_idle(source: Path, directory: Path, seconds: float) -> Metrics:
 
 
 def measure_streams(source: Path, directory: Path, seconds: float) -> Metrics:
-    """Measure broker CPU at a low rate, then produce and consume throughput."""
+    """Measure the Kafka brokers of the Loggos code in `source`: CPU at a low rate, then produce and consume throughput."""
     with running_brokers(source, directory) as brokers:
         load = KafkaLoad(brokers.servers, seconds, brokers.cpu_s)
         before_s = brokers.cpu_s()

@@ -72,7 +72,10 @@ def record(path: Path, batches: int) -> None:
 
 
 def _workload(rng: random.Random, batches: int, command: Any, names: list[bytes]) -> Iterator[list[bytes]]:
-    """Yield batches of commands. Of ten commands, 7 set one znode, 1 sets five, 1 creates a znode and 1 deletes one."""
+    """Yield `batches` batches of synthetic ZooKeeper writes, encoded as commands for the replicated log.
+
+    Of ten commands, 7 set one znode, 1 sets five, 1 creates a znode and 1 deletes one.
+    """
     created: list[bytes] = []
     for number in range(batches):
         runs = []

@@ -92,7 +92,7 @@ class Worker:
         await asyncio.sleep(self._free_at_s - now_s)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one connection until it closes."""
+        """Answer the HTTP requests on one client connection to this benchmark server, until the connection closes."""
         with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
             while True:
                 head = await reader.readuntil(b"\r\n\r\n")
@@ -126,7 +126,10 @@ class Client:
         self._idle: dict[str, deque[tuple[asyncio.StreamReader, asyncio.StreamWriter]]] = {}
 
     async def get(self, address: str, work_s: float) -> str | None:
-        """Send a request for `work_s` seconds of work, and return the response's load report header, or None if it has none."""
+        """Send a GET that keeps the benchmark server at `address` busy for `work_s` seconds at speed 1.
+
+        Return the response header in which the server reports its load, or None if there is none.
+        """
         idle = self._idle.setdefault(address, deque())
         if idle:
             reader, writer = idle.pop()
@@ -186,14 +189,17 @@ def draw_requests(seed: int, rate_s: float, seconds: float, balancers: int, mean
 
 
 async def send_through_pool(pool: Pool, client: Client, request: Request) -> None:
-    """Send a request to the endpoint that the pool picks, and pass the load report back to the pool."""
+    """Send one benchmark request to the server that the load balancing `pool` picks, and give it the server's reported load."""
     lease = pool.lease()
     async with lease as endpoint:
         lease.report(parse_report(await client.get(endpoint.name, request.work_s)))
 
 
 async def send_all(targets: Sequence[Pool | str], drawn: Sequence[Request], warm_up_s: float, result: Result) -> None:
-    """Send each request when it is due, without waiting for earlier ones."""
+    """Send each of the planned HTTP requests `drawn` when it is due, without waiting for earlier ones.
+
+    `targets` are the load balancers, as pools or HAProxy addresses. Latencies after the first `warm_up_s` seconds go to `result`.
+    """
     client = Client()
     begin_s = time.monotonic() + 0.05
 
@@ -226,7 +232,10 @@ async def send_all(targets: Sequence[Pool | str], drawn: Sequence[Request], warm
 
 
 def haproxy_config(algorithm: str, ports: Sequence[int], servers: Sequence[int]) -> str:
-    """Return a single-threaded configuration with one listener per balancer, each with its own counters."""
+    """Return a single-threaded HAProxy configuration that balances by `algorithm` over the local ports `servers`.
+
+    Each of `ports` gets its own listener with its own counters, and so acts as an independent load balancer.
+    """
     lines = ["global", "  nbthread 1", "  maxconn 4000", "defaults", "  mode http", "  option http-keep-alive"]
     lines += [f"  timeout {what} 60s" for what in ("client", "server", "connect", "queue")]
     for number, port in enumerate(ports):
@@ -281,7 +290,7 @@ async def wait_for_port(port: int) -> None:
 async def measure(
     name: str, drawn: Sequence[Request], servers: Sequence[int], options: argparse.Namespace, result: Result
 ) -> None:
-    """Send the requests `drawn` through the policy `name`, and add their latencies to `result`."""
+    """Send the planned HTTP requests `drawn` to `servers` under the load balancing policy `name`, and record them in `result`."""
     if name in HAPROXY:
         async with haproxy(HAPROXY[name], options.balancers, servers) as addresses:
             await send_all(addresses, drawn, options.warm_up, result)
@@ -306,7 +315,7 @@ async def measure(
 
 
 async def run(options: argparse.Namespace, names: Sequence[str]) -> dict[str, list[Result]]:
-    """Measure each policy in `names` with each random seed, and return the results by policy, one per seed."""
+    """Benchmark each load balancing policy in `names` over HTTP, and return its results, one per random seed."""
     results: dict[str, list[Result]] = {name: [] for name in names}
     speeds = [1.0] * options.fast + [options.slow_speed] * options.slow
     rate_s = options.load * sum(speeds) / options.mean
@@ -357,7 +366,7 @@ def summary(results: Sequence[Result]) -> dict[str, float]:
 
 
 def format_table(results: Mapping[str, list[Result]], options: argparse.Namespace) -> str:
-    """Format the results as Markdown, with a description of the machine."""
+    """Format the measured latencies of each load balancing policy as Markdown, with a description of the machine."""
     load_1 = " ".join(f"{value:.2f}" for value in os.getloadavg())
     lines = [
         f"- machine: {os.cpu_count()} cores, {platform.system()} {platform.release()} {platform.machine()}, "

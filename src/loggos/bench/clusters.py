@@ -47,7 +47,7 @@ def free_base_port(taken: Sequence[int] = ()) -> int:
 
 
 class Cluster(ABC):
-    """Three nodes, numbered from 1. Subclasses start the nodes and know their processes."""
+    """A cluster of three local nodes, numbered from 1, for a benchmark. Subclasses start them as Loggos or ZooKeeper."""
 
     name = ""
     label = ""
@@ -72,7 +72,7 @@ class Cluster(ABC):
 
     @abstractmethod
     def terminate(self) -> list[int]:
-        """Ask all processes to stop, and return the pids to wait for."""
+        """Ask all of the cluster's processes to stop, and return the pids whose exit the caller must wait for."""
 
     def client_port(self, node: int) -> int:
         """Return the node's ZooKeeper port."""
@@ -123,7 +123,7 @@ class Cluster(ABC):
         """Raise ClusterError if a process has exited by itself."""
 
     def is_serving(self, node: int) -> bool:
-        """Return whether the node accepts a session."""
+        """Return whether a ZooKeeper session can be opened on the node with this number."""
         try:
             wire.Session(self.addresses[node - 1], session_ms=4_000, timeout_s=2.0).close()
         except (OSError, wire.WireError):
@@ -131,11 +131,14 @@ class Cluster(ABC):
         return True
 
     def too_late(self, what: str) -> ClusterError:
-        """Return a ClusterError saying that `what` is still the case after the start timeout, with the nodes' last output."""
+        """Return a ClusterError for a wait for the cluster that timed out, with the last lines that its nodes printed.
+
+        `what` describes the condition that still holds, and goes into the message.
+        """
         return ClusterError(f"{self.label}: {what} after {BENCH_START_DEADLINE_S:.0f} s; {self.last_output()}")
 
     def last_output(self) -> str:
-        """Describe the last lines that the nodes printed."""
+        """Return a phrase for an error message that quotes the last five lines that the cluster's nodes printed."""
         path = self.directory / "output.log"
         lines = path.read_text("utf-8", "replace").splitlines() if path.exists() else []
         return "its last output: " + " | ".join(lines[-5:]) if lines else "it printed nothing"
@@ -218,7 +221,10 @@ class Cluster(ABC):
 
 
 class ProcessPerNode(Cluster):
-    """A cluster whose nodes are direct children of this process. `restart` must add what it starts to `processes`."""
+    """A benchmark cluster in which each node is a child process of this one.
+
+    A subclass's `restart` method must record the process that it starts in the dict `processes`, by node number.
+    """
 
     def __init__(self, directory: Path, *, base_port: int | None = None) -> None:
         super().__init__(directory, base_port=base_port)

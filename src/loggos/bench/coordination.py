@@ -64,10 +64,10 @@ MEMORY_GOAL: Final = 3.0  # the peer's resident memory divided by Loggos's
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinationOptions:
-    """The settings of a run.
+    """The settings of the benchmark that compares znode operations on Loggos and on ZooKeeper.
 
-    `only` selects keys of `SCENARIOS`, or all if it is empty. `seconds` is the measured time per repeat, and `size` is the number
-    of znodes to create first. `progress` is called with each progress line.
+    `only` names the workloads to run, or is empty for all. `seconds` is the measured time per repeat, and `size` is the number of
+    znodes to create first. `progress` is called with each progress message.
     """
 
     peer: str = "zookeeper"
@@ -129,7 +129,7 @@ def select_workloads(only: tuple[str, ...]) -> list[Workload]:
 def measure_loopback(
     measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report, home: Path
 ) -> None:
-    """Start one cluster per system, and measure the workloads that have no added network delay."""
+    """Start a cluster of each compared system (Loggos, ZooKeeper), and measure the workloads without added network delay."""
     clusters = [item.cluster for item in measured]
     report.facts |= host_probe.machine_facts(home)
     report.notes += host_probe.warnings()
@@ -144,7 +144,10 @@ def measure_loopback(
 def measure_warm(
     measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report
 ) -> None:
-    """Warm up the running clusters and measure them. Memory is sampled before and after the workloads that add data."""
+    """Warm up the running Loggos and ZooKeeper clusters, and measure each workload in `scenarios` on them.
+
+    The nodes' memory is sampled before and after the workloads that add znodes.
+    """
     for item in measured:
         warm_up(item.cluster, options)
     measure_all(measured, [scenario for scenario in scenarios if not scenario.grows], options, report)
@@ -170,7 +173,7 @@ def measure_cold_starts(item: CoordinationResult, options: CoordinationOptions) 
 
 
 def warm_up(cluster: Cluster, options: CoordinationOptions) -> None:
-    """Run the warm-up loads, whose results are discarded."""
+    """Send znode requests to a cluster without recording the results, to warm it up before it is measured."""
     options.progress(f"{cluster.label}: warming up")
     for number, (operation, clients, depth) in enumerate(WARM_UP_LOADS):
         plan = LoadSpec(
@@ -196,7 +199,10 @@ def measure_all(
 
 
 def measure_once(item: CoordinationResult, scenario: Workload, repeat: int, options: CoordinationOptions, report: Report) -> None:
-    """Measure one repeat of a workload on one system. A failure is added to the report's problems."""
+    """Run the workload `scenario` once on one system's cluster, and add its throughput and latency to `item`.
+
+    If the run fails, the error is added to the benchmark report instead.
+    """
     plan = LoadSpec(
         addresses=item.cluster.addresses,
         operation=scenario.operation,
@@ -275,7 +281,7 @@ def measure_delayed(
 def fill_report(
     report: Report, measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions
 ) -> None:
-    """Add the tables and the JSON data to the report."""
+    """Add the measured results of each system (Loggos, ZooKeeper) to the benchmark report, as tables and as JSON data."""
     report.data["size"] = options.size
     report.facts["settings"] = (
         f"{options.seconds:g} s measured after {options.warmup_s:g} s warm-up, {options.repeats} repeats alternating, medians; "
@@ -331,7 +337,7 @@ def compare(values: list[float | None], goal: float | None) -> tuple[str, str]:
 
 
 def node_rows(measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
-    """Return the table rows for cold start time, memory and fsync latency."""
+    """Return the benchmark report's rows that compare the systems' start-up time, memory and fsync latency."""
     starts = [statistics.median(item.cold_start_s) if item.cold_start_s else None for item in measured]
     memory = [mean_mib(item.rss_bytes) for item in measured]
     grown = [mean_mib(item.rss_grown_bytes) for item in measured]

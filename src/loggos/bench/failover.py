@@ -67,7 +67,7 @@ class FailoverOptions:
 
 @dataclass(slots=True)
 class FailoverResult:
-    """The measurements of one system: the longest write outage after each fault, and the final counts of writes."""
+    """The failover benchmark's result for Loggos or ZooKeeper: the longest write outage per fault, and the counts of writes."""
 
     cluster: Cluster
     gaps_ms: list[float] = field(default_factory=list)
@@ -95,7 +95,10 @@ class WritersProcess:
             raise LoadError(f"the writers did not start: {self.last.get('why', 'no answer')}")
 
     def read(self) -> None:
-        """Process the subprocess's events until its output ends. This runs on the reader thread."""
+        """Read the JSON lines that the subprocess with the writing clients prints, such as gaps between acknowledged writes.
+
+        This runs on its own thread until that output ends.
+        """
         assert self.process.stdout is not None
         for line in self.process.stdout:
             event = json.loads(line)
@@ -243,7 +246,7 @@ INJECTORS: Final[dict[str, FaultInjector]] = {"kill": inject_kill, "pause": inje
 
 
 def fill_report(report: Report, measured: list[FailoverResult], options: FailoverOptions) -> None:
-    """Add the table, the JSON data, and any lost or duplicated writes to the report."""
+    """Add each system's write outages to the benchmark report as a table and JSON data, and any lost or duplicated writes."""
     held = "" if options.fault == "kill" else f", for {options.hold_s:g} s each time"
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
     report.facts["settings"] = (
@@ -266,7 +269,7 @@ def fill_report(report: Report, measured: list[FailoverResult], options: Failove
 
 
 def result_row(item: FailoverResult, options: FailoverOptions) -> tuple[str, ...]:
-    """Return the table row of one system."""
+    """Return the benchmark report's row for Loggos or ZooKeeper: its median and worst write outage, and its write counts."""
     counts = [str(item.tally.get(name, "")) for name in COUNTS]
     if not item.gaps_ms:
         return (item.cluster.label, "0", "not measured", "", "", *counts, "")

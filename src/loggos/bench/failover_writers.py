@@ -55,7 +55,7 @@ class WritersSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Tally:
-    """The state that all writers share: the time of the latest acknowledgement, and the counts of successes and failures."""
+    """The counts of successes and failures of all the failover benchmark's ZooKeeper clients, and their last write's time."""
 
     def __init__(self, spec: WritersSpec, emit: Callable[[dict[str, Any]], None]) -> None:
         self.emit = emit
@@ -65,14 +65,17 @@ class Tally:
         self.errors: dict[str, int] = {}
 
     def acknowledge(self, now: float) -> None:
-        """Count an acknowledged write, and emit a "gap" event if more than `gap_ms` have passed since the previous one."""
+        """Count a znode write that the cluster acknowledged at the time `now`.
+
+        If no client had an acknowledgement for longer than the configured threshold, the outage is reported as a "gap" event.
+        """
         if now - self.last > self.gap_s:
             self.emit({"event": "gap", "start": self.last, "end": now})
         self.last = now
         self.acknowledged += 1
 
     def error(self, code: int) -> None:
-        """Count a reply with this error code."""
+        """Count a failed znode write under its ZooKeeper error code."""
         self.errors[str(code)] = self.errors.get(str(code), 0) + 1
 
     def result(self) -> dict[str, Any]:
@@ -89,7 +92,7 @@ class Tally:
 
 
 class WriterConnection(asyncio.Protocol):
-    """One connection of a writer. It passes the connect reply, and then each write's reply, to the writer."""
+    """One TCP connection of a benchmark client to a ZooKeeper server. It passes each complete reply to that client."""
 
     def __init__(self, writer: Writer) -> None:
         self.writer = writer
@@ -139,7 +142,10 @@ class Writer:
         self.last_sent_at = 0.0
 
     def on_connect_reply(self, link: WriterConnection, frame: bytes) -> bool:
-        """Handle the connect reply, and start writing. If the session has expired, close the connection and return False."""
+        """Handle ZooKeeper's ConnectResponse `frame`, and start sending setData requests on the connection `link`.
+
+        If the session has expired, close the connection and return False.
+        """
         _, _, timeout_ms, session, _, password = wire.CONNECT_REPLY.unpack_from(frame)
         if timeout_ms <= 0:
             self.tally.expired += 1
@@ -153,14 +159,14 @@ class Writer:
         return True
 
     def write(self, link: WriterConnection) -> None:
-        """Send the next setData request."""
+        """Send the next setData request for this client's znode on the connection `link`."""
         self.xid += 1
         self.unacknowledged += 1
         self.last_sent_at = time.monotonic()
         link.transport.write(wire.request(self.xid, wire.OP_SET_DATA, self.body))
 
     def on_reply(self, link: WriterConnection, frame: bytes) -> None:
-        """Check and count one reply, and send the next write. An error closes the connection."""
+        """Check and count the setData reply `frame`, and send the next request. An error closes the connection `link`."""
         _, xid, zxid, err = wire.REPLY_HEAD.unpack_from(frame)
         self.zxid = max(self.zxid, zxid)
         if xid != self.xid or err or len(frame) != wire.SET_DATA_REPLY_BYTES:
@@ -181,7 +187,7 @@ class Writer:
         self.unacknowledged = 0
 
     async def run(self) -> None:
-        """Write until cancelled, moving to the next server after each failure."""
+        """Send setData requests until cancelled, moving to the next ZooKeeper server after each failure."""
         failures = 0
         while True:
             before = self.progress_mark()
@@ -193,11 +199,11 @@ class Writer:
                 await asyncio.sleep(PAUSE_S)
 
     def progress_mark(self) -> int:
-        """Return a value that changes with every acknowledgement to this writer."""
+        """Return the znode's last acknowledged version, from which the caller sees whether any write has since succeeded."""
         return self.version
 
     async def run_connection(self) -> None:
-        """Connect and write until the connection breaks or a reply times out."""
+        """Connect to one ZooKeeper server and send setData requests, until the connection breaks or a reply times out."""
         loop = asyncio.get_running_loop()
         host, port = self.spec.addresses[self.server]
         self.last_sent_at = time.monotonic()
@@ -217,7 +223,7 @@ class Writer:
 
 
 async def report_progress(tally: Tally) -> None:
-    """Emit the time of the latest acknowledgement periodically, until cancelled."""
+    """Report the time of the latest acknowledged write to the parent process periodically, until cancelled."""
     while True:
         await asyncio.sleep(PROGRESS_INTERVAL_S)
         tally.emit({"event": "beat", "last": tally.last})
@@ -245,7 +251,7 @@ def print_event(event: dict[str, Any]) -> None:
 
 
 async def serve_stdin(spec: WritersSpec) -> None:
-    """Run the writers until stdin closes."""
+    """Run the failover benchmark's ZooKeeper clients, which write continuously, until the parent process closes stdin."""
     closed = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())

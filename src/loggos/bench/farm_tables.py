@@ -172,7 +172,7 @@ def measured_row(title: str, simulate: Callable[[], int]) -> str:
 
 
 def bare_events(count: int = 1_000_000) -> int:
-    """Simulate about `count` events that do nothing but schedule their successor, and return the number processed."""
+    """Run about `count` events that only schedule their successor, to time the discrete-event simulator. Return how many ran."""
     kernel = Kernel()
 
     def reschedule(left: int) -> None:

@@ -137,7 +137,11 @@ def compare(cut: Cut, predicted: Forecast) -> Outcome:
 
 
 def summary(outcomes: Sequence[Outcome]) -> dict[str, float]:
-    """Return the coverage, headroom and error statistics over all evaluated forecasts."""
+    """Return statistics over all test forecasts in `outcomes`.
+
+    They say how often the recommended capacity covered the actual peak, by how much it exceeded it, and how large the errors
+    were.
+    """
     headroom = [outcome.headroom for outcome in outcomes]
     return {
         "series": len({outcome.name.rpartition(":")[0] for outcome in outcomes}),

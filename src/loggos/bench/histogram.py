@@ -15,13 +15,13 @@ BUCKETS: Final = (64 - SUB_BITS) << SUB_BITS  # enough for 2**63 microseconds
 
 
 def bucket_of(value_us: int) -> int:
-    """Return the index of the bucket for a non-negative value."""
+    """Return the index of the histogram bucket that counts a latency of `value_us` microseconds, which must not be negative."""
     shift = value_us.bit_length() - SUB_BITS - 1
     return value_us if shift <= 0 else (shift << SUB_BITS) + (value_us >> shift)
 
 
 def bucket_upper_bound(bucket: int) -> int:
-    """Return the highest value in µs that falls into a bucket."""
+    """Return the highest latency in µs that the histogram bucket with this index counts."""
     if bucket < 2 << SUB_BITS:
         return bucket
     shift = (bucket >> SUB_BITS) - 1
@@ -42,6 +42,6 @@ def percentile(counts: Sequence[int], quantile: float) -> int:
 
 
 def summary(counts: Sequence[int]) -> dict[str, float]:
-    """Return p50, p99, p99.9 and the maximum in milliseconds."""
+    """Return the p50, p99, p99.9 and maximum latency in milliseconds, from a histogram's count per bucket."""
     names = (("p50_ms", 0.5), ("p99_ms", 0.99), ("p999_ms", 0.999), ("max_ms", 1.0))
     return {name: percentile(counts, quantile) / 1000 for name, quantile in names}

@@ -75,7 +75,7 @@ def warnings() -> list[str]:
 
 
 def machine_facts(directory: Path) -> dict[str, str]:
-    """Return the description of the host that is printed above the results."""
+    """Describe this host for a benchmark report: its hardware, and the file system and fdatasync latency of `directory`."""
     sync = histogram.summary(fdatasync_us(directory))
     load = os.getloadavg()
     memory = psutil.virtual_memory().total / 2**30

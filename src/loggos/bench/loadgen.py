@@ -34,7 +34,7 @@ VALUE_SEED: Final = b"loggos-benchmark-value."
 
 
 class LoadSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of one load: the servers, the operation, the number of clients and the requests in flight per client."""
+    """The settings of the ZooKeeper load generator: the servers, the operation, the clients and their requests in flight."""
 
     addresses: tuple[wire.Address, ...]
     operation: str  # a key of CLIENTS
@@ -47,11 +47,11 @@ class LoadSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LoadError(Exception):
-    """The load failed because of a wrong reply, a lost connection or a timeout. Its results must not be used."""
+    """A load generator run failed because of a wrong reply, a lost connection or a timeout. Its results must not be used."""
 
 
 class LoadState:
-    """The state that all clients of a load share: the latency histogram, the requests in flight, and whether to keep sending."""
+    """The state that all clients of the load generator share: latency histogram, requests in flight, and whether to go on."""
 
     def __init__(self) -> None:
         self.counts = [0] * histogram.BUCKETS  # replaced at the start and at the end of the measured time
@@ -60,25 +60,25 @@ class LoadState:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def fail(self, reason: str) -> None:
-        """Stop sending, and fail the load with a LoadError."""
+        """Make all clients of the load generator stop sending, and end its run with a LoadError that gives `reason`."""
         self.sending = False
         if not self.done.done():
             self.done.set_exception(LoadError(reason))
 
     def drained(self) -> None:
-        """Mark the load as finished, after the last reply has arrived."""
+        """Mark the load generator's run as finished, once its clients have stopped sending and the last reply has arrived."""
         if not self.done.done():
             self.done.set_result(None)
 
     def swap_histogram(self) -> list[int]:
-        """Start an empty latency histogram, and return the previous one."""
+        """Return the histogram of the request latencies recorded so far, and start an empty one, as at the end of the warm-up."""
         finished = self.counts
         self.counts = [0] * histogram.BUCKETS
         return finished
 
 
 class LoadClient(asyncio.Protocol, ABC):
-    """A client that sends one new request for each reply. Subclasses define the requests and the replies."""
+    """A ZooKeeper client of the load generator, which sends one request for each reply. Subclasses define the operation."""
 
     layout: struct.Struct
 
@@ -98,11 +98,11 @@ class LoadClient(asyncio.Protocol, ABC):
 
     @abstractmethod
     def frames(self, count: int) -> bytes:
-        """Return the next `count` encoded requests."""
+        """Return the next `count` ZooKeeper requests of this load generator client, encoded and concatenated."""
 
     @abstractmethod
     def verify(self, data: bytes) -> None:
-        """Check a batch of complete replies. Raises LoadError if one is wrong."""
+        """Check that `data` holds the expected ZooKeeper replies to this client's requests. Raises LoadError if one is wrong."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -112,11 +112,11 @@ class LoadClient(asyncio.Protocol, ABC):
             self.state.fail(f"{self.name}: connection lost with requests in flight ({exc})")
 
     def start(self) -> None:
-        """Fill the client's pipeline by sending its first `depth` requests."""
+        """Send this client's first ZooKeeper requests, as many as it is configured to keep in flight."""
         self.send(self.depth, time.perf_counter())
 
     def send(self, count: int, now: float) -> None:
-        """Send `count` requests, and record their send time."""
+        """Send `count` ZooKeeper requests, and record `now` as their send time, from which their latency is measured."""
         self.sent.append([now, count])
         self.state.in_flight += count
         self.transport.write(self.frames(count))
@@ -142,7 +142,7 @@ class LoadClient(asyncio.Protocol, ABC):
         self.count(count, time.perf_counter())
 
     def check_length(self, partial: bytes) -> None:
-        """Fail the load if the length prefix of an incomplete reply differs from that of a successful reply.
+        """Fail the benchmark if the length prefix of the incomplete ZooKeeper reply `partial` is not that of a success.
 
         Error replies are shorter, so the client would otherwise wait forever for the missing bytes.
         """
@@ -153,7 +153,7 @@ class LoadClient(asyncio.Protocol, ABC):
         self.state.fail(f"{self.name}: expected a reply of {self.layout.size} bytes, got {reason}")
 
     def count(self, count: int, now: float) -> None:
-        """Record the latencies of `count` replies, and send the same number of new requests."""
+        """Record the latencies of `count` ZooKeeper replies that arrived at `now`, and send as many further requests."""
         state = self.state
         sent = self.sent
         left = count
@@ -179,13 +179,13 @@ class LoadClient(asyncio.Protocol, ABC):
 
 
 class RingClient(LoadClient):
-    """A client that repeats one request, encoded in advance with the xids 1 to `RING`."""
+    """A load generator client that repeats one ZooKeeper request, cycling through pre-encoded copies with consecutive xids."""
 
     operation: int
 
     @abstractmethod
     def body(self) -> bytes:
-        """Return the body of the repeated request."""
+        """Return the encoded body of the ZooKeeper request, such as a setData, that this client sends over and over."""
 
     def prepare(self, session: wire.Session) -> None:
         super().prepare(session)
@@ -259,7 +259,7 @@ class GetDataClient(RingClient):
 
 
 class CreateClient(LoadClient):
-    """A client that creates consecutively numbered children of its znode."""
+    """A load generator client that creates consecutively numbered child znodes under a parent znode of its own."""
 
     def __init__(self, state: LoadState, spec: LoadSpec, path: bytes) -> None:
         super().__init__(state, spec, path)
@@ -268,7 +268,7 @@ class CreateClient(LoadClient):
         self.replied = 0
 
     def child(self, number: int) -> bytes:
-        """Return the path of the child with this number."""
+        """Return the path of the child znode with this number, under the parent znode of this load generator client."""
         return b"%s/%010d" % (self.path, number)
 
     def frames(self, count: int) -> bytes:
@@ -297,7 +297,7 @@ def make_value(size: int) -> bytes:
 
 
 async def connect_clients(spec: LoadSpec, state: LoadState) -> list[LoadClient]:
-    """Prepare and connect all clients, spread over the servers."""
+    """Open a ZooKeeper session and create a znode for each client of the load generator, spreading them over the servers."""
     loop = asyncio.get_running_loop()
     clients = []
     for number in range(spec.clients):
@@ -311,7 +311,7 @@ async def connect_clients(spec: LoadSpec, state: LoadState) -> list[LoadClient]:
 
 
 async def wait(state: LoadState, seconds: float) -> None:
-    """Let the load run for up to `seconds`. Raises LoadError as soon as it fails or stops getting replies."""
+    """Wait up to `seconds` while the load generator's clients run. Raises LoadError as soon as one fails or replies stop."""
     until = time.perf_counter() + seconds
     seen = -1
     seen_at = time.perf_counter()
@@ -329,7 +329,10 @@ async def wait(state: LoadState, seconds: float) -> None:
 
 
 async def run_load(spec: LoadSpec, emit: Callable[[dict[str, Any]], None]) -> None:
-    """Run one load and emit its events, ending with the result. Raises LoadError, WireError or OSError if it fails."""
+    """Send the ZooKeeper requests that `spec` describes, and call `emit` with progress events and finally the measurements.
+
+    Raises LoadError, WireError or OSError if the run fails.
+    """
     state = LoadState()
     clients = await connect_clients(spec, state)
     for client in clients:
@@ -354,7 +357,10 @@ async def run_load(spec: LoadSpec, emit: Callable[[dict[str, Any]], None]) -> No
 
 
 def result_event(counts: Sequence[int], elapsed_s: float, cpu_s: float) -> dict[str, Any]:
-    """Return the result event: operation count, throughput, latencies, and the generator's own CPU time per operation."""
+    """Return the load generator's final JSON message: operation count, throughput, latencies and its own CPU per operation.
+
+    `counts` is the latency histogram of the `elapsed_s` measured seconds.
+    """
     operations = sum(counts)
     if not operations:
         raise LoadError("nothing was answered within the measured time")

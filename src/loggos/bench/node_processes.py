@@ -20,7 +20,7 @@ from loggos.host.processes import child_environment
 
 
 class NodeProcesses(ProcessPerNode):
-    """Three node processes, each with its own configuration file."""
+    """A local cluster of three Loggos nodes, each started as a separate process with its own configuration file."""
 
     name = "loggos"
     label = "Loggos"

@@ -175,7 +175,10 @@ class LoggosCluster(Cluster):
         return nodes
 
     def root_pid(self, node: int) -> int | None:
-        """Return a node's pid: the one that `loggos up` printed or, after a restart, that of the child with its port."""
+        """Return the pid of a node that `loggos up` runs, or None if the node is not running.
+
+        It is the pid that `loggos up` printed or, if the node was restarted, that of the child process with the node's port.
+        """
         if self.process is None or self.process.poll() is not None:
             return None
         children = [child for child in psutil.Process(self.process.pid).children() if is_running(child)]

@@ -79,7 +79,7 @@ class ZnodeCreator(asyncio.Protocol):
         self.closed = asyncio.get_running_loop().create_future()  # completes when the current connection ends
 
     async def run(self) -> None:
-        """Create all of this creator's znodes, moving to the next server after each failure."""
+        """Create this connection's share of the benchmark's znodes, moving to the next server after each failure."""
         while self.oldest < self.spec.znodes:
             self.rest, self.next = b"", self.oldest
             self.closed = asyncio.get_running_loop().create_future()
@@ -104,7 +104,7 @@ class ZnodeCreator(asyncio.Protocol):
         self._send(DEPTH)
 
     def _send(self, count: int) -> None:
-        """Send up to `count` more create requests."""
+        """Send ZooKeeper create requests for the next `count` znodes of this connection's share, or for all that remain."""
         frames = []
         while count and self.next < self.spec.znodes:
             path = znode_path(self.spec, self.next)
@@ -157,7 +157,7 @@ class IdleSession(asyncio.Protocol):
         self.is_open = False
 
     async def open(self) -> None:
-        """Connect, resuming the session if there is one. Raises OSError or PopulateError on failure."""
+        """Connect to a ZooKeeper server, and open or resume this session. Raises OSError or PopulateError on failure."""
         host, port = self.spec.addresses[self.server]
         self.attached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         await asyncio.get_running_loop().create_connection(lambda: self, host, port)
@@ -199,7 +199,7 @@ class IdleSession(asyncio.Protocol):
             self.attached.set_exception(PopulateError("a server closed a new connection"))
 
     async def stay_alive(self) -> None:
-        """Send a ping, or try to reconnect if the connection is closed."""
+        """Keep this ZooKeeper session from expiring: send a ping, or try to reconnect if the connection is closed."""
         if self.is_open:
             self.transport.write(wire.request(wire.XID_PING, wire.OP_PING, b""))
         else:
@@ -208,7 +208,7 @@ class IdleSession(asyncio.Protocol):
 
 
 def make_parents(spec: PopulationSpec) -> None:
-    """Create the parent znodes, before the measurement starts."""
+    """Create the parents of the znodes that the cluster is to be filled with, before the timed creation starts."""
     session = wire.Session(spec.addresses[0])
     root = spec.root.encode()
     session.ensure(root)
@@ -228,7 +228,7 @@ async def watch_progress(creators: list[ZnodeCreator]) -> None:
 
 
 async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
-    """Create all znodes. Returns the elapsed seconds and the number of reconnects."""
+    """Fill the cluster with the znodes that `spec` describes. Returns the elapsed seconds and the number of reconnects."""
     await asyncio.to_thread(make_parents, spec)
     creators = [ZnodeCreator(spec, first) for first in range(CREATORS)]
     began = time.perf_counter()
@@ -240,7 +240,7 @@ async def make_znodes(spec: PopulationSpec) -> dict[str, float]:
 
 
 async def open_sessions(spec: PopulationSpec) -> tuple[list[IdleSession], float]:
-    """Open the sessions in batches, spread over the servers. Returns them and the elapsed seconds."""
+    """Open the idle ZooKeeper sessions that `spec` asks for, spread over the servers. Returns them and the elapsed seconds."""
     idle_sessions = [IdleSession(spec, number) for number in range(spec.sessions)]
     began = time.perf_counter()
     for first in range(0, spec.sessions, SESSION_BATCH):
@@ -257,7 +257,7 @@ async def keep_alive(idle_sessions: list[IdleSession]) -> None:
 
 
 async def populate(spec: PopulationSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
-    """Create the znodes and sessions, and keep the sessions alive until `closed` is set."""
+    """Fill the cluster with the znodes and idle sessions that `spec` describes, and keep those alive until `closed` is set."""
     creation = await make_znodes(spec)
     idle_sessions, sessions_s = await open_sessions(spec)
     emit({"event": "made", "znodes": spec.znodes, "sessions": spec.sessions, "sessions_s": sessions_s, **creation})
@@ -275,7 +275,7 @@ def print_event(event: dict[str, Any]) -> None:
 
 
 async def serve_stdin(spec: PopulationSpec) -> None:
-    """Populate the cluster, and keep the sessions alive until stdin closes."""
+    """Fill the cluster with znodes and idle sessions, and keep the sessions alive until the parent process closes stdin."""
     closed = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 4096) else closed.set())

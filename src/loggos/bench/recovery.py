@@ -97,7 +97,7 @@ def run(options: RecoveryOptions) -> Report:
 
 
 def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report: Report) -> None:
-    """Measure each system in turn. A failure is added to the report's problems."""
+    """Measure follower recovery on each system (Loggos, ZooKeeper) in turn. Errors are added to the benchmark report."""
     for item in measured:
         try:
             measure(item, options)
@@ -200,7 +200,7 @@ def mib(size_bytes: float) -> str:
 
 
 def fill_report(report: Report, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
-    """Add the tables and the JSON data to the report."""
+    """Add each system's follower recovery times and peak memory to the benchmark report, as tables and as JSON data."""
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
     population.fill_report(report, [(item.cluster, item.creation) for item in measured if item.creation])
     rows: list[tuple[str, ...]] = []

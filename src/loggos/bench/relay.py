@@ -33,7 +33,7 @@ SO_ORIGINAL_DST: Final = 80
 
 
 class RelaySpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The port to listen on, and the delay to add in each direction."""
+    """The settings of the TCP relay between a benchmark's nodes: its port, and the delay that it adds in each direction."""
 
     port: int
     delay_ms: float
@@ -71,7 +71,7 @@ def local_ports(pid: int) -> list[int]:
 
 
 class Pipe:
-    """One direction of a connection: a queue of chunks with their delivery times.
+    """One direction of a TCP connection through the delaying relay: a queue of byte chunks with their delivery times.
 
     An empty chunk stands for the end of the stream, and None for a closed connection.
     """
@@ -87,7 +87,10 @@ class Pipe:
         self.reverse: Pipe | None = None  # the other direction
 
     def put(self, data: bytes | None) -> None:
-        """Queue received bytes for delivery after the configured network delay. Reading pauses while too much is queued."""
+        """Queue bytes that the TCP relay received from one node, for delivery to the other after the configured delay.
+
+        Reading from the sender pauses while too much is queued.
+        """
         self.queue.append((time.monotonic() + self.switch.delay_s, data))
         self.queued_bytes += len(data or b"")
         if self.queued_bytes > BENCH_RELAY_BYTES_MAX and self.source is not None:
@@ -95,12 +98,12 @@ class Pipe:
         self.schedule_flush()
 
     def schedule_flush(self) -> None:
-        """Set a timer for the first queued chunk, unless delivery is blocked."""
+        """Set a timer for when the TCP relay must forward the oldest queued bytes, unless a network partition blocks them."""
         if self.queue and self.timer is None and self.target is not None and not self.held:
             self.timer = asyncio.get_running_loop().call_at(self.queue[0][0], self.flush)
 
     def flush(self) -> None:
-        """Deliver the chunks that are due, and resume reading."""
+        """Forward the bytes whose delay in the TCP relay has passed to the receiving node, and resume reading from the sender."""
         self.timer = None
         now = time.monotonic()
         while self.queue and not self.held and self.target is not None and self.queue[0][0] <= now:
@@ -117,7 +120,10 @@ class Pipe:
         self.schedule_flush()
 
     def end(self) -> None:
-        """Half-close this direction. If the other direction has ended too, close the connection."""
+        """Pass a sender's end of stream through the TCP relay, by shutting down writing on the socket to the receiver.
+
+        If the receiver has finished sending too, the whole connection is closed.
+        """
         assert self.target is not None
         try:
             self.target.write_eof()
@@ -148,7 +154,7 @@ class Endpoint(asyncio.Protocol):
 
 
 class RelayedConnection(Endpoint):
-    """A relayed connection: the socket from a node, a socket to the node's intended destination, and a queue each way."""
+    """A TCP connection between two nodes that passes through the delaying relay: a socket to each, and a queue each way."""
 
     def __init__(self, switch: Switch) -> None:
         self.switch = switch
@@ -169,7 +175,7 @@ class RelayedConnection(Endpoint):
         self.dialling = asyncio.get_running_loop().create_task(self.dial(), name=f"dial {self.target[1]}")
 
     def destination(self, sock: socket.socket) -> wire.Address:
-        """Return the address that the node connected to before it was redirected."""
+        """Return the address that a node meant to connect to, before nftables redirected its connection `sock` to this relay."""
         port, packed = struct.unpack("!2xH4s8x", sock.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16))
         return socket.inet_ntoa(packed), port
 
@@ -183,7 +189,7 @@ class RelayedConnection(Endpoint):
         return sock
 
     async def dial(self) -> None:
-        """Connect to the address that the node meant to reach, or close the node's connection if that fails."""
+        """Connect the TCP relay to the peer that a node meant to reach. If that fails, close the connection from that node."""
         loop = asyncio.get_running_loop()
         sock = self.outgoing()
         sock.setblocking(False)
@@ -202,7 +208,7 @@ class RelayedConnection(Endpoint):
         self.switch.links.remove(self)
 
     def hold(self, held: bool) -> None:
-        """Block or unblock delivery in both directions."""
+        """Stop (`held`) or resume forwarding a relayed TCP connection's bytes both ways, to simulate a network partition."""
         for pipe in (self.forward, self.backward):
             pipe.held = held
             pipe.schedule_flush()
@@ -216,7 +222,7 @@ def apply_command(switch: Switch, line: bytes) -> None:
 
 
 async def relay(spec: RelaySpec) -> None:
-    """Relay connections and apply commands until stdin closes."""
+    """Forward TCP connections between nodes with a delay, and apply the partition commands on stdin until it closes."""
     loop = asyncio.get_running_loop()
     switch = Switch(spec.delay_ms / 1000)
     server = await loop.create_server(lambda: RelayedConnection(switch), "127.0.0.1", spec.port)

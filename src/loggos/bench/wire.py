@@ -40,7 +40,7 @@ SET_DATA_REPLY_BYTES: Final = REPLY_HEAD_BYTES + STAT_BYTES
 
 
 class WireError(Exception):
-    """A server's reply violates the protocol, or is not the expected one."""
+    """A server's reply violates the ZooKeeper protocol, or is not the expected one."""
 
 
 def connect_request(timeout_ms: int, session: int = 0, password: bytes = NO_PASSWORD, last_zxid: int = 0) -> bytes:
@@ -49,7 +49,7 @@ def connect_request(timeout_ms: int, session: int = 0, password: bytes = NO_PASS
 
 
 def buffer(data: bytes) -> bytes:
-    """Encode bytes with a length prefix."""
+    """Encode bytes as a buffer of the ZooKeeper protocol, with a 4-byte length prefix."""
     return FRAME_HEAD.pack(len(data)) + data
 
 
@@ -74,17 +74,17 @@ def create(path: bytes, value: bytes, flags: int = 0) -> bytes:
 
 
 def exists(path: bytes) -> bytes:
-    """Encode the body of an exists that sets a watch."""
+    """Encode the body of a ZooKeeper `exists` request that sets a watch on `path`."""
     return buffer(path) + b"\x01"
 
 
 def get_data_reply(value_bytes: int) -> struct.Struct:
-    """Return the layout of a getData reply: the header, the value's length, the value and Stat.version."""
+    """Return the `struct.Struct` that unpacks a ZooKeeper getData reply: header, value length, value and znode version."""
     return struct.Struct(f">iiqii{value_bytes}s32xi32x")
 
 
 def create_reply(path_bytes: int) -> struct.Struct:
-    """Return the layout of a create reply: the header, the path's length and the path."""
+    """Return the `struct.Struct` that unpacks a ZooKeeper create reply: header, path length and path."""
     return struct.Struct(f">iiqii{path_bytes}s")
 
 
@@ -99,7 +99,7 @@ def four_letter_word(address: Address, word: bytes, timeout_s: float = 2.0) -> s
 
 
 class Session:
-    """A blocking session on one server. Raises OSError or WireError if it cannot be opened."""
+    """A minimal blocking ZooKeeper client with a session on one server. Raises OSError or WireError if it cannot connect."""
 
     def __init__(self, address: Address, *, session_ms: int = 30_000, timeout_s: float = 10.0) -> None:
         self.address = address

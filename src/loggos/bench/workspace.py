@@ -20,7 +20,7 @@ MEMORY_FILE_SYSTEMS: Final = ("tmpfs", "ramfs")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Systems:
-    """The systems to measure, and the parent of their data directory.
+    """Which systems a benchmark measures (Loggos, and a `peer` such as ZooKeeper), and where their data goes (`data`).
 
     If `data` is None, the temporary directory is used, or the current directory if the temporary one is in memory.
     """
@@ -61,7 +61,10 @@ def directory(systems: Systems) -> Iterator[Path]:
 
 
 def make_clusters(systems: Systems, home: Path, *, revive: bool = False) -> list[Cluster]:
-    """Return the clusters to measure, Loggos first, without starting them."""
+    """Return the Loggos and ZooKeeper clusters that `systems` selects, with their data under `home`, without starting them.
+
+    With `revive`, the Loggos cluster restarts killed nodes automatically.
+    """
     if systems.peer not in PEERS:
         raise ConfigError(f"unknown peer {systems.peer!r}: choose one of {', '.join(PEERS)}")
     clusters: list[Cluster] = [LoggosCluster(home / "loggos", revive=revive)] if systems.loggos else []

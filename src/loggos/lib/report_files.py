@@ -34,7 +34,7 @@ def check_report_path(report: Path, can_access: Callable[[str, int], bool] = os.
 
 
 def write_report(report: Path, text: str, option: str = "--report") -> None:
-    """Write a report as UTF-8. Raises ConfigError if that fails."""
+    """Write `text` to the file `report` as UTF-8. If that fails, raises ConfigError naming the command-line flag `option`."""
     try:
         report.write_text(text, encoding="utf-8")
     except OSError as error:

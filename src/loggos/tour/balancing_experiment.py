@@ -50,7 +50,7 @@ POLICIES_UNDER_TEST: Final = (
 class LoadSpec:
     """The request rate and the servers with which each load balancing policy is measured.
 
-    `utilisation` is the servers' busy share if the work is divided in proportion to their speeds.
+    `utilisation` is the fraction of time that the servers are busy if the work is divided in proportion to their speeds.
     """
 
     clients: int = 8  # Each client has its own pool, which sees only that client's requests.
@@ -64,7 +64,7 @@ class LoadSpec:
 
     @property
     def speeds(self) -> list[float]:
-        """The relative speed of each server."""
+        """The relative speed of each server in the load balancing experiment: 1 for a normal one, and less for a slow one."""
         return [self.slow_speed if number < self.slow else 1.0 for number in range(self.servers)]
 
     @property
@@ -95,7 +95,7 @@ class PolicyResult:
     served: list[int] = field(default_factory=list)  # the requests that each server counted
 
     def slow_share(self) -> float:
-        """Return the share of all requests that the slow servers handled."""
+        """Return the fraction of all requests that this load balancing policy sent to the experiment's slow servers."""
         slow = sum(count for count, speed in zip(self.served, self.speeds, strict=True) if speed < max(self.speeds))
         return slow / max(1, sum(self.served))
 
@@ -164,7 +164,7 @@ def verdict(answer: ResponseHead) -> Verdict:
 
 
 class PolicyExperiment:
-    """Runs the load against one policy and its servers."""
+    """Measures the latency of one load balancing policy, by sending HTTP requests to its own set of local servers."""
 
     def __init__(self, variant: PolicyUnderTest, load: LoadSpec) -> None:
         rng = random.Random(load.seed + 1)
@@ -174,7 +174,10 @@ class PolicyExperiment:
         self.result = PolicyResult(variant, load.speeds)
 
     async def run(self, send_times_s: list[float], begin_s: float) -> PolicyResult:
-        """Start the servers, send all requests, wait for the responses, and return the measurements."""
+        """Start the HTTP servers, send requests to them under one load balancing policy, and return the measured latencies.
+
+        The requests are sent `send_times_s` seconds after the monotonic time `begin_s`.
+        """
         variant = self.result.variant
         result = self.result
         for server in self._servers:
@@ -216,7 +219,7 @@ class PolicyExperiment:
 
 
 async def run_policies(load: LoadSpec, variants: tuple[PolicyUnderTest, ...] = POLICIES_UNDER_TEST) -> list[PolicyResult]:
-    """Run all policies simultaneously under the same load."""
+    """Measure the load balancing policies in `variants` simultaneously, each with its own servers and the same request times."""
     send_times_s = load.send_times_s()
     begin_s = time.monotonic() + 0.2  # leaves time for the servers to start
     return list(await asyncio.gather(*(PolicyExperiment(one, load).run(send_times_s, begin_s) for one in variants)))

@@ -20,7 +20,7 @@ QUIET: Final = {"log_level": 0}
 
 
 def copy(servers: str, source: str, target: str) -> None:
-    """Copy records until the process is killed."""
+    """Copy records from the Kafka topic `source` to the topic `target` in transactions, until the process is killed."""
     producer = Producer({"bootstrap.servers": servers, "transactional.id": "copier", **QUIET})
     producer.init_transactions(TIMEOUT_S)
     reading = {"enable.auto.commit": False, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}

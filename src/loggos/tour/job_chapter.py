@@ -35,14 +35,14 @@ COUNTING: Final = r"tr -s ' \t\r\v\f' '[\n*]' | sort | uniq -c"
 
 
 class FileNodes(NodeProcesses):
-    """Node processes that also serve files."""
+    """The tour's three local Loggos nodes, configured to serve files over WebHDFS as well."""
 
     def config(self, node: int) -> str:
         return f'{super().config(node)}[files]\nport = {self.client_port(node) + WEBHDFS}\nsuperuser = "tour"\n'
 
 
 def _files(lines: list[TextLine]) -> dict[str, bytes]:
-    """Group the lines into files.
+    """Reassemble the tour's input lines into the files that they came from, and return the contents by upload path.
 
     Each file begins with an empty line, so that its first bytes cannot suggest another encoding.
     """

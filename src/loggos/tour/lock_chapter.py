@@ -148,7 +148,10 @@ class LockChapter:
             self.workers.start(number, arguments)
 
     def raise_limit(self, faults_left: int) -> None:
-        """Let the workers count higher, but hold back some increments for each remaining fault, so that it occurs under load."""
+        """Raise the value up to which the worker processes may increment the tour's shared counter.
+
+        Some increments are held back for each of the `faults_left` faults still to be injected, so that each occurs under load.
+        """
         self.limit = self.options.total - int(faults_left * PORTION * self.options.total)
         for number in self.workers.numbers():
             self.workers.send_command(number, f"limit {self.limit}")
@@ -222,7 +225,7 @@ class LockChapter:
         return fault
 
     def wait_for_leader(self, fault: Fault, lost: int) -> None:
-        """Wait until a node other than `lost` is the leader, and record it in the fault."""
+        """Wait until the cluster has elected a leader other than the node `lost`, and note it in the injected fault's record."""
 
         def other() -> int:
             leader = self.nodes.find_leader()
@@ -241,7 +244,10 @@ class LockChapter:
         return bool(mine["index"] >= wanted) and self.nodes.is_serving(node)
 
     def wait_for_workers(self, fault: Fault) -> None:
-        """Wait until every worker has incremented the counter since the fault ended, or the counter is at its current limit."""
+        """Wait until every worker process has incremented the shared counter again since the injected `fault` ended.
+
+        The wait also ends if the counter has reached the value up to which the workers may currently count.
+        """
 
         def all_work() -> bool:
             if len(self.history.increments) >= self.limit:
@@ -253,9 +259,9 @@ class LockChapter:
 
     # --- the final state --------------------------------------------------------------------------------------------------------
     def read_replicas(self) -> None:
-        """Record each node's final counter value and checksums, after waiting until the nodes' checksums agree.
+        """Record the shared counter's final value and the state checksums of each node, once those checksums agree.
 
-        If they still differ after the timeout, they are recorded as they are, and a check fails later.
+        If they still differ after the timeout, they are recorded as they are, and the tour later reports the difference.
         """
         counters = {}
         for node in range(1, NODES + 1):

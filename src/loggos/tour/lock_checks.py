@@ -104,7 +104,7 @@ def steps_not_one(history: LockHistory) -> Iterator[str]:
 
 
 def sequences_twice(history: LockHistory) -> Iterator[str]:
-    """Yield an error message for each write that a worker reported as accepted more than once."""
+    """Yield an error message for each counter increment that a worker process reported as accepted more than once."""
     for (worker, sequence), count in Tally((record.worker, record.sequence) for record in history.increments).items():
         if count > 1:
             yield f"worker {worker} counted its write {sequence} {count} times"
@@ -199,7 +199,7 @@ def faults_missing(history: LockHistory) -> Iterator[str]:
 
 
 def faults_occurred(history: LockHistory) -> CheckResult:
-    """Check that all planned faults occurred under load."""
+    """Check that the tour injected all its planned faults (kills and pauses) while the workers were incrementing the counter."""
     title = "The faults struck under load"
     problems = list(faults_missing(history))
     if problems:

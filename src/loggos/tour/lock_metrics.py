@@ -42,12 +42,12 @@ def increment_times(history: LockHistory) -> list[float]:
 
 
 def waits(history: LockHistory) -> list[float]:
-    """Return the seconds that each lock acquisition took, for those after which the worker incremented the counter."""
+    """Return the seconds that workers waited for the lock, for each acquisition that was followed by a counter increment."""
     return [holding.acquired - holding.asked for holding in history.holdings if holding.increments]
 
 
 def throughput(history: LockHistory) -> float:
-    """Return the accepted increments per second between the first and the last one, including all faults."""
+    """Return the mean number of increments per second of the tour's shared counter, including the outages during faults."""
     times = increment_times(history)
     return (len(times) - 1) / (times[-1] - times[0]) if len(times) > 1 and times[-1] > times[0] else 0.0
 

@@ -19,7 +19,7 @@ RESOLVED: Final = "resolved"  # The response was lost, and reading back showed t
 
 
 class Counter(msgspec.Struct, frozen=True):
-    """The content of the counter's znode.
+    """The content of the znode that holds the shared counter, which the tour's worker processes increment under a lock.
 
     `last` maps each worker to the sequence number of its last accepted write. A worker that lost a response reads it to learn
     whether its write was applied, however many other writes have followed.
@@ -109,9 +109,10 @@ encode_record: Final = msgspec.json.Encoder().encode
 
 
 class Fault(msgspec.Struct, kw_only=True):
-    """An injected fault.
+    """A fault that the tour injected: a kill or pause of the cluster's leader, or a pause of the worker that holds the lock.
 
-    `workers_resumed_at` is when all workers were making increments again. `leader_after` is 0 if the fault hit a worker.
+    `workers_resumed_at` is when all workers were incrementing the shared counter again. `leader_after` is the node that was
+    elected next, or 0 if the fault hit a worker.
     """
 
     kind: str

@@ -56,7 +56,7 @@ EXIT_ABANDONED: Final = 3
 
 
 class WorkerCommands:
-    """Reads the tour's commands from stdin. When stdin closes the tour has exited, so this process exits too."""
+    """Reads the commands that the parent process, `loggos tour`, sends to a worker's stdin. Exits when stdin closes."""
 
     def __init__(self, limit: int) -> None:
         self._changed = threading.Condition()
@@ -79,23 +79,26 @@ class WorkerCommands:
         os._exit(EXIT_ABANDONED)
 
     def allows(self, value: int) -> bool:
-        """Return whether `value` is below the limit up to which the tour currently lets the workers count."""
+        """Return whether the shared counter's `value` is below the limit up to which the parent process lets workers count."""
         return value < self._limit
 
     def wait_for_more(self, value: int) -> None:
-        """Wait until the tour has raised the limit of the counter above `value`."""
+        """Block until the parent process allows this worker to increment the shared counter beyond `value`."""
         with self._changed:
             self._changed.wait_for(lambda: self.allows(value))
 
     def take_hold(self) -> bool:
-        """Return True once for each `hold` command, by which the tour asks the worker to stop before its next write."""
+        """Return True once for each `hold` command from the parent process.
+
+        That command makes the worker stop just before a write while it holds the lock, so that it can be paused there.
+        """
         with self._changed:
             wanted = self._hold
             self._hold = False
             return wanted
 
     def wait_for_go(self) -> None:
-        """Wait until the tour sends `go`, which lets the worker send the write that it has held back."""
+        """Block until the parent process sends `go`, which lets this worker send the counter write that it has held back."""
         with self._changed:
             self._changed.wait_for(lambda: self._go)
             self._go = False
@@ -103,7 +106,10 @@ class WorkerCommands:
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A counter increment that is ready to be sent. `guard` is the holder's lock znode, and `before` is the counter as read."""
+    """A prepared write that increments the shared counter, on the condition that the worker's lock znode still exists.
+
+    `guard` is the path of that znode, and `before` is the counter as the worker read it.
+    """
 
     guard: str
     guard_version: int
@@ -116,7 +122,10 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class WriteOutcome:
-    """The final outcome of a write. `answers` has the server's response or the connection error of each attempt."""
+    """Whether a worker's write to the shared counter's znode was applied in the end, after any retries.
+
+    `answers` has the server's response or the connection error of each attempt.
+    """
 
     applied: bool
     outcome: str
@@ -146,13 +155,13 @@ class Worker:
         os.write(sys.stdout.fileno(), encode_record(record) + b"\n")
 
     def read(self) -> tuple[Counter, Any]:
-        """Return the counter and its stat, retrying after a lost connection."""
+        """Read the znode of the shared counter, and return its content and its stat. A lost connection is retried."""
         data, stat = self.client.retry(self.client.get, COUNTER_PATH)
         return msgspec.json.decode(data, type=Counter), stat
 
     # --- the work ---
     def run(self) -> None:
-        """Acquire the lock and increment the counter repeatedly, until the counter reaches `total`."""
+        """Repeatedly acquire the ZooKeeper lock and increment the shared counter, until that reaches its final value."""
         value = 0
         while value < self.total:
             self.commands.wait_for_more(value)
@@ -160,7 +169,7 @@ class Worker:
         self.report(WorkerFinished(self.number, time.monotonic(), self.sessions))
 
     def hold_once(self) -> int:
-        """Acquire the lock, increment a few times, and release it. Returns the last counter value that was seen."""
+        """Acquire the ZooKeeper lock, increment the shared counter a few times, and unlock. Returns the last value seen."""
         lock = Lock(self.client, LOCK_PATH, f"worker {self.number}")
         asked = time.monotonic()
         lock.acquire()
@@ -178,9 +187,9 @@ class Worker:
         return value
 
     def increment_under(self, guard: str, guard_version: int, token: int) -> tuple[int, int]:
-        """Make up to `holding_max` increments, each conditional on the lock znode `guard` still existing.
+        """Increment the shared counter a few times, each on the condition that this worker's lock znode `guard` still exists.
 
-        Returns the last counter value that was seen, and the number of increments.
+        `token` is the fencing token to store with it. Returns the last counter value that was seen, and the number of increments.
         """
         hold = self.commands.take_hold()
         value = done = 0
@@ -199,16 +208,20 @@ class Worker:
         return value, done
 
     def prepare(self, guard: str, guard_version: int, token: int, counter: Counter, counter_version: int) -> Write:
-        """Build the write that increments the counter, with the next sequence number."""
+        """Build, without sending it, the write that adds 1 to the shared `counter` and stores the fencing `token` with it.
+
+        It will succeed only if the worker's lock znode `guard` and the counter's znode still have the given versions.
+        """
         self.sequence += 1
         last = {**counter.last, str(self.number): self.sequence}
         after = Counter(value=counter.value + 1, token=token, worker=self.number, last=last)
         return Write(guard, guard_version, token, self.sequence, counter, counter_version, encode_record(after))
 
     def write_after_pause(self, write: Write) -> bool:
-        """Hold back a write while the tour pauses this process, then send it and report its outcome.
+        """Delay a write to the shared counter until the parent process has paused and resumed this one, then send it.
 
-        Returns whether the write was applied.
+        By then the worker should have lost the lock. Reports the outcome to the parent, and returns whether the write was
+        applied.
         """
         after = write.before.value + 1
         self.report(PreparedWrite(self.number, write.token, after, time.monotonic()))
@@ -223,7 +236,7 @@ class Worker:
 
     # --- one write ---
     def send(self, write: Write) -> WriteOutcome:
-        """Send a write repeatedly until its outcome is known."""
+        """Send a write to the shared counter's znode, and resend it after connection errors until its outcome is known."""
         answers: list[str] = []
         while True:
             try:
@@ -239,7 +252,7 @@ class Worker:
             return self.read_back(write, tuple(answers)) if len(answers) > 1 else WriteOutcome(False, cause, 0, tuple(answers))
 
     def transaction(self, write: Write) -> list[Any]:
-        """Check the lock znode and set the counter in one transaction."""
+        """Send one ZooKeeper transaction that checks that this worker's lock znode exists and sets the shared counter's znode."""
         request = self.client.transaction()
         request.check(write.guard, write.guard_version)
         request.set_data(COUNTER_PATH, write.data, write.counter_version)
@@ -247,7 +260,7 @@ class Worker:
         return results
 
     def read_back(self, write: Write, answers: tuple[str, ...]) -> WriteOutcome:
-        """Read the counter to find out whether a write whose retry was rejected had been applied by an earlier attempt."""
+        """Read the shared counter's znode to learn whether a write whose retry was rejected was applied by an earlier attempt."""
         self.client.retry(self.client.sync, COUNTER_PATH)
         counter, stat = self.read()
         if counter.last.get(str(self.number)) != write.sequence:
@@ -256,7 +269,7 @@ class Worker:
         return WriteOutcome(True, RESOLVED, stat.mzxid if mine else 0, answers)
 
     def report_outcome(self, write: Write, answer: WriteOutcome) -> bool:
-        """Report a write's outcome, and return whether it was applied."""
+        """Report to the parent process whether a write to the shared counter was applied or rejected. Return True if applied."""
         after = write.before.value + 1
         now = time.monotonic()
         if not answer.applied:

@@ -139,7 +139,7 @@ def run_checks(results: PlanningResults) -> list[CheckResult]:
 
 
 def answered(results: PlanningResults) -> CheckResult:
-    """Check that clients and servers counted every request exactly once."""
+    """Check that every request of the load balancing experiment was answered, and that the servers counted each one once."""
 
     def problems() -> Iterator[str]:
         for result in results.policy_results:
@@ -205,6 +205,9 @@ def no_node_too_many(results: PlanningResults) -> CheckResult:
 
 
 def verdict(title: str, evidence: str, problems: Iterator[str], look_at: str) -> CheckResult:
-    """Return a check result that passes if `problems` is empty, and otherwise has those messages as its evidence."""
+    """Return the result of one of the tour's checks, which passes with the text `evidence` if there are no `problems`.
+
+    Otherwise those error messages are shown instead. `look_at` tells the user what to inspect after a failure.
+    """
     found = list(problems)
     return CheckResult(title, not found, "; ".join(found) or evidence, look_at)

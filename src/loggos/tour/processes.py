@@ -68,7 +68,7 @@ class WorkerProcesses:
         return self.directory / f"worker{number}.log"
 
     def numbers(self) -> list[int]:
-        """Return the numbers of the started workers."""
+        """Return the numbers that identify the worker subprocesses that the tour has started."""
         return list(self._workers)
 
     def pid(self, number: int) -> int:

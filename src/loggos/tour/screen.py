@@ -40,7 +40,7 @@ class TourScreen:
         self.line(text, "bold")
 
     def event(self, text: str, style: str = "") -> None:
-        """Print an event, with the seconds since the tour started."""
+        """Print a line about something that just happened in the tour, prefixed with the seconds since the tour started."""
         self.line(f"  {time.monotonic() - self.began:5.1f} s  {text}", style)
 
     # --- progress ---

@@ -44,7 +44,7 @@ QUIET: Final = {"log_level": 0}
 
 
 class Brokers(NodeProcesses):
-    """Node processes that also serve streams."""
+    """The tour's three local Loggos nodes, configured to serve as Kafka brokers as well."""
 
     def config(self, node: int) -> str:
         port = self.client_port(node)
@@ -154,7 +154,7 @@ class StreamChapter:
         self.screen.event(f"all {len(self.lines):,} lines are acknowledged")
 
     def _send_some(self, count: int) -> None:
-        """Produce the next `count` lines, or as many as the producer's queue accepts."""
+        """Produce the next `count` lines of the input text to the Kafka topic, or as many as the producer's queue accepts."""
         for line in self.lines[self._sent : self._sent + count]:
             headers: list[Any] = [("n", b"%d" % line.number)]
             try:
@@ -165,7 +165,7 @@ class StreamChapter:
         self._poll()
 
     def _poll(self) -> int:
-        """Process delivery reports, and return the number of acknowledged lines."""
+        """Poll the Kafka producer for delivery reports, and return how many lines of the input text are acknowledged so far."""
         self._producer.poll(0.01)
         return sum(map(len, self._acked.values()))
 
@@ -215,7 +215,7 @@ class StreamChapter:
         self._inject_fault("killed", self.brokers.kill, self.brokers.restart)
 
     def _pause(self) -> None:
-        """Pause a broker. It resumes as a stale leader, whose writes are fenced."""
+        """Pause a Kafka broker until others lead its partitions. It then resumes as a stale leader, whose writes are fenced."""
         self._inject_fault("paused", self.brokers.pause, self.brokers.resume)
 
     # --- reading -------------------------------------------------------------------------------------------------------------

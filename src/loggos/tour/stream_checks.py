@@ -14,7 +14,10 @@ RecordPosition = tuple[int, int]  # partition, offset
 
 
 class BrokerFault(NamedTuple):
-    """A broker fault. `gap_s` is the longest time without an acknowledgement in any partition that the broker led."""
+    """A kill or pause of a Kafka broker that the tour injected.
+
+    `gap_s` is the longest time without an acknowledgement in any partition that the broker led.
+    """
 
     what: str
     gap_s: float
@@ -23,7 +26,7 @@ class BrokerFault(NamedTuple):
 
 
 class StreamHistory(msgspec.Struct):
-    """What the chapter observed.
+    """What the tour observed while it sent lines of text through a Kafka topic under faults, and copied that topic.
 
     - `total`: the number of lines that were produced.
     - `read` and `copied`: the line number at each position of the topic and of its copy.

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class LazyCoroutine(Coroutine[Any, Any, T]):
-    """A coroutine that is created only when it is first run."""
+    """A coroutine object that creates the real coroutine only when it is first run, so that nothing is sent before that."""
 
     _running: Coroutine[Any, Any, T] | None = None
 

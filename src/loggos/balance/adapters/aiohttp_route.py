@@ -43,7 +43,7 @@ def connection_of(routed_session: aiohttp.ClientSession) -> aiohttp.connector.Co
 
 @lru_cache(POOL_ENDPOINTS_MAX)
 def _server(scheme: str, name: str) -> URL:
-    """Return the URL of the endpoint `name`."""
+    """Return the URL scheme://host:port of the server whose endpoint name is `name` ("host:port")."""
     host, port = split_address(name)
     return URL.build(scheme=scheme, host=host, port=port)
 

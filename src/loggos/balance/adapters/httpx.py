@@ -37,7 +37,7 @@ Key = Callable[[httpx.Request], bytes | None]
 
 
 class _BaseTransport:
-    """The logic that the synchronous and asynchronous transports share."""
+    """The base of the synchronous and asynchronous httpx transports that send each request to a server of a `Pool`."""
 
     def __init__(self, pool: Pool, key: Key | None, service: str | None) -> None:
         self._pool = pool

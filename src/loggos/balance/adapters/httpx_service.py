@@ -27,7 +27,7 @@ ORIGINAL_REQUEST: Final = "loggos.asked"  # the name of the request extension
 
 
 class OriginalRequest(NamedTuple):
-    """The URL that the caller requested, and the origin whose requests go through the pool."""
+    """What an httpx request remembers across redirects: the caller's URL, and the origin of the load-balanced service."""
 
     url: httpx.URL
     service: str | None
@@ -56,10 +56,10 @@ class ServiceMatcher:
         return bool(_origin(request.url) != original.service)
 
     def adopts(self, request: httpx.Request, error: httpx.ConnectError) -> bool:
-        """Return whether a request that failed to connect should be sent through the pool instead, and mark it so.
+        """Return whether an httpx request that failed to connect should be load-balanced instead, and mark it so.
 
-        Its host is taken as another name for the service if no service name was configured, DNS does not know the host, and the
-        URL came from the caller and not from a redirect.
+        Its host is taken as another name for the load-balanced service if no service name was configured, DNS does not know the
+        host, and the URL came from the caller and not from a redirect.
         """
         original = request.extensions[ORIGINAL_REQUEST]
         if self._named or original.url != request.url or not _is_unknown_host(error):

@@ -27,13 +27,13 @@ class WindowCount:
         self._slice = 0
 
     def add(self, now_s: float) -> None:
-        """Count one event."""
+        """Count one event, such as a request or a retry, in the sliding time window at the time `now_s`."""
         self._advance(now_s)
         self._counts[self._slice % SLICES] += 1
         self._total += 1
 
     def total(self, now_s: float) -> int:
-        """Return the number of events in the window."""
+        """Return how many events, such as requests or retries, were counted in the sliding time window that ends at `now_s`."""
         self._advance(now_s)
         return self._total
 

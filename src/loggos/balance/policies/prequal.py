@@ -210,6 +210,6 @@ class Prequal(Policy):
         return min(max(1.0, (1 + self._slack) / net), USES_MAX) if net > 0 else USES_MAX
 
     def _rounded(self, uses: float) -> float:
-        """Round `uses` up or down at random, so that the mean is `uses`."""
+        """Round `uses`, the number of picks for which a load report may be used, up or down at random, keeping its mean."""
         whole_uses = int(uses)
         return whole_uses + (self._rng.random() < uses - whole_uses)

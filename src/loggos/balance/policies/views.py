@@ -80,7 +80,7 @@ class LoadTable(Generic[AnyLoad]):
         self._removed: dict[str, AnyLoad] = {}
 
     def __getitem__(self, name: str) -> AnyLoad:
-        """Return the load of a current endpoint. Raises KeyError for any other name."""
+        """Return the counter of requests in flight to the endpoint `name`. Raises KeyError if it is unknown or was removed."""
         return self._current[name]
 
     def __contains__(self, name: str) -> bool:

@@ -103,12 +103,12 @@ class CallAttempt(Generic[T]):
 
     @property
     def good(self) -> bool:
-        """Whether the attempt has a result that needs no retry."""
+        """Whether this attempt to send a request returned a result, and that result needs no retry."""
         return self.error is None and not self.verdict.retry
 
     @property
     def preference(self) -> int:
-        """A rank for choosing among hedged attempts, where the highest wins.
+        """A rank for choosing among concurrent attempts of one hedged request, where the highest wins.
 
         It is 3 for a result that needs no retry, 2 for any other result, 1 for an error, and 0 if the attempt was never sent.
         """
@@ -117,7 +117,10 @@ class CallAttempt(Generic[T]):
         return 0 if self.rejected else 1
 
     def classify(self, classify: Classifier[T] | None) -> None:
-        """Ask the function `classify` whether the result is a success, and record its answer and load report for the endpoint."""
+        """Pass this attempt's result to the caller's function `classify`, which says whether the request succeeded.
+
+        A failure is counted against the endpoint, and any load report in the result goes to the load balancing policy.
+        """
         if classify is not None:
             self.verdict = classify(self.result)  # type: ignore[arg-type]  # without an error there is a result, possibly None
             self.lease.report(self.verdict.report)
@@ -130,7 +133,7 @@ class CallAttempt(Generic[T]):
 
 
 class RetryState:
-    """The state of one call: the endpoints tried, the remaining time, and the decision whether to retry."""
+    """The retry state of one load-balanced request: the endpoints tried, the time left, and whether to try again."""
 
     def __init__(self, pool: Pool, plan: CallPlan) -> None:
         self._pool = pool
@@ -142,7 +145,7 @@ class RetryState:
         self._begun = False
 
     def lease(self) -> Lease:
-        """Return a `Lease` that picks the endpoint for the next attempt when it is entered, preferring one not tried yet."""
+        """Return a `Lease`, a context manager that picks the endpoint for a request's next attempt, preferring an untried one."""
         is_repeat, self._begun = self._begun, True
         avoid = self.tried
         if self._retry_after and not self._pool.core.has_other_endpoints(self.tried):
@@ -155,19 +158,22 @@ class RetryState:
             self._retry_after[attempt.lease.endpoint.name] = self._pool.core.clock() + attempt.verdict.not_before_s
 
     def _backing_off(self) -> list[str]:
-        """Return the endpoints whose Retry-After time has not passed."""
+        """Return the endpoints that answered this request with a Retry-After time that has not passed yet."""
         now_s = self._pool.core.clock()
         return [name for name, until_s in self._retry_after.items() if until_s > now_s]
 
     def _retry_after_s(self) -> float:
-        """Return the seconds until the first endpoint's Retry-After time has passed, or 0 if some endpoint may be tried now."""
+        """Return how many seconds a retry must wait because every eligible endpoint has answered with Retry-After.
+
+        The wait ends with the earliest of those times. It is 0 if some endpoint may be tried now.
+        """
         waiting = self._backing_off()
         if not waiting or self._pool.core.has_other_endpoints(waiting):
             return 0.0
         return min(self._retry_after[name] for name in waiting) - self._pool.core.clock()
 
     def left_s(self) -> float | None:
-        """Return the seconds until the deadline, or None without one. Raises DeadlineExceededError if it has passed."""
+        """Return the seconds until the request's deadline, or None without one. Raises DeadlineExceededError once it passes."""
         if self._deadline is None:
             return None
         left_s = self._deadline.left_s(self._pool.core.clock())
@@ -192,7 +198,10 @@ class RetryState:
         )
 
     def timeout_error(self, lease: Lease, limit_s: float | None, error: Exception) -> DeadlineExceededError:
-        """Return the exception for an attempt that timed out."""
+        """Return the DeadlineExceededError for an attempt to send a request that timed out after `limit_s` seconds.
+
+        The message names the endpoint in `lease`, and `error` becomes the exception's cause.
+        """
         name = lease.endpoint.name
         what = f"the request to {name} was not sent" if lease.excused else f"{name} did not respond"
         slow = DeadlineExceededError(f"pool {self._pool.name}: {what} within {limit_s or 0:.3g} s")

@@ -36,7 +36,7 @@ class EndpointCounters:
 
 @dataclass(slots=True)
 class Assignment:
-    """The assignment of one request to an endpoint."""
+    """The record of a request in flight: the endpoint that was picked for it, its start time, and that endpoint's counters."""
 
     endpoint: Endpoint
     started_s: float
@@ -88,7 +88,7 @@ class PoolCore:
             self._counters = {name: self._counters.get(name) or EndpointCounters() for name in self._by_name}
 
     def members(self) -> tuple[Endpoint, ...]:
-        """Return all endpoints."""
+        """Return all endpoints of the load balancing pool, whether or not they are healthy."""
         with self._lock:
             return self._endpoints
 

@@ -53,7 +53,7 @@ class Lease:
 
     @property
     def endpoint(self) -> Endpoint:
-        """The chosen endpoint. Raises `PoolError` if the lease has not been entered."""
+        """The server that was picked for this request. Raises `PoolError` until the lease is entered with `with`."""
         if self._assignment is None:
             raise PoolError(f"a lease of pool {self._pool.name} has no endpoint until it is entered: use `with` or `async with`")
         return self._assignment.endpoint
@@ -68,7 +68,7 @@ class Lease:
         self._ok = False
 
     def succeeded(self) -> None:
-        """Count the request as a success even if an exception is raised."""
+        """Count the request as a success of its endpoint, even if the lease's `with` block raises an exception."""
         self._ok = True
 
     def given_up(self) -> None:
@@ -86,12 +86,18 @@ class Lease:
         self._abandoned = True
 
     def reached(self) -> None:
-        """Record that the endpoint was connected to, so that a later error is not taken as proof that nothing was sent."""
+        """Record that the client has connected to the endpoint, so the request may have been sent.
+
+        A later error then does not justify retrying a request that is not idempotent.
+        """
         self.unsent = False
 
     @property
     def excused(self) -> bool:
-        """Whether `succeeded` or `given_up` was called, so that an exception does not count against the endpoint."""
+        """Whether an exception is not to count against the endpoint, because the caller has marked the request's outcome.
+
+        The caller marks it as a success with `succeeded`, or as neither success nor failure with `given_up`.
+        """
         return self._abandoned or self._ok is True
 
     def blames(self, error: BaseException) -> bool:

@@ -197,7 +197,7 @@ class PoolMaintenance:
     # --- probes --------------------------------------------------------------------------------------------------------
 
     def send_probes(self, *, in_loop: bool) -> None:
-        """Ask the endpoints that the policy selects for their load, in the background.
+        """Ask endpoints for their current load in the background, if the load balancing policy wants any asked.
 
         Call it after each pick of an endpoint. `in_loop` says whether the caller is a coroutine.
         """

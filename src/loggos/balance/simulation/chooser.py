@@ -12,7 +12,7 @@ from loggos.balance.types import Endpoint, Policy, Report
 
 
 class Chooser(Protocol):
-    """The subset of `Balancer` that the simulation calls. The methods are documented there."""
+    """The interface through which the simulation uses a load balancer: the subset of `Balancer`'s methods that it calls."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None: ...
 

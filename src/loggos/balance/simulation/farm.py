@@ -43,7 +43,7 @@ class _Host:
 
 
 class _Attempt:
-    """One attempt of a request at one server."""
+    """One attempt to send a simulated request to one server. A retry is a separate attempt."""
 
     __slots__ = ("arrived_s", "chooser", "host", "is_open", "key", "number", "sent_s", "ticket", "timer", "tried", "work_s")
 
@@ -61,7 +61,7 @@ class _Attempt:
         self.is_open = False  # whether the balancer is waiting for the response
 
     def next_attempt(self) -> _Attempt:
-        """Return the next attempt of the same request."""
+        """Return a retry of this simulated request, which remembers the servers that were already tried."""
         other = _Attempt(self.number, self.chooser, self.arrived_s, self.work_s, self.key)
         other.tried = (*self.tried, self.host.endpoint.name)
         return other
@@ -93,7 +93,7 @@ class Farm:
         self._busy_s: list[float] = []
 
     def run(self) -> FarmResult:
-        """Run until no event is left, and return the result."""
+        """Run the load balancing simulation until no event is left, and return the latencies and the servers' utilization."""
         for failure in self._scenario.failures:
             self._kernel.at(failure.at_s, self._start_failure, failure)
             if failure.until_s < math.inf:
@@ -173,7 +173,7 @@ class Farm:
             request.chooser.finished(host.endpoint.name, now_s, now_s - request.sent_s, True, report)
 
     def _fail(self, request: _Attempt) -> None:
-        """Handle an attempt that was refused, lost or timed out, and retry it elsewhere if that is allowed."""
+        """Record that a simulated request was refused, lost or timed out, and retry it at another server if that is allowed."""
         now_s = self._kernel.now_s
         chooser = request.chooser
         self._close(request)

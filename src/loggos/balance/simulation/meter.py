@@ -29,7 +29,7 @@ class Meter(Protocol):
         ...
 
     def report(self, now_s: float) -> Report:
-        """Return the current load."""
+        """Return the simulated server's load: its requests in flight, and the expected latency of the next request."""
         ...
 
 

@@ -113,9 +113,10 @@ def _fixed_point(servers: int, load: float, d: int) -> list[int]:
 def _fill(
     policy: Policy, endpoints: tuple[Endpoint, ...], queues: list[int], works: Dice, free_at: list[float]
 ) -> list[tuple[float, int, float]]:
-    """Give each server its initial number of requests from `queues` at time 0, and set in `free_at` when it will be idle.
+    """Put `queues[i]` requests into the queue of each simulated server i at time 0, before the first arrival.
 
-    Return a heap with the (completion time, server index, latency) of these requests.
+    Their service times are drawn from `works`, and `free_at[i]` is set to when server i will be idle. Return a heap with the
+    (completion time, server index, latency) of these requests.
     """
     ends = []
     for index, length in enumerate(queues):

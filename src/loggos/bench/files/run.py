@@ -35,7 +35,7 @@ class Operation(NamedTuple):
     reuse_connection: bool = False
 
     def name(self, kind: FileWorkload) -> str:
-        """Return the label of this operation's table row."""
+        """Return the label of the benchmark report's row for this WebHDFS operation on files of the size `kind`."""
         return f"{self.op} {kind.name}{', connections kept' * self.reuse_connection}"
 
 

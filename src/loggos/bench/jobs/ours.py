@@ -11,7 +11,7 @@ from loggos.jobs.model import job
 
 @job
 class records:
-    """Word count with a map function per record."""
+    """A MapReduce word count job whose map function is called once per line, and yields (word, 1) pairs."""
 
     combine = sum
 
@@ -22,14 +22,14 @@ class records:
 
 @job
 class keys:
-    """Word count with a map function that returns only keys."""
+    """A MapReduce word count job whose map function returns only the words of a line, which the framework counts."""
 
     map_keys = staticmethod(str.split)
 
 
 @job
 class batches:
-    """Word count with a map function per block, using pyarrow."""
+    """A MapReduce word count job whose map function gets a whole block of text, and counts its words with pyarrow."""
 
     combine = sum
 

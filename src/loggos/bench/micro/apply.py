@@ -66,7 +66,10 @@ class Driver:
         return commands
 
     def apply(self, commands: list[bytes], with_replies: bool) -> float:
-        """Apply the commands, and return the CPU seconds. Every operation must succeed."""
+        """Apply log commands to the znode state machine, and return the CPU seconds taken. Every operation must succeed.
+
+        With `with_replies`, the state machine also builds the replies for the clients.
+        """
         apply = self.machine.apply
         stamps = Stamps(1_700_000_000_000 + self.index, 1, NEWEST_LEVEL)
         began = time.process_time()
@@ -91,7 +94,10 @@ def measure_operations() -> None:
 
 
 def time_round(driver: Driver, name: str, make: object, paths: list[bytes], size: int, with_replies: bool) -> float:
-    """Run one operation on all paths, and return microseconds per operation. The set of znodes is the same afterwards."""
+    """Apply the ZooKeeper operation `name` to each znode in `paths`, and return the CPU microseconds per operation.
+
+    `make` encodes one request, and each log command holds `size` of them. The set of znodes is the same afterwards.
+    """
     assert callable(make)
     setup_size = 64
     if name == "create":

@@ -73,7 +73,7 @@ class PolicyDriver:
             policy.probed(name, now_s, self.reports[sent % 77])
 
     def decide(self, times: int) -> None:
-        """Start one request and finish the oldest one, `times` times."""
+        """Let the load balancing policy route one simulated request and complete the oldest one in flight, `times` times."""
         finished = self.policy.finished
         reports = self.reports
         in_flight = self.in_flight
@@ -108,7 +108,7 @@ class BalancerDriver:
         self.in_flight.append((chosen.name, now_s))
 
     def decide(self, times: int) -> None:
-        """Start one request and finish the oldest one, `times` times."""
+        """Let the load balancer route one simulated request and complete the oldest one in flight, `times` times."""
         for _ in range(times):
             self.send()
             name, sent_s = self.in_flight.popleft()

@@ -43,7 +43,7 @@ class Spinner:
         self.is_on = True
 
     def spin(self) -> None:
-        """Compute for SPIN_S, and schedule the same for the next iteration of the event loop."""
+        """Burn CPU for a fraction of a millisecond in each iteration of the event loop, to imitate a busy server."""
         until = time.perf_counter() + SPIN_S
         while time.perf_counter() < until:
             pass

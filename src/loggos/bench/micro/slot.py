@@ -204,7 +204,7 @@ class MemorySpawner:
 
 
 class MemoryEnvironment:
-    """The parts of `Environment` that a node needs here, with an in-memory network and disk."""
+    """The clock, randomness, network and disk that a Loggos node runs on in this benchmark. The last two are in memory."""
 
     def __init__(self, network: MemoryNetwork) -> None:
         self.loop = asyncio.get_running_loop()
@@ -219,7 +219,7 @@ class MemoryEnvironment:
 
 
 class Writer(asyncio.Protocol):
-    """A client that sends its next write when the previous one is acknowledged."""
+    """A benchmark ZooKeeper client that sends its next setData request when the previous one is acknowledged."""
 
     def __init__(self, path: bytes, group: WriterGroup) -> None:
         self._path = path
@@ -256,7 +256,7 @@ class Writer(asyncio.Protocol):
 
 
 class WriterGroup:
-    """The writers of a run, and the number of writes that remain."""
+    """The benchmark's ZooKeeper clients, and the number of setData requests that they have yet to send."""
 
     def __init__(self, writers: int) -> None:
         self._not_joined = writers
@@ -267,14 +267,14 @@ class WriterGroup:
         self.event = asyncio.Event()
 
     def joined(self, writer: Writer) -> None:
-        """Register a writer that has its session and znode. Once all are registered, `wait` returns."""
+        """Register a benchmark client that has its session and its znode. The last one to do so ends the set-up phase."""
         self.writers.append(writer)
         self._not_joined -= 1
         if not self._not_joined:
             self.event.set()
 
     def acknowledge(self) -> bool:
-        """Count an acknowledged write, and return whether the writer should send another."""
+        """Count an acknowledged setData request, and return whether the benchmark client that sent it should send another."""
         self.left -= 1
         if self.left >= 0:
             return True
@@ -284,18 +284,21 @@ class WriterGroup:
         return False
 
     def failed(self, reason: str) -> None:
-        """Record why a writer failed, so that `wait` raises."""
+        """Record why a benchmark client failed, and wake the task that waits for the clients, which then exits with `reason`."""
         self._failure = reason
         self.event.set()
 
     async def wait(self) -> None:
-        """Wait until all writers are connected or, during `run`, have finished. Raises SystemExit if one lost its connection."""
+        """Wait until all benchmark clients have connected or, once they are writing, have finished their writes.
+
+        Raises SystemExit if one has lost its connection.
+        """
         await self.event.wait()
         if self._failure:
             raise SystemExit(f"micro.slot: {self._failure}")
 
     async def run(self, writes: int) -> None:
-        """Start all writers, and wait until about `writes` writes have been acknowledged."""
+        """Let all benchmark clients send setData requests, and wait until about `writes` of them have been acknowledged."""
         self.event.clear()
         self.left, self._in_flight = writes, len(self.writers)
         for writer in self.writers:
@@ -310,7 +313,7 @@ async def wait_until(condition: Callable[[], bool]) -> None:
 
 
 async def measure(clients: int, rounds: int, writes: int) -> None:
-    """Run the measurement, and print its results."""
+    """Run three in-memory nodes with `clients` ZooKeeper clients, and print the CPU time per replicated znode write."""
     network = MemoryNetwork()
     voters = {str(node): f"{HOST}:{100 + node}" for node in (1, 2, 3)}
     nodes: list[Node] = []

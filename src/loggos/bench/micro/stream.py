@@ -109,7 +109,7 @@ class SharedLog:
     cluster_ms = leader = 0
 
     def service_context(self, node: int, network: MemoryNetwork) -> Any:
-        """Return a stand-in for a broker's `ServiceContext`."""
+        """Return a stand-in for what a node gives its Kafka broker: configuration, in-memory I/O and the replicated log."""
 
         async def propose_and_wait(command: Command) -> Outcome:
             done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
@@ -124,7 +124,7 @@ class SharedLog:
 
 
 async def start(shared_log: SharedLog, network: MemoryNetwork) -> None:
-    """Register and start three brokers."""
+    """Start three Kafka brokers in this process on the in-memory `network`, and register them in their shared metadata."""
     for node in BROKERS:
         addresses = (Address("kafka", f"{HOST}:{100 + node}"), Address(REPLICAS, f"{HOST}:{200 + node}"))
         shared_log.members.registrations.put(
@@ -159,7 +159,7 @@ def batch(records: int, size: int) -> bytes:
 
 
 class Producer(asyncio.Protocol):
-    """A client that sends its next batch when the previous one is acknowledged."""
+    """A benchmark Kafka client that sends its next record batch when the previous one is acknowledged."""
 
     def __init__(self, frame: bytes, group: ProducerGroup) -> None:
         self._frame = frame
@@ -169,7 +169,7 @@ class Producer(asyncio.Protocol):
         self._transport = transport
 
     def send(self) -> None:
-        """Send the Produce request once."""
+        """Send this benchmark client's pre-encoded Kafka Produce request to its broker once more."""
         self._transport.write(self._frame)
 
     def data_received(self, data: bytes) -> None:
@@ -180,7 +180,7 @@ class Producer(asyncio.Protocol):
 
 
 class ProducerGroup:
-    """The producers of a run, and the number of batches that remain."""
+    """The benchmark's Kafka producers, and the number of record batches that they have yet to send."""
 
     def __init__(self) -> None:
         self.producers: list[Producer] = []
@@ -188,7 +188,7 @@ class ProducerGroup:
         self._done = asyncio.Event()
 
     def acknowledge(self) -> bool:
-        """Count an acknowledged batch, and return whether the producer should send another."""
+        """Count an acknowledged Kafka record batch, and return whether its producer should send another."""
         self.left -= 1
         if self.left >= 0:
             return True
@@ -215,7 +215,7 @@ def produce_frame(partition: int, records: bytes) -> bytes:
 
 
 async def measure(options: argparse.Namespace) -> None:
-    """Run the measurement, and print its results."""
+    """Run three in-memory Kafka brokers with producers, and print the CPU time per replicated record batch."""
     shared_log = SharedLog()
     network = BufferedNetwork()
     group = ProducerGroup()

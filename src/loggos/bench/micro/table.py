@@ -64,7 +64,7 @@ def resident_mb() -> float:
 
 
 def timed(name: str, count: int, work: Callable[[], object]) -> None:
-    """Run `work`, and print its CPU time per row."""
+    """Call `work`, which processes `count` rows of a state machine's table, and print `name` with the CPU time per row."""
     began = time.process_time()
     work()
     print(f"{name:<30}{(time.process_time() - began) / count * 1e6:6.2f} µs per row")
@@ -93,7 +93,7 @@ def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
 
 
 def measure(rows: int) -> None:
-    """Run the measurement, and print its results."""
+    """Fill a state machine's table with `rows` records, and print the cost of changes, a snapshot, a restore and a checksum."""
     freeze_gc()
     before_mb = resident_mb()
     machine = Partitions()

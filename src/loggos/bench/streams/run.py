@@ -29,7 +29,7 @@ FLOORS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamsOptions:
-    """The settings of a run. `synced` makes Apache Kafka sync before it acknowledges, as Loggos does."""
+    """The settings of the Kafka benchmark. `synced` makes Apache Kafka fsync before it acknowledges, as Loggos does."""
 
     peer: bool = True
     loggos: bool = True
@@ -42,7 +42,10 @@ class StreamsOptions:
 
 @dataclass(slots=True)
 class StreamsResult:
-    """The measurements of one system. `rates` and `cpu_us` map each workload to one value per measured round."""
+    """The benchmark results of Loggos's or Apache Kafka's brokers.
+
+    `rates` (records per second) and `cpu_us` map each workload to one value per measured round.
+    """
 
     brokers: Brokers
     load: KafkaLoad
@@ -81,7 +84,10 @@ def run(options: StreamsOptions) -> Report:
 
 
 def _measure(measured: list[StreamsResult], options: StreamsOptions) -> None:
-    """Run all workloads, the smallest first. Writing or deleting gigabytes keeps the shared disk busy for a while afterwards."""
+    """Run all produce and consume workloads on each system's brokers, and store the results in `measured`.
+
+    The smallest runs first, because writing or deleting gigabytes keeps the shared disk busy for a while afterwards.
+    """
     topics = {id(item): item.load.create_topic() for item in measured}
     _run_rounds(measured, options, "one-record batches", lambda item: item.load.produce_unbatched(topics[id(item)], 100))
     _measure_latencies(measured, options)

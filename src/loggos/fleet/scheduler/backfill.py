@@ -46,9 +46,10 @@ class BackfillReservation:
         return shadow is None or end_s <= self.start_s or shadow.fits(shape, devices)
 
     def record_start(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> None:
-        """Record that a task was started on the node `number`.
+        """Record that a task was started on the node `number`, which may be reserved from a later time for a waiting job.
 
-        If it runs past the reservation's start, it uses up resources that the reserving job leaves free there.
+        If the task's end `end_s` is after that time, its resources are subtracted from those that the waiting job will leave
+        free.
         """
         shadow = self.shadows.get(number)
         if shadow is not None and end_s > self.start_s:

@@ -80,7 +80,10 @@ class QueueTree:
             self.capacity[name] = self.capacity.get(name, 0) + sign * amount
 
     def charge(self, queue: str, shape: TaskShape, tasks: int) -> None:
-        """Add the resources of this many tasks to the usage of the queue and its ancestors. A negative number subtracts."""
+        """Add the resources of `tasks` tasks with the requirements `shape` to the usage of a job queue and its ancestors.
+
+        A negative number subtracts.
+        """
         for share in self.ancestry(queue):
             for name, amount in shape.totals:
                 share.used[name] = share.used.get(name, 0) + tasks * amount
@@ -105,7 +108,10 @@ class QueueTree:
         return any(name in quota for name, _ in shape.totals) and share.within(quota, shape, times)
 
     def over_limit(self, queue: str, shape: TaskShape, times: int) -> QueueShare | None:
-        """Return the nearest queue or ancestor whose limit `times` more tasks would exceed, or None."""
+        """Return the job queue, or its nearest ancestor, whose resource limit `times` more tasks would exceed, or None.
+
+        `shape` holds the requirements of each task.
+        """
         return next((share for share in self.ancestry(queue) if not share.within(share.queue.limit, shape, times)), None)
 
     def guaranteed(self, queue: str, shape: TaskShape, times: int = 1) -> bool:

@@ -139,7 +139,7 @@ class Fleet:
 
     # --- queries ----------------------------------------------------------------------------------------------------------------
     def nodes(self) -> Iterator[NodeState]:
-        """Iterate over the states of all nodes, by number."""
+        """Iterate over all nodes of the fleet, each with its free resources and running tasks, in the order of their ids."""
         return (node_state for node_state in self.node_states if node_state is not None)
 
     present = nodes  # the former name, which a custom score may call

@@ -99,7 +99,10 @@ class NodeState:
         self.version = version
 
     def add_task(self, task: TaskId, shape: TaskShape, chosen: Devices, version: int) -> None:
-        """Allocate resources to a task, which must fit."""
+        """Allocate this node's resources to a task with the requirements `shape`, on the `chosen` GPUs. The task must fit.
+
+        `version` becomes the node's change counter, by which cached scores of the node are recognized as outdated.
+        """
         assert task not in self.tasks and self.free.fits(shape, chosen), f"{task} does not fit {self.node.name}"
         self.free = self.free.minus(shape, chosen)
         self.tasks[task] = chosen

@@ -12,7 +12,7 @@ from loggos.fleet.scheduler.specs import Placement, TaskId
 
 
 class RunnerUp(NamedTuple):
-    """A feasible node that was not chosen, with its cost."""
+    """A node on which a task would also have fitted, with the cost that the scheduler's scoring function gave it."""
 
     node: str
     cost: float

@@ -123,13 +123,13 @@ class JobOrder:
         return None
 
     def served(self, state: JobState) -> None:
-        """Record a successful placement, and remove the job if it has no more pending tasks."""
+        """Record that a task of the job `state` was placed. If it was the last, drop the job from the scheduling order."""
         if not state.pending:
             self.block(state)
             del self._known[state.job.name]
 
     def block(self, state: JobState) -> None:
-        """Remove a job from the order, so that it is not tried again in this pass over the pending jobs."""
+        """Skip the job `state` for the rest of the scheduler's current pass over the pending jobs."""
         if state is self.first:
             self.first = None
         band = self._bands[state.job.priority]
@@ -287,9 +287,9 @@ class SchedulingRound:
             self._ending = None
 
     def _leave_pending(self, state: JobState) -> None:
-        """Record why the job does not fit.
+        """Record why the tasks of the job `state` fit on no node.
 
-        If it is the first such job, reserve nodes for it so that smaller jobs cannot starve it.
+        If it is the first such job in this scheduling pass, reserve nodes for it so that smaller jobs cannot starve it.
         """
         self._record_pending(state, lambda: self._explain(state))
         if self.reservation is not None or not self.policy.backfill:
@@ -307,14 +307,21 @@ class SchedulingRound:
             self.reserved = Reserved(state.job.name, self.reservation.tasks, self.reservation.start_s, tuple(names))
 
     def _record_pending(self, state: JobState, reason: Callable[[], PendingReason]) -> None:
-        """Add the job to the plan's pending jobs. `reason` is called only in the first pass in which the job has to wait."""
+        """List the job `state` as still waiting in the scheduler's output.
+
+        The function `reason` computes the explanation. It is called only in the first scheduling pass in which the job has to
+        wait.
+        """
         name = state.job.name
         should_explain = self.policy.explain and name not in self.cache.explained
         self._explained[name] = None
         self.pending.append(Pending(name, len(state.pending), reason() if should_explain else None))
 
     def _explain(self, state: JobState) -> PendingReason:
-        """Return why the job is pending. Jobs with equal requirements and no gang, affinity or spread rules share one result."""
+        """Return why no node can run the next task of the job `state`.
+
+        Jobs with equal requirements and no gang, affinity or spread rules share one cached explanation.
+        """
         if state.job.gang or self.topology.rules(state):
             return explain_pending(self.fleet, self.topology, state, self.reservation)
         reason = self._reasons.get(state.shape.number)

@@ -149,7 +149,7 @@ class Constraint:
 
 
 def as_number(text: str) -> float | None:
-    """Parse a label as a number. Return None if it is not one, or is NaN."""
+    """Parse the value of a node label as a number. Return None if it is not one, or is NaN."""
     try:
         number = float(text)
     except ValueError:

@@ -76,7 +76,7 @@ class UsageSampler:
         self.measure = scores.FragmentationGradient(workload)
 
     def utilization(self, resource: str) -> float:
-        """Return the allocated fraction of a resource."""
+        """Return the fraction of the fleet's total capacity of a resource, such as "cpu_milli", that running tasks hold."""
         capacity = self.fleet.queues.capacity.get(resource, 0)
         used = sum(share.used.get(resource, 0) for share in self.fleet.queues.roots)
         return used / capacity if capacity else 0.0

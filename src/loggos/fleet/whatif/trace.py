@@ -46,7 +46,7 @@ class Trace:
 
 
 class TraceRow:
-    """One CSV row, with its file and line for error messages."""
+    """One row of a cluster trace's CSV file of nodes or pods, with its file and line for error messages."""
 
     def __init__(self, path: Path, line: int, cells: Mapping[str, str], number_format: NumberFormat) -> None:
         self.path = path
@@ -106,7 +106,10 @@ def read_trace(directory: Path) -> Trace:
 
 
 def only_file(path: Path, before: Path | None, what: str) -> Path:
-    """Return `path` as the trace's file of `what` (nodes or pods). Raises InputError if `before` is already such a file."""
+    """Return `path`, after checking that it is the only file of nodes or of pods (`what`) in a trace's directory.
+
+    `before` is the file of that kind that was found earlier, or None. Raises InputError if there is one.
+    """
     if before is not None:
         raise InputError(f"{path} and {before.name} both hold {what}: keep only one of them in the directory")
     return path
@@ -171,7 +174,7 @@ def read_pods(path: Path) -> list[Pod]:
 
 
 def read_pod(row: TraceRow, name: str) -> Pod:
-    """Convert one row to a pod. Raises InputError if it is invalid."""
+    """Convert one row of a cluster trace's CSV file to the pod called `name`. Raises InputError if the row is invalid."""
     gpus = row.integer("num_gpu")
     milli = row.integer("gpu_milli")
     if gpus and not milli:

@@ -209,9 +209,9 @@ class ProcessorSharingStation(Station):
         self._schedule_completion()
 
     def _advance(self, jobs: int) -> None:
-        """Add the service that each job has received since the last update to `_attained_s`.
+        """Update the running total of the seconds of work that each job has received from the simulated servers.
 
-        `jobs` is the number of jobs that shared the servers during that time.
+        `jobs` is the number of jobs that have shared the servers equally since the last update.
         """
         now_s = self._kernel.now_s
         if jobs:

@@ -72,7 +72,7 @@ class PlainRows(NamedTuple):
     text: str
 
     def columns(self, delimiter: str) -> list[list[str]]:
-        """Split the text into columns of cells."""
+        """Split this batch of unquoted CSV rows at `delimiter`, and return the cells column by column."""
         cells = self.text.removesuffix("\n").replace("\n", delimiter).split(delimiter)
         width = len(cells) // len(self.lines)
         return [cells[index::width] for index in range(width)]
@@ -194,7 +194,10 @@ class Sheet:
                 yield line, row
 
     def _without_comments(self, lines: Iterable[str], first: int) -> Iterator[str]:
-        """Replace comments by blank lines, which keeps the line numbers correct."""
+        """Yield a CSV file's lines with each comment replaced by a blank line, which keeps the line numbers correct.
+
+        `first` is the number of the first line. Raises InputError if a comment is the header of another table.
+        """
         for number, line in enumerate(lines, first):
             if not line.startswith(_COMMENTS):
                 yield line
@@ -368,5 +371,5 @@ def _read_sample(lines: Iterator[str]) -> list[str]:
 
 
 def separator_of(lines: Sequence[str], decimal: str = "") -> str:
-    """Return the delimiter of these lines, ignoring comments; "," if there is none."""
+    """Detect the cell delimiter of a CSV file from these lines, ignoring comments. Return "," if there is none."""
     return delimiter_of([line for line in lines if not line.startswith(_COMMENTS)], decimal)

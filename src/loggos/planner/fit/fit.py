@@ -112,7 +112,7 @@ class Fit:
         return Estimate(value, max(0.0, value - half_width), value + half_width, self.level)
 
     def _standard_error(self, function: Callable[[Floats], Floats]) -> float:
-        """Return the standard error of a function of the parameters, by the delta method."""
+        """Return the standard error of a value that `function` computes from the fitted curve's parameters (delta method)."""
         at = self.regression.parameters
         low = np.array(self.model.low)
         high = np.array(self.model.high(self.points))

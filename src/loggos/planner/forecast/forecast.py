@@ -354,7 +354,10 @@ def _simulate_best_model(
 
 
 def _spread_factors(score: Score | None) -> tuple[float, ...]:
-    """Return the factors to try for scaling a model's prediction intervals: its backtest's factor, then 1 if 1 is smaller."""
+    """Return the factors by which to scale the width of a forecast's prediction intervals, in the order to try them.
+
+    The first is the factor that the model's backtest (`score`) suggests. If that widens the intervals, 1 follows as a fallback.
+    """
     if score is None:
         return (1.0,)
     return (score.spread, 1.0) if score.spread > 1 else (score.spread,)

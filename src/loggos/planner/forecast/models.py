@@ -156,7 +156,10 @@ class SeasonalNaive:
 
 
 def fit_seasonal_naive(training: TrainingData) -> FittedModel:
-    """Fit the seasonal naive forecast, which repeats the last cycle of the training data. Unlike other models, it never fails."""
+    """Fit the seasonal naive forecast, which repeats the last cycle (such as a day or a week) of the training data.
+
+    It always returns a model, whereas the models with a trend return None if there is too little data.
+    """
     season = training.season
     clean = training.clean
     differences = clean[season:] - clean[:-season]
@@ -187,9 +190,9 @@ class WholeDays:
 
 
 def fit_whole_days(training: TrainingData) -> FittedModel:
-    """Fit the fallback model, which draws whole days or weeks from the training data at random.
+    """Fit the fallback forecasting model, which draws whole days or weeks from the training data at random.
 
-    Unlike other models, it never fails.
+    It always returns a model, whereas the models with a trend return None if there is too little data.
     """
     raw = training.raw
     period = max(training.season, training.day)

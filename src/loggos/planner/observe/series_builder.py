@@ -89,7 +89,10 @@ class SeriesBuilder:
         points.line_numbers.append(line)
 
     def series(self, duplicates: Duplicates = "last") -> tuple[Series, ...]:
-        """Return the series that have at least one value, in order of first appearance."""
+        """Return the collected time series that have at least one value, in order of first appearance.
+
+        `duplicates` is the rule for merging several values at the same time, such as "last".
+        """
         done = []
         for key, points in self._series.items():
             times = np.frombuffer(points.times_s, dtype=np.float64) if points.times_s else np.empty(0)

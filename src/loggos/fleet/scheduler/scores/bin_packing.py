@@ -12,12 +12,12 @@ from loggos.fleet.scheduler.specs import DEVICE_MILLI
 
 
 class FirstFit(Score):
-    """Gives all placements the same cost, so the fitting node with the lowest number wins."""
+    """A scoring function that gives all placements the same cost, so a task goes to the lowest-numbered node that fits it."""
 
     name = "first_fit"
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
-        """Return 0 for every node, so that the tie-break by node id decides."""
+        """Return a cost of 0 for every placement, so that the task goes to the lowest-numbered node on which it fits."""
         return 0.0
 
 

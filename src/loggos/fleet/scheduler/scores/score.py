@@ -30,7 +30,7 @@ class Score(ABC):
         self.device_scale = DEVICE_MILLI
 
     def prepare(self, fleet: Fleet) -> None:
-        """Read the largest node capacities from `fleet`, by which amounts are normalized.
+        """Read the largest capacity of any node for each resource, which this scoring function uses to normalize amounts.
 
         The scheduler calls this before it scores all nodes, which it also does whenever a larger node has joined.
         """
