@@ -163,3 +163,48 @@ def test_an_infinite_prediction_is_null_in_json(tmp_path: Path) -> None:
     (table := tmp_path / "linear.csv").write_text("load,throughput\n" + "".join(f"{2**n},{100 * 2**n}\n" for n in range(6)))
     (predicted,) = loggos_json("plan", "fit", str(table), "--at", "1e308", "--force")["predictions"].values()
     assert predicted["high"] is None
+
+
+def test_an_empty_local_path_is_not_the_working_directory(cluster: Cluster, at: tuple[str, str], tmp_path: Path) -> None:
+    """An unset shell variable gives such a path."""
+    (tmp_path / "private").touch()
+    command = [*LOGGOS, "fs", "put", "", "/unset", *at]
+    done = subprocess.run(command, capture_output=True, cwd=tmp_path, env=environment(), timeout=DEADLINE_S, check=False)
+    assert done.returncode == 2 and b"a local path is empty" in done.stderr
+    assert not LoggosFileSystem(cluster.hosts).exists("/unset")
+
+
+def test_a_table_on_a_terminal_shows_names_whole_and_unchanged(at: tuple[str, str]) -> None:
+    loggos("topic", "create", "named", *at)
+    for group in ("app:key:v1", "q" * 200 + "-end"):
+        loggos("group", "reset", group, "--topic", "named", "--to", "earliest", *at)
+    shown = on_terminal("group", "ls", *at)
+    assert "app:key:v1" in shown and shown.count("q") == 200 and "…" not in shown
+
+
+INTERRUPTED_BETWEEN_READS = """
+import _thread, fcntl, os, termios, threading, time
+from loggos.__main__ import main
+
+reader, writer = os.pipe()
+os.dup2(reader, 0)
+
+def write_slowly():
+    os.write(writer, b"first")
+    while any(fcntl.ioctl(reader, termios.FIONREAD, bytes(4))):
+        time.sleep(0.01)
+    _thread.interrupt_main()  # like a signal that arrives between two system calls, this interrupts none
+    os.write(writer, b"second")
+    time.sleep(20)
+    os._exit(99)
+
+threading.Thread(target=write_slowly, daemon=True).start()
+main()
+"""
+
+
+@pytest.mark.parametrize("command", ["put", "append"])
+def test_ctrl_c_stops_an_upload_of_slow_input(at: tuple[str, str], command: str) -> None:
+    words = [sys.executable, "-c", INTERRUPTED_BETWEEN_READS, "fs", command, "-", f"/slow-{command}", *at]
+    done = subprocess.run(words, capture_output=True, env=environment(), timeout=DEADLINE_S, check=False)
+    assert done.returncode == 130, done

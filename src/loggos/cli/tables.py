@@ -21,10 +21,10 @@ def show(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> N
 
         table = Table(title=title, title_justify="left", header_style="bold", box=SIMPLE_HEAD, pad_edge=False)
         for column in columns:
-            table.add_column(column)
+            table.add_column(column, overflow="fold")
         for row in rows:
             table.add_row(*row)
-        Console(markup=False).print(table)
+        Console(markup=False, emoji=False).print(table)  # a name may contain [bold] or :key:
         return
     widths = [max(len(str(row[i])) for row in (columns, *rows)) for i in range(len(columns))]
     print(title)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import posixpath
-import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
@@ -15,6 +14,7 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
+from loggos.base.errors import ConfigError
 from loggos.cli.fs.app import fs_command
 from loggos.cli.fs.shell import FsShell, format_size, is_directory, parse_number
 from loggos.cli.fs.transfers import open_transfers
@@ -49,7 +49,16 @@ def cluster_targets(shell: FsShell, sources: list[str], text: str) -> Iterator[t
 
 
 def _local_path(text: str) -> str:
-    return os.path.abspath(text.removeprefix("file://"))
+    path = text.removeprefix("file://")
+    if not path:
+        raise ConfigError("a local path is empty: write . for the working directory")
+    return os.path.abspath(path)
+
+
+def _copy_stream(source: Any, target: Any) -> None:
+    """Copy a buffered file or pipe to its end. `read` would wait for a whole piece, and could ignore Ctrl-C until then."""
+    while piece := source.read1(PIECE_BYTES):
+        target.write(piece)
 
 
 def _walk_local(shell: FsShell, source: str, target: str, above: tuple[str, ...] = ()) -> Iterator[tuple[str, str, int]]:
@@ -95,7 +104,7 @@ def _put(
     options: dict[str, Any] = {name: parse_number(text) for name, text in given.items() if text}
     if sources == ["-"]:
         with shell.fs.open(shell.path(target), "wb" if force else "xb", **options) as file:
-            shutil.copyfileobj(sys.stdin.buffer, file, PIECE_BYTES)
+            _copy_stream(sys.stdin.buffer, file)
         return
     options["mode"] = "overwrite" if force else "create"
     roots = cluster_targets(shell, list(map(_local_path, sources)), target)
@@ -195,7 +204,7 @@ def _append(shell: FsShell, sources: LocalSources, target: Target) -> None:
             nullcontext(sys.stdin.buffer) if text == "-" else open(_local_path(text), "rb") as source,
             shell.fs.open(shell.path(target), "ab") as file,
         ):
-            shutil.copyfileobj(source, file, PIECE_BYTES)
+            _copy_stream(source, file)
 
 
 def _resolve_url(shell: FsShell, url: str) -> str:
