@@ -10,10 +10,10 @@ import errno
 import socket
 import struct
 from contextlib import suppress
-from typing import IO, Final
+from typing import IO, TYPE_CHECKING, Final
 
-from loggos.security.profile import Profile
-from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
 
 LISTENERS: Final = b"/zookeeper/config/listeners"
 _SESSION_TIMEOUT_MS: Final = 10_000
@@ -33,6 +33,8 @@ def read_listeners(host: str, port: int, profile: Profile, connect_s: float, tim
 
     Raises WrongSecretError, ssl.SSLError if the node does not speak TLS or has a foreign certificate, or another OSError.
     """
+    from loggos.security.tls_contexts import CLUSTER_SERVER_NAME  # A client of an unsecured cluster starts faster without it.
+
     with socket.create_connection((host, port), connect_s) as plain:
         plain.settimeout(timeout_s)
         with (

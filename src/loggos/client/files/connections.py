@@ -16,14 +16,15 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from typing import TYPE_CHECKING
 
-from loggos.client.admin_api import describe_connect_error
 from loggos.client.errors import OutcomeUnknown
 from loggos.client.files.errors import RetriableError
 from loggos.client.files.limits import BUFFERED_BYTES, CONNECT_TIMEOUT_S, IDLE_CONNECTIONS_MAX, IDLE_S, TCP_TIMEOUT_S
 from loggos.security.basic_auth import format_basic
-from loggos.security.profile import Profile
-from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+
+if TYPE_CHECKING:  # The modules for a secured cluster are imported late, so that a client of an unsecured one starts faster.
+    from loggos.security.profile import Profile
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,12 +136,22 @@ def _connect(origin: str, timeout_s: float, cluster_context: ssl.SSLContext | No
     try:
         connection.connect()
         if cluster_context is not None:
+            from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+
             connection.sock = cluster_context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
     except OSError as error:
         connection.close()
-        reason = describe_connect_error(error) if cluster_context else error.strerror or error
-        raise RetriableError(f"{origin}: {reason}") from error
+        raise RetriableError(f"{origin}: {describe_failure(error, is_secured=cluster_context is not None)}") from error
     return connection
+
+
+def describe_failure(error: OSError, *, is_secured: bool) -> str:
+    """Return why connecting to a node failed."""
+    if not is_secured:
+        return str(error.strerror or error)
+    from loggos.client.admin_api import describe_connect_error
+
+    return describe_connect_error(error)
 
 
 def _enable_keepalive(sock: socket.socket, is_long: bool) -> None:

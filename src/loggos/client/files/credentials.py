@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from loggos.base.errors import ConfigError
-from loggos.security.profile import PROFILE_VARIABLE, Profile, load_profile
+
+if TYPE_CHECKING:  # It is imported late, so that a client of an unsecured cluster starts faster.
+    from loggos.security.profile import Profile
+
+PROFILE_VARIABLE: Final = "LOGGOS_PROFILE"
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +26,7 @@ class ProfileFile:
         return _reload, (self.path, self.profile.user)
 
 
-ProfileArgument: TypeAlias = Profile | ProfileFile | Path | str | Literal[False] | None
+ProfileArgument: TypeAlias = "Profile | ProfileFile | Path | str | Literal[False] | None"
 
 
 def choose_profile(given: ProfileArgument) -> ProfileFile | Profile | None:
@@ -32,15 +36,21 @@ def choose_profile(given: ProfileArgument) -> ProfileFile | Profile | None:
     """
     if given is False:
         return None
-    if isinstance(given, Profile | ProfileFile):
+    if given is not None and not isinstance(given, str | Path):
         return given
     path = given or os.environ.get(PROFILE_VARIABLE)
-    return ProfileFile(load_profile(path), os.path.abspath(os.path.expanduser(path))) if path else None
+    return _load(path) if path else None
+
+
+def _load(path: Path | str) -> ProfileFile:
+    from loggos.security.profile import load_profile
+
+    return ProfileFile(load_profile(path), os.path.abspath(os.path.expanduser(path)))
 
 
 def _reload(path: str, user: str) -> ProfileFile:
     """Return the user's profile from the same path as on the sending machine, or else from the file in $LOGGOS_PROFILE."""
     for candidate in (path, os.environ.get(PROFILE_VARIABLE, "")):
-        if os.path.exists(os.path.expanduser(candidate)) and (profile := load_profile(candidate)).user == user:
-            return ProfileFile(profile, os.path.abspath(os.path.expanduser(candidate)))
+        if os.path.exists(os.path.expanduser(candidate)) and (found := _load(candidate)).profile.user == user:
+            return found
     raise ConfigError(f"this machine has no profile of the user {user}: copy it to {path}, or name it in ${PROFILE_VARIABLE}")

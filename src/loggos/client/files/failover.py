@@ -16,13 +16,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 from loggos.base.errors import ClientError
-from loggos.client.admin_api import describe_connect_error
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.files.connections import ConnectionPool, RequestBody, Response
+from loggos.client.files.connections import ConnectionPool, RequestBody, Response, describe_failure
 from loggos.client.files.errors import PROFILE_HINT, RetriableError, UnencodableName, error_from_response
 from loggos.client.files.limits import (
     BACKOFF_S,
@@ -33,7 +32,9 @@ from loggos.client.files.limits import (
     SIGN_IN_TIMEOUT_S,
 )
 from loggos.client.listeners import WrongSecretError, read_listeners
-from loggos.security.profile import Profile
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
 
 T = TypeVar("T")
 PREFIX: Final = "/webhdfs/v1"
@@ -162,7 +163,7 @@ class NodeSelector:
                     tries.append((member, CONNECT_TIMEOUT_S))
                 elif isinstance(error, TimeoutError):
                     self._has_answered = True  # The node is busy rather than absent.
-                reason = describe_connect_error(error) if self._profile else error.strerror or error
+                reason = describe_failure(error, is_secured=self._profile is not None)
                 errors[member] = f"{urlsplit(member).netloc}: {reason}"
                 continue
             if address is None:
