@@ -19,7 +19,8 @@ import msgspec
 from loggos.app.access import ProcessSecurity
 from loggos.base.errors import ConfigError
 from loggos.base.ids import NodeId
-from loggos.base.interfaces import Log
+from loggos.base.interfaces import Entropy, Log
+from loggos.node.config import NodeConfig
 from loggos.node.log_listeners import BaseLogListener
 from loggos.security.authority import Authority
 from loggos.security.state_machine import USERS
@@ -50,26 +51,32 @@ class UnsecuredClient(msgspec.Struct, frozen=True):
 
 
 class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
-    """The security of one process. `mode` is "off", "mixed" or "enforced". `authorities` are fingerprints, the signer's first."""
+    """The security of one process. `mode` is "off", "mixed" or "enforced". `authorities` are fingerprints, the signer's first.
+
+    A control process also reports the node's ZooKeeper and console addresses.
+    """
 
     id: int
     process: str
     mode: str
     authorities: tuple[str, ...] = ()
     clients: tuple[UnsecuredClient, ...] = ()
+    zookeeper: str = ""
+    console: str = ""
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Inquiry | ProcessReport)
 
 
 class SecurityReports(BaseLogListener):
-    """Answers inquiries for one process, and sends its own. `process` is CONTROL or DATA. `next_id` returns a random number."""
+    """Answers inquiries for one process, and sends its own. `process` is CONTROL or DATA."""
 
-    def __init__(self, log: Log, process: str, security: ProcessSecurity, next_id: Callable[[], int]) -> None:
+    def __init__(self, log: Log, process: str, security: ProcessSecurity, config: NodeConfig, entropy: Entropy) -> None:
         self._log = log
         self._process = process
         self._security = security
-        self._next_id = next_id
+        self._config = config
+        self._entropy = entropy
         self._collecting: dict[int, Callable[[ProcessId, ProcessReport], None]] = {}
         log.subscribe(USERS, self)
 
@@ -82,7 +89,7 @@ class SecurityReports(BaseLogListener):
         authorities: tuple[Authority, ...] = (),
     ) -> dict[ProcessId, ProcessReport]:
         """Return the reports that have arrived once all these processes have answered, or after `timeout_s`."""
-        inquiry = Inquiry(self._next_id(), wants_clients, authorities)
+        inquiry = Inquiry(self._entropy.below(1 << 62), wants_clients, authorities)
         reports: dict[ProcessId, ProcessReport] = {}
         is_complete = asyncio.Event()
 
@@ -125,7 +132,10 @@ class SecurityReports(BaseLogListener):
         tls = self._security.tls
         mode = "enforced" if access.is_enforced else "mixed" if access.is_enabled else "off"
         fingerprints = tuple(authority.fingerprint for authority in tls.contexts.trusted()) if tls is not None else ()
-        return ProcessReport(inquiry.id, self._process, mode, fingerprints, self._clients() if inquiry.wants_clients else ())
+        clients = self._clients() if inquiry.wants_clients else ()
+        config = self._config
+        addresses = (config.client_address, config.address_of(config.ports.console)) if self._process == CONTROL else ("", "")
+        return ProcessReport(inquiry.id, self._process, mode, fingerprints, clients, *addresses)
 
     def _clients(self) -> tuple[UnsecuredClient, ...]:
         counts = Counter[tuple[str, str, str]]()

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES
+from loggos.cli.framework import ADDRESSES, PROFILE_HELP, PROFILE_VARIABLE, export_profile
 
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
@@ -17,7 +18,8 @@ DEFAULT_CONSOLE: Final = "127.0.0.1:8080"
 _DISCOVERY_TIMEOUT_S: Final = 5.0
 
 ProfileOption = Annotated[
-    Path | None, typer.Option("--profile", envvar="LOGGOS_PROFILE", metavar="FILE", help="Profile for a secured cluster")
+    Path | None,
+    typer.Option("--profile", envvar=PROFILE_VARIABLE, metavar="FILE", help=PROFILE_HELP, is_eager=True, callback=export_profile),
 ]
 ConsoleOption = Annotated[
     str, typer.Option("--console", metavar=ADDRESSES, help="Console address of any node [default: those of the profile]")
@@ -44,6 +46,13 @@ def admin_client(profile: Path | None, console: str = "", secrets: Path | None =
         loaded = load_profile(profile)
         return AdminClient(consoles or loaded.consoles, loaded)
     return AdminClient(consoles or _discover_consoles(cluster))
+
+
+def secured_admin_client(profile: Path | None, console: str = "", secrets: Path | None = None) -> AdminClient:
+    """Return a client of the admin API for a command that exists only on a secured cluster."""
+    if profile is None and secrets is None:
+        raise ConfigError("this command needs an administrator: name a profile with --profile or LOGGOS_PROFILE, or use --secrets")
+    return admin_client(profile, console, secrets)
 
 
 def _discover_consoles(cluster: str) -> list[str]:

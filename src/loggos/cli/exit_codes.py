@@ -60,6 +60,11 @@ class Situation(Enum):
         "The address is a port of another protocol.",
         "cannot connect to {address}: {reason}. Give {option} a {protocol} address; `loggos status` lists them",
     )
+    NOT_ADMITTED = (
+        ExitCode.UNREACHABLE,
+        "The cluster is secured, and the profile is missing, belongs to another cluster, or has a wrong secret.",
+        "cannot connect to {address}: {reason}",
+    )
     NO_LEADER = (
         ExitCode.UNREACHABLE,
         "The nodes respond, but the cluster has no leader.",

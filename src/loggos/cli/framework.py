@@ -8,23 +8,55 @@ from __future__ import annotations
 
 import copy
 import inspect
+import os
 import re
 import sys
 from collections.abc import Sequence
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
+
 DEFAULT_CLUSTER: Final = "127.0.0.1:2181"
 CLUSTER_VARIABLE: Final = "LOGGOS_CLUSTER"
+PROFILE_VARIABLE: Final = "LOGGOS_PROFILE"
+PROFILE_HELP: Final = "Profile for a secured cluster, which also supplies its address"
 ADDRESSES: Final = "HOST:PORT[,…]"
 SHORT_HELP: Final = {"help_option_names": ["-h", "--help"]}  # only for the tools: in Hadoop's syntax, -h has other meanings
 PASS_THROUGH: Final = {"allow_extra_args": True, "ignore_unknown_options": True}  # for options in Hadoop's syntax
 _PLACEHOLDERS: Final = {"int": "N", "float": "NUMBER", "path": "PATH", "str": "TEXT"}  # by Python type
 
+
+def export_profile(path: Any) -> Any:
+    """Put the value of --profile into $LOGGOS_PROFILE, where the clients in this process and a job's workers look for it."""
+    if path:
+        os.environ[PROFILE_VARIABLE] = os.path.abspath(os.path.expanduser(path))
+    return path
+
+
+def current_profile() -> Profile | None:
+    """Return the profile that --profile or $LOGGOS_PROFILE names, or None. Raises ConfigError if it cannot be read."""
+    if not os.environ.get(PROFILE_VARIABLE):
+        return None
+    from loggos.security.profile import find_profile
+
+    return find_profile()
+
+
+def cluster_or_profile(cluster: str) -> str:
+    """Return the given ZooKeeper addresses, or those of the profile if there is one and the default address was given."""
+    profile = current_profile() if cluster == DEFAULT_CLUSTER else None
+    return ",".join(profile.cluster) if profile is not None and profile.cluster else cluster
+
+
 ClusterOption = Annotated[
-    str, typer.Option("--cluster", envvar=CLUSTER_VARIABLE, metavar=ADDRESSES, help="ZooKeeper address of any node")
+    str,
+    typer.Option(
+        "--cluster", envvar=CLUSTER_VARIABLE, metavar=ADDRESSES, help="ZooKeeper address of any node", callback=cluster_or_profile
+    ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation")]
@@ -65,11 +97,28 @@ def _with_plain_placeholders(parameters: list[Any]) -> list[Any]:
     return parameters
 
 
+def _profile_option() -> TyperOption:
+    """Return an option --profile that is not passed to the command's function."""
+    return TyperOption(
+        param_decls=["--profile"],
+        metavar="FILE",
+        help=PROFILE_HELP,
+        envvar=PROFILE_VARIABLE,
+        show_envvar=True,
+        is_eager=True,
+        expose_value=False,
+        callback=lambda context, parameter, path: export_profile(path),
+    )
+
+
 class _Command(TyperCommand):
     """A command whose help shows placeholders such as PATH and N instead of Python types."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        """Return the command's arguments and options, including --help."""
+        """Return the command's arguments and options, including --help. A command that takes an address also takes --profile."""
+        flags = {flag: parameter for parameter in self.params for flag in parameter.opts}
+        if "--cluster" in flags and flags["--cluster"].metavar == ADDRESSES and "--profile" not in flags:
+            self.params.append(_profile_option())
         return _with_plain_placeholders(super().get_params(ctx))
 
 

@@ -23,6 +23,7 @@ from loggos.cli.exit_codes import ExitCode, Situation, situation_of, warn
 from loggos.cli.framework import SHORT_HELP, CommandGroup, narrowed, use_terminal_style
 
 _CLUSTER, _DATA, _PLANNING = "Run a cluster", "Use a cluster", "Plan capacity"
+_SECURITY = "Control access"
 COMMANDS: Final = (
     Command("up", _CLUSTER, "Start a cluster on this machine.", "loggos.cli.cluster:up"),
     Command("init", _CLUSTER, "Start a secured cluster that other machines can join.", "loggos.cli.setup_commands:init"),
@@ -31,7 +32,6 @@ COMMANDS: Final = (
     Command("node", _CLUSTER, "Run one node of a cluster.", "loggos.cli.cluster:node"),
     Command("status", _CLUSTER, "Show the addresses and health of nodes and services.", "loggos.cli.cluster:status"),
     Command("recover", _CLUSTER, "Recover after a majority of nodes has lost its data.", "loggos.cli.cluster:recover"),
-    Command("secure", _CLUSTER, "Secure a running cluster, and rotate its CA.", "loggos.cli.secure:secure_app"),
     Command("backup", _CLUSTER, "Back up the cluster, and verify and prune its backups.", "loggos.cli.backup:backup_app"),
     Command("restore", _CLUSTER, "Start a new cluster from a backup.", "loggos.cli.backup:restore"),
     Command("znode", _DATA, "Read, write and watch znodes (ZooKeeper).", "loggos.cli.znode:znode_app"),
@@ -40,6 +40,12 @@ COMMANDS: Final = (
     Command("fs", _DATA, "Manage files, with the commands of `hdfs dfs`.", "loggos.cli.fs.main:fs_app"),
     Command("job", _DATA, "Run and manage MapReduce jobs.", "loggos.cli.job.main:job_app"),
     Command("hadoop", _DATA, "Stand in for the `hadoop` command in scripts and mrjob.", "loggos.cli.job.hadoop:hadoop_app"),
+    Command("user", _SECURITY, "Manage users, and write their profiles.", "loggos.cli.users:user_app"),
+    Command("grant", _SECURITY, "Allow a user or a role to use a service.", "loggos.cli.grants:grant"),
+    Command("revoke", _SECURITY, "Remove grants of a user or a role.", "loggos.cli.grants:revoke"),
+    Command("grants", _SECURITY, "List the grants of all users and roles.", "loggos.cli.grants:list_grants"),
+    Command("client-config", _SECURITY, "Print the settings for a stock client.", "loggos.cli.client_config:client_config"),
+    Command("secure", _SECURITY, "Secure a running cluster, and rotate its CA.", "loggos.cli.secure:secure_app"),
     Command("plan", _PLANNING, "Size a cluster, forecast load and choose services.", "loggos.cli.plan:plan_app"),
     Command("fleet", _PLANNING, "Compare scheduling policies on a workload trace.", "loggos.cli.fleet:fleet_app"),
 )

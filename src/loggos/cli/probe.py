@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import re
 import socket
+import ssl
 import struct
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+from loggos.base.addresses import join_address
+from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_tls_failure
+from loggos.cli.framework import current_profile
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import CommandError, Situation
 
@@ -32,6 +36,7 @@ class Protocol(NamedTuple):
     default_port: int
     request: bytes
     matches: Callable[[bytes], bool]
+    uses_profile: bool = True  # whether to connect with TLS if the command has a profile
 
 
 def _is_zookeeper(response: bytes) -> bool:
@@ -56,8 +61,8 @@ class UnreachableError(CommandError):
     """None of the addresses responds in the expected protocol. `failures` has the reason for each."""
 
     def __init__(self, failures: dict[str, Failure], protocol: Protocol, option: str) -> None:
-        is_wrong_port = any(failure.situation is Situation.WRONG_PORT for failure in failures.values())
-        situation = Situation.WRONG_PORT if is_wrong_port else Situation.NO_CLUSTER
+        found = [failure.situation for failure in failures.values()]
+        situation = next((each for each in (Situation.NOT_ADMITTED, Situation.WRONG_PORT) if each in found), Situation.NO_CLUSTER)
         reason = "; ".join(dict.fromkeys(failure.reason for failure in failures.values()))
         fields = {"address": ",".join(failures), "reason": reason, "option": option, "protocol": protocol.name}
         super().__init__(situation, situation.template.format(**fields))
@@ -84,9 +89,23 @@ def describe_os_error(error: OSError) -> str:
     return reason[:1].lower() + reason[1:]
 
 
+def open_connection(endpoint: tuple[str, int], timeout_s: float, *, uses_profile: bool = True) -> socket.socket:
+    """Connect to a node, with TLS if the command has a profile. Raises ssl.SSLError or another OSError."""
+    profile = current_profile() if uses_profile else None
+    connection = socket.create_connection(endpoint, timeout_s)
+    if profile is None:
+        return connection
+    from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+
+    try:
+        return profile.ssl_context().wrap_socket(connection, server_hostname=CLUSTER_SERVER_NAME)
+    except ConnectionError as error:  # a port without TLS hangs up
+        raise ssl.SSLError(str(error)) from None
+
+
 def _exchange(endpoint: tuple[str, int], protocol: Protocol, timeout_s: float) -> bytes:
     """Send the protocol's test request and return the start of the response, or b"" if the server hangs up. Raises OSError."""
-    with socket.create_connection(endpoint, timeout_s) as connection:
+    with open_connection(endpoint, timeout_s, uses_profile=protocol.uses_profile) as connection:
         try:
             connection.sendall(protocol.request)
             response = connection.recv(_RESPONSE_BYTES)
@@ -111,11 +130,16 @@ def probe(address: str, protocol: Protocol, timeout_s: float) -> Failure | None:
     """Return None if the address responds in the protocol within `timeout_s`, and otherwise the reason."""
     endpoint = parse_target(address, protocol.default_port)
     try:
-        if protocol.matches(_exchange(endpoint, protocol, timeout_s)):
+        response = _exchange(endpoint, protocol, timeout_s)
+        if protocol.matches(response):
             return None
+        if response.startswith(TLS_ALERT):
+            return Failure(NEEDS_PROFILE, Situation.NOT_ADMITTED)
         failure = Failure(f"the port does not speak the {protocol.name} protocol", Situation.WRONG_PORT)
     except TimeoutError:
         failure = Failure(f"no response within {timeout_s:g} s", is_timeout=True)
+    except ssl.SSLError as error:
+        return Failure(describe_tls_failure(error), Situation.NOT_ADMITTED)
     except OSError as error:
         return Failure(describe_os_error(error))
     actual = _identify(endpoint, protocol, min(timeout_s, QUICK_TIMEOUT_S))
@@ -144,6 +168,22 @@ def require_cluster(cluster: str) -> None:
     _require(cluster if "://" in cluster else cluster.partition("/")[0], ZOOKEEPER, "--cluster")
 
 
+def read_configuration(endpoint: tuple[str, int], timeout_s: float) -> str:
+    """Return a node's response to the four-letter word `conf`, or the same lines from a znode if the command has a profile.
+
+    Raises CommandError if the node rejects the profile's secret, and OSError if it cannot be reached.
+    """
+    profile = current_profile()
+    if profile is None:
+        return _exchange(endpoint, ZOOKEEPER, timeout_s).decode("utf-8", "replace")
+    from loggos.client.listeners import WrongSecretError, read_listeners
+
+    try:
+        return read_listeners(*endpoint, profile, timeout_s, max(timeout_s, PATIENT_TIMEOUT_S))  # a rejection is delayed
+    except WrongSecretError as error:
+        raise Situation.NOT_ADMITTED.error(address=join_address(*endpoint), reason=error.strerror) from None
+
+
 def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
     """Raise CommandError if the cluster is unreachable, has no leader, or does not run a service.
 
@@ -154,16 +194,16 @@ def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
     responses = []
     for address in filter(str.strip, cluster.partition("/")[0].split(",")):
         with suppress(OSError, ConfigError):
-            responses.append(_exchange(parse_target(address.strip(), ZOOKEEPER.default_port), ZOOKEEPER, PATIENT_TIMEOUT_S))
-    serving = [response for response in responses if response and NOT_SERVING.encode() not in response]
+            responses.append(read_configuration(parse_target(address.strip(), ZOOKEEPER.default_port), PATIENT_TIMEOUT_S))
+    serving = [response for response in responses if response and NOT_SERVING not in response]
     if not serving:
         raise Situation.NO_LEADER.error(address=cluster)
-    if not any(f"\n{key}=".encode() in response for response in serving):
+    if not any(f"\n{key}=" in response for response in serving):
         raise Situation.NO_SERVICE.error(address=cluster, protocol=protocol, section=section)
 
 
-def require_brokers(servers: str, option: str = "--kafka") -> str:
+def require_brokers(servers: str, option: str = "--kafka", *, uses_profile: bool = True) -> str:
     """Return "HOST:PORT[,…]" without Kafka's PLAINTEXT:// prefixes. Raises UnreachableError unless one address speaks Kafka."""
     servers = re.sub("(?i)plaintext://", "", servers)
-    _require(servers, KAFKA, option)
+    _require(servers, KAFKA._replace(uses_profile=uses_profile), option)
     return servers

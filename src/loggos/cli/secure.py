@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
-from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client
+from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, secured_admin_client
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import DEFAULT_CLUSTER, JsonOption, YesOption, command_group
 from loggos.cli.tables import show
@@ -50,7 +50,7 @@ def status(
 
     Example: loggos secure status --profile admin.profile
     """
-    nodes = admin_client(profile, console, secrets, DEFAULT_CLUSTER).call("security/status")
+    nodes = secured_admin_client(profile, console, secrets).call("security/status")
     if as_json:
         print(json.dumps({"nodes": nodes}))
     else:
@@ -81,7 +81,7 @@ def enforce(
 
     Example: loggos secure enforce --profile admin.profile
     """
-    api = admin_client(profile, console, secrets, DEFAULT_CLUSTER)
+    api = secured_admin_client(profile, console, secrets)
     if not yes:
         _show_status(api.call("security/status"))
         _confirm("\nThis shuts out all clients without TLS or a user, permanently.")
@@ -104,12 +104,12 @@ def rotate_ca(
 
     Example: loggos secure rotate-ca --profile admin.profile
     """
-    api = admin_client(profile, console, secrets, DEFAULT_CLUSTER)
+    api = secured_admin_client(profile, console, secrets)
     if finish and not yes:
         _confirm("Clients that do not trust the next CA will be unable to connect.")
-    ca = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)["ca"]
+    settings = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
     if profile is not None and secrets is None:
-        _replace_ca(profile, ca)
+        _update(profile, {"ca": settings["ca"]})
     if finish:
         print("The cluster trusts only the next CA. Remove the old one from each client with `loggos secure update-profile`.")
     else:
@@ -119,26 +119,22 @@ def rotate_ca(
 
 @secure_app.command("update-profile")
 def update_profile(profile: ProfileOption = None, console: ConsoleOption = "") -> None:
-    """Write the cluster's current CAs and addresses into a profile.
+    """Write the cluster's current addresses and CAs into a profile.
 
     Example: loggos secure update-profile --profile alice.profile
     """
     if profile is None:
         raise ConfigError("there is no profile to update: name one with --profile or LOGGOS_PROFILE")
-    from loggos.cli.members_client import refresh_profile
-
-    api = admin_client(profile, console)
-    _replace_ca(profile, api.call("security/ca")["ca"])
-    refresh_profile(api, profile, is_forced=bool(console))
+    _update(profile, secured_admin_client(profile, console).call("security/client-settings"))
     print(f"Updated {profile}.")
 
 
-def _replace_ca(path: Path, ca: str) -> None:
+def _update(path: Path, settings: dict[str, Any]) -> None:
     from msgspec.structs import replace
 
     from loggos.security.profile import load_profile
 
-    replace(load_profile(path), ca=ca).save(path)
+    replace(load_profile(path), **settings).save(path.expanduser())
 
 
 def _confirm(consequence: str) -> None:

@@ -10,12 +10,15 @@ import http.client
 import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from typing import Any, Final
 
+from loggos.cli.framework import current_profile
+from loggos.security.basic_auth import format_basic
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_BYTES_MAX
 from loggos.cli.exit_codes import ExitCode
-from loggos.cli.probe import HTTP, KAFKA, NOT_SERVING, ZOOKEEPER, describe_os_error, probe
+from loggos.cli.probe import HTTP, KAFKA, NOT_SERVING, ZOOKEEPER, describe_os_error, open_connection, probe, read_configuration
 from loggos.node.config import parse_address
 
 NO_LEADER: Final = "the node runs, but has no leader: its node.log names the missing nodes"
@@ -42,7 +45,7 @@ _INTERNAL_SERVICES: Final = ("replicas", "blocks")  # only other nodes connect t
 
 def send_four_letter_word(host: str, port: int, word: bytes, timeout_s: float) -> str:
     """Send a ZooKeeper four-letter word and return the whole response. Raises OSError if the node cannot be reached in time."""
-    with socket.create_connection((host, port), timeout=timeout_s) as connection:
+    with open_connection((host, port), timeout_s) as connection:
         connection.sendall(word)
         pieces = []
         while piece := connection.recv(65_536):
@@ -136,7 +139,7 @@ def exit_code(nodes: list[dict[str, Any]]) -> int:
 def node_configuration(address: str, timeout_s: float) -> dict[str, str]:
     """Return the node's response to the four-letter word `conf`, or nothing if the node cannot be reached."""
     try:
-        text = send_four_letter_word(*parse_address(address), b"conf", timeout_s)
+        text = read_configuration(parse_address(address), timeout_s)
     except OSError:
         return {}
     return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
@@ -152,13 +155,18 @@ def console_status(address: str, timeout_s: float, page: str = "/status") -> dic
 
 def _read_console(address: str, settings: dict[str, str], timeout_s: float, page: str) -> dict[str, Any]:
     host, _ = parse_address(address)
+    profile = current_profile()
+    headers = {"Authorization": format_basic(profile.user, profile.secret)} if profile is not None else {}
     try:
-        console = http.client.HTTPConnection(host, int(settings["consolePort"]), timeout=timeout_s)
-        console.request("GET", page)
-        document = json.loads(console.getresponse().read(STATUS_BYTES_MAX))
+        with closing(http.client.HTTPConnection(host, int(settings["consolePort"]))) as console:
+            console.sock = open_connection((host, console.port), timeout_s)
+            console.request("GET", page, headers=headers)
+            response = console.getresponse()
+            document = json.loads(response.read(STATUS_BYTES_MAX))
     except (OSError, http.client.HTTPException, ValueError, KeyError):
         return {}
-    return document if isinstance(document, dict) else {}
+    is_denied = response.status in (http.client.UNAUTHORIZED, http.client.FORBIDDEN)
+    return document if isinstance(document, dict) and not is_denied else {}
 
 
 def cluster_addresses(address: str, timeout_s: float) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -44,7 +45,10 @@ def show_nodes(description: dict[str, Any]) -> None:
     print(f"data: {os.path.dirname(nodes[0]['data'])}")  # on its own line, so that no column width truncates it
     if serving and "webhdfs" in serving[0]:
         print(f"Kafka: {serving[0]['kafka']}; WebHDFS: {serving[0]['webhdfs']}")
-    print(f"connect with kazoo, or loggos.connect: {','.join(n['zookeeper'] for n in serving)}", flush=True)
+    if "profile" in description:
+        print(f"connect as the administrator: export LOGGOS_PROFILE={shlex.quote(description['profile'])}", flush=True)
+    else:
+        print(f"connect with kazoo, or loggos.connect: {','.join(n['zookeeper'] for n in serving)}", flush=True)
 
 
 def _process_problems(node: dict[str, Any]) -> Iterator[str]:

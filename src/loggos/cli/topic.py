@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from typer import Argument, Option
 
+from loggos.cli.framework import cluster_or_profile, current_profile
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.escaping import escape_controls
@@ -64,7 +65,7 @@ def _brokers_of(cluster: str) -> str:
     """Ask the nodes of a Loggos cluster for the addresses of its brokers."""
     from loggos.cli.status import console_status, node_configuration, parse_cluster
 
-    addresses = parse_cluster(cluster)
+    addresses = parse_cluster(cluster_or_profile(cluster))
     require_cluster(",".join(addresses))
     registrations: list[dict[str, Any]] = []
     for address in addresses:
@@ -85,7 +86,7 @@ def _kafka(cluster: str | None, servers: str | None, *, topic: str = "", group: 
     from loggos.protocols.kafka.client import Kafka, KafkaFailure
     from loggos.protocols.kafka.errors import Code
 
-    with Kafka(_bootstrap_servers(cluster, servers)) as kafka:
+    with Kafka(_bootstrap_servers(cluster, servers), profile=current_profile()) as kafka:
         try:
             yield kafka
         except KafkaFailure as error:
@@ -100,8 +101,9 @@ def _kafka(cluster: str | None, servers: str | None, *, topic: str = "", group: 
 def _topic(name: str, cluster: str | None, servers: str | None, partitioner: str | None = None) -> Iterator[Topic[bytes]]:
     """Yield a client that sends and reads the records of a topic as raw bytes."""
     from loggos.client.streams.topic import BrokerAccess, Topic
+    from loggos.security.kafka_settings import librdkafka_settings
 
-    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", {})
+    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", librdkafka_settings(current_profile()))
     try:
         yield Topic(brokers, name, bytes, partitioner)
     finally:
@@ -349,9 +351,11 @@ def mirror(
     if bool(source) == bool(target):
         raise ConfigError("give exactly one of --from and --to: the other end of the mirror is this cluster")
     replication = _check_count("--replication", replication or copies, _REPLICATION_MAX)
-    other = require_brokers(source or target, "--from" if source else "--to")
+    other = require_brokers(source or target, "--from" if source else "--to", uses_profile=False)
     ends = (other, _brokers_of(cluster)) if source else (_brokers_of(cluster), other)
-    job = Mirror(*ends, topics or (), lambda line: print(line, file=sys.stderr), accept_differences=accept_differences)
+    profiles = (None, current_profile()) if source else (current_profile(), None)
+    report = lambda line: print(line, file=sys.stderr)
+    job = Mirror(*ends, topics or (), report, accept_differences=accept_differences, profiles=profiles)
     done = job.run(replication)
     print(f"copied {done.records:,} records of {done.topics} topics, and the offsets of {done.groups} groups")
 
@@ -391,7 +395,7 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
     responses = [console_status(address, STATUS_TIMEOUT_MS / 1000, page) for address in addresses]
     if not any(responses):
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
-        raise Situation.NO_CLUSTER.error(address=cluster, reason="no console responds to this machine", option="--cluster")
+        raise Situation.NO_CLUSTER.error(address=cluster, reason="no console responds to this machine and user", option="--cluster")
     found: list[str] = next((one["why"] for one in responses if one.get("why")), [])
     if not found:
         kind, command = ("partition", "loggos topic ls") if slash else ("group", "loggos group ls")

@@ -20,6 +20,9 @@ from kazoo.client import KazooClient
 from kazoo.handlers.threading import KazooTimeoutError
 from typer import Argument, Option
 
+from loggos.cli.framework import current_profile
+from loggos.client.connection.sign_in import read_listeners_znode
+from loggos.security.kazoo_tls import kazoo_options
 from loggos.base.errors import ConfigError
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
@@ -44,7 +47,7 @@ _REJECTIONS: Final = {
     exceptions.NodeExistsError: "it already exists. Change its value with `loggos znode set`",
     exceptions.NotEmptyError: "it has children. Add --recursive to delete them too",
     exceptions.BadVersionError: "its version differs from --version. Read it again with `loggos znode get --json`",
-    exceptions.NoAuthError: "its ACL does not allow that. Give credentials with --auth",
+    exceptions.NoAuthError: "its ACL or your grants do not allow that. Give credentials with --auth, or ask for `loggos grant`",
     exceptions.NoChildrenForEphemeralsError: "its parent is ephemeral, and cannot have children",
     exceptions.BadArgumentsError: "the path is invalid or reserved",
 }
@@ -79,9 +82,14 @@ def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooC
     require_cluster(hosts)
     warnings.filterwarnings("ignore", "No chroot path exists")  # the first request reports that as a missing znode
     silent = logging.Logger("loggos.cli.znode", logging.CRITICAL + 1)
-    client = KazooClient(hosts, auth_data=[("digest", auth)] if auth else None, logger=silent)
+    profile = current_profile()
+    options = kazoo_options(profile) if profile is not None else {"auth_data": []}
+    options["auth_data"] += [("digest", auth)] if auth else []
+    client = KazooClient(hosts, logger=silent, **options)
     try:
         client.start(CONNECT_TIMEOUT_S)
+        if profile is not None:
+            read_listeners_znode(client, profile.user, CONNECT_TIMEOUT_S)
         yield client
     except KazooTimeoutError:
         raise Situation.NO_LEADER.error(address=cluster) from None

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.security.tls_errors import describe_tls_failure
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.client.errors import ConnectError, OutcomeUnknown
@@ -112,8 +113,4 @@ def node_profile(secrets: SecretsDirectory, cluster: Sequence[str], consoles: Se
 
 def describe_connect_error(error: OSError) -> str:
     """Return why a connection to a node failed, and for a TLS failure what to do."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is not accepted ({error.verify_message}): use a current profile of this cluster"
-    if isinstance(error, ssl.SSLError):
-        return "it does not speak TLS: check the port, and that the cluster is secured"
-    return str(error.strerror or error).lower()
+    return describe_tls_failure(error) if isinstance(error, ssl.SSLError) else str(error.strerror or error).lower()

@@ -13,6 +13,7 @@ from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from loggos.client.files.credentials import ProfileArgument
 from loggos.client.base_cluster import BaseCluster
 from loggos.client.cluster import (
     checked_path,
@@ -60,6 +61,7 @@ def connect_async(
     kafka: str = "",
     webhdfs: str = "",
     kafka_settings: Mapping[str, Any] | None = None,
+    profile: ProfileArgument = None,
     **kazoo_options: Any,
 ) -> AwaitableContext[AsyncCluster]:
     """Connect from asyncio, and return an `AsyncCluster`. The arguments and exceptions are those of `connect`.
@@ -67,7 +69,7 @@ def connect_async(
     Use `async with loggos.connect_async(hosts) as cluster:`, or `cluster = await loggos.connect_async(hosts)` followed later by
     `await cluster.close()`.
     """
-    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
+    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options, profile)
     return AwaitableContext(_open(session, connect_timeout, identifier or default_identifier(), kafka, webhdfs, kafka_settings))
 
 
@@ -78,7 +80,9 @@ async def _open(
     try:
         session.client.start_async()
         if not await cluster._context.driver.wait_connected(now_s() + seconds):
-            raise session.connect_error(seconds)
+            raise await asyncio.to_thread(session.connect_error, seconds)
+        if session.profile is not None:
+            await asyncio.to_thread(session.confirm_sign_in)
         warn_if_chroot_missing(session.client)
     except BaseException:
         await cluster.close()
@@ -104,7 +108,7 @@ class AsyncCluster(BaseCluster):
         from loggos.client.files.async_filesystem import AsyncFileSystem
         from loggos.client.files.filesystem import LoggosFileSystem
 
-        return AsyncFileSystem(LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs))
+        return AsyncFileSystem(LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs, profile=self._session.profile_source))
 
     @property
     def kazoo(self) -> Any:

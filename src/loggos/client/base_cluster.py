@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from loggos.security.kafka_settings import librdkafka_settings
 from loggos.client.connection.session import ClientSession
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.watchdog import LockWatchdog
@@ -30,7 +31,7 @@ class BaseCluster(ABC):
         self.identifier = identifier
         self._kafka = kafka
         self._webhdfs = webhdfs
-        self._kafka_settings = dict(kafka_settings or {})
+        self._kafka_settings = {**librdkafka_settings(session.profile), **(kafka_settings or {})}
         self._brokers: BrokerAccess | None = None
         self._session = session  # before any lock, so that pickle raises the session's explanatory error
         self._brokers_lock = threading.Lock()

@@ -9,12 +9,15 @@ import logging
 import os
 import socket
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from kazoo.client import KazooClient
 
+from loggos.client.files.credentials import ProfileFile, choose_profile
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+from loggos.client.files.credentials import ProfileArgument
 from loggos.base.errors import ClientError
 from loggos.base.limits import IDENTIFIER_BYTES_MAX
 from loggos.client.base_cluster import BaseCluster
@@ -45,6 +48,7 @@ if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are opt
 
 T = TypeVar("T")
 _logger = logging.getLogger("loggos.client")
+_DEFAULT_HOSTS = "127.0.0.1:2181"
 _ADDRESS_HINT = "use host:port,host:port (IPv6 as [::1]:2181)"
 # kazoo's default reconnect delay grows to a minute, which is longer than a session lasts without a connection.
 _RECONNECT = {"max_tries": -1, "delay": 0.05, "backoff": 2, "max_delay": 1.0, "max_jitter": 0.2}
@@ -62,6 +66,7 @@ def connect(
     kafka: str = "",
     webhdfs: str = "",
     kafka_settings: Mapping[str, Any] | None = None,
+    profile: ProfileArgument = None,
     **kazoo_options: Any,
 ) -> Cluster:
     """Connect to Loggos or Apache ZooKeeper and return a `Cluster`. All times are in seconds.
@@ -75,11 +80,13 @@ def connect(
     - `kafka`: the bootstrap servers for topics. By default they are discovered from the Loggos cluster.
     - `webhdfs`: the WebHDFS URL for files, such as "http://namenode:9870". By default it is discovered likewise.
     - `kafka_settings`: librdkafka settings for all topics.
+    - `profile`: the path of a profile for a secured cluster. It supplies TLS, the user, and `hosts` if they are left out. The
+      default is $LOGGOS_PROFILE, and False means none.
     - `kazoo_options`: passed on to `KazooClient`, for example its TLS options or `default_acl`.
 
     Raises `ConnectError` if no server responds within `connect_timeout`, and `ClientError` if an argument is invalid.
     """
-    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options)
+    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options, profile)
     session.start(connect_timeout)
     warn_if_chroot_missing(session.client)
     return Cluster(session, identifier or default_identifier(), kafka, webhdfs, kafka_settings)
@@ -91,14 +98,24 @@ def make_session(
     operation_timeout: float | None,
     auth: Sequence[tuple[str, str]],
     kazoo_options: dict[str, Any],
+    profile: ProfileArgument = False,
 ) -> ClientSession:
     """Create a ZooKeeper client session that is not connected yet. The arguments are those of `connect`."""
+    source = choose_profile(profile)
+    chosen = source.profile if isinstance(source, ProfileFile) else source
+    start_tls = None
+    if chosen is not None:
+        if conflicting := sorted({"handler", "use_ssl"} & kazoo_options.keys()):
+            raise ClientError(f"a profile sets up TLS by itself: leave out {conflicting[0]}, or pass profile=False")
+        hosts = ",".join(chosen.cluster) if hosts == _DEFAULT_HOSTS and chosen.cluster else hosts
+        auth = [("digest", f"{chosen.user}:{chosen.secret}"), *auth]
+        start_tls = partial(chosen.ssl_context().wrap_socket, server_hostname=CLUSTER_SERVER_NAME)
     hosts = normalize_hosts(hosts)
     if not is_number(timeout) or timeout <= 0:
         raise ClientError(f"invalid session timeout {timeout!r}: use a number of seconds above 0")
     logger = SessionLogger("loggos.client.kazoo")
     logger.servers = hosts
-    kazoo_options.setdefault("handler", FailoverHandler(timeout))
+    kazoo_options.setdefault("handler", FailoverHandler(timeout, start_tls))
     try:
         client = KazooClient(
             hosts=hosts,
@@ -113,7 +130,7 @@ def make_session(
         raise ClientError(f"connect() and KazooClient do not accept one of these options: {options}: {error}") from error
     except ValueError as error:
         raise ClientError(f"cannot connect to {hosts!r}: {error}; {_ADDRESS_HINT}") from error
-    return ClientSession(client, timeout, operation_timeout or timeout, logger)
+    return ClientSession(client, timeout, operation_timeout or timeout, logger, chosen, source or False)
 
 
 def normalize_hosts(hosts: str | Iterable[str]) -> str:
@@ -174,7 +191,7 @@ class Cluster(BaseCluster):
         """
         from loggos.client.files.filesystem import LoggosFileSystem
 
-        return LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs)
+        return LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs, profile=self._session.profile_source)
 
     @property
     def is_loggos(self) -> bool:

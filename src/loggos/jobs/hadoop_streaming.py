@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from loggos.security.profile import find_profile
 from loggos.base.users import hadoop_user
 from loggos.jobs.model import Job
 from loggos.jobs.records import JobError
@@ -55,7 +56,8 @@ def to_cluster_url(path: str) -> str:
     if path.startswith("file:"):
         return "/" + path.removeprefix("file:").lstrip("/")
     path = path.removeprefix("hdfs://") if path.startswith("hdfs:///") else path
-    home = f"/user/{hadoop_user()}"
+    profile = find_profile()
+    home = f"/user/{profile.user if profile is not None else hadoop_user()}"
     return path if "://" in path else f"loggos://{posixpath.normpath(posixpath.join(home, path))}"
 
 

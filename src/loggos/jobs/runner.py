@@ -65,7 +65,15 @@ def cluster_of(urls: Sequence[str]) -> str:
     clusters = [
         url.split("/")[2] if url.startswith("loggos://") else "" for url in urls if url.startswith(("loggos://", "topic://"))
     ]
-    return next(filter(None, clusters), os.environ.get("LOGGOS_CLUSTER") or (DEFAULT_CLUSTER if clusters else ""))
+    return next(filter(None, clusters), os.environ.get("LOGGOS_CLUSTER") or (_default_cluster() if clusters else ""))
+
+
+def _default_cluster() -> str:
+    """Return the addresses in the profile that $LOGGOS_PROFILE names, or else the standard address."""
+    from loggos.security.profile import find_profile
+
+    profile = find_profile()
+    return ",".join(profile.cluster) if profile is not None and profile.cluster else DEFAULT_CLUSTER
 
 
 def _canonical_url(url: str, backend: Any) -> str:

@@ -86,11 +86,12 @@ class Cluster:
     - `hosts`: the ZooKeeper connection string, "host:port,…".
     - `kafka`: the Kafka bootstrap servers, or "" if Kafka is not served.
     - `webhdfs`: each node's WebHDFS URL, or an empty list if WebHDFS is not served.
+    - `profile`: the path of the administrator's profile, or "" if the cluster is not secured.
     - `nodes`: each node's entry from `loggos up --json`.
     - `faults`: kills, pauses and partitions nodes.
     """
 
-    def __init__(self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False) -> None:
+    def __init__(self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False, secure: bool = False) -> None:
         """Internal: use `start_cluster` or a fixture to get a test cluster."""
         self._owner = os.getpid()
         self._server = server
@@ -99,10 +100,12 @@ class Cluster:
         self._answers = self._connection.makefile("r", encoding="utf-8")
         self._lock = threading.Lock()
         try:
-            self.nodes: list[dict[str, Any]] = self.send_command("start", nodes=nodes, services=kafka or files)["nodes"]
+            description = self.send_command("start", nodes=nodes, services=kafka or files, secure=secure)
         except BaseException:
             self.stop()
             raise
+        self.nodes: list[dict[str, Any]] = description["nodes"]
+        self.profile: Final[str] = description.get("profile", "")
         self.hosts: Final[str] = ",".join(node["zookeeper"] for node in self.nodes)
         self.kafka: Final[str] = ",".join(node["kafka"] for node in self.nodes if "kafka" in node)
         self.webhdfs: Final[list[str]] = [node["webhdfs"] for node in self.nodes if "webhdfs" in node]
@@ -136,7 +139,7 @@ class Cluster:
         """Return a client that is connected to all nodes. `options` are those of `loggos.connect`."""
         from loggos.client import connect
 
-        return connect(self.hosts, **options)
+        return connect(self.hosts, **{"profile": self.profile or False, **options})
 
     def leader(self) -> int:
         """Return the leader's node number, once all reachable nodes agree on it. Raises ClusterFailure if there is no quorum."""
@@ -214,9 +217,10 @@ def unload() -> None:
         _server = None
 
 
-def start_cluster(nodes: int = 1, kafka: bool = False, files: bool = False) -> Cluster:
+def start_cluster(nodes: int = 1, kafka: bool = False, files: bool = False, secure: bool = False) -> Cluster:
     """Start a cluster on free ports of 127.0.0.1, and return once it serves: `with start_cluster(3) as cluster:`.
 
-    With `kafka` it also serves Kafka's protocol, and with `files` WebHDFS. Raises ClusterFailure if it does not start.
+    With `kafka` it also serves Kafka's protocol, and with `files` WebHDFS. With `secure` it requires TLS and a user. Raises
+    ClusterFailure if it does not start.
     """
-    return Cluster(preload(), nodes, kafka, files)
+    return Cluster(preload(), nodes, kafka, files, secure)

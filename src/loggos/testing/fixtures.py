@@ -17,12 +17,17 @@ CLUSTERS: Final = pytest.StashKey[list[Cluster]]()  # the running clusters of a 
 
 
 def cluster_fixture(
-    nodes: int | None = None, scope: Scope | Callable[..., Scope] = "session", kafka: bool = False, files: bool = False
+    nodes: int | None = None,
+    scope: Scope | Callable[..., Scope] = "session",
+    kafka: bool = False,
+    files: bool = False,
+    secure: bool = False,
 ) -> Any:
     """Return a cluster fixture for a conftest.py: `three_nodes = cluster_fixture(nodes=3, scope="module")`.
 
     `nodes` defaults to the pytest option `loggos_nodes`. A test can override it with `@pytest.mark.parametrize("three_nodes",
-    [5], indirect=True)`. With `kafka` the cluster also serves Kafka's protocol, and with `files` WebHDFS.
+    [5], indirect=True)`. With `kafka` the cluster also serves Kafka's protocol, and with `files` WebHDFS. With `secure` it
+    requires TLS and a user, and its `profile` is the path of the administrator's profile.
     """
 
     @pytest.fixture(scope=scope)
@@ -30,7 +35,7 @@ def cluster_fixture(
         """A running Loggos cluster: its addresses, its nodes, its faults."""
         count = getattr(request, "param", nodes) or int(request.config.getini("loggos_nodes"))
         running = request.config.stash.setdefault(CLUSTERS, [])
-        with Cluster(loggos_server, count, kafka, files) as found:
+        with Cluster(loggos_server, count, kafka, files, secure) as found:
             running.append(found)
             yield found
             running.remove(found)

@@ -110,15 +110,15 @@ class ClusterSupervisor:
 
     # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
-    def start(self, nodes: int, services: bool) -> dict[str, Any]:
+    def start(self, nodes: int, services: bool, secure: bool = False) -> dict[str, Any]:
         """Start `nodes` nodes, wait until they serve, and return their addresses.
 
-        With `services`, they also serve Kafka and WebHDFS.
+        With `services`, they also serve Kafka and WebHDFS. With `secure`, they require TLS and a user.
         """
         self._switches = {number: PartitionSwitch() for number in range(1, nodes + 1)}
         self._guard, base = reserve_ports(nodes)
         self._nodes = cluster = Nodes(
-            UpOptions(nodes=nodes, base_port=base, services=services), lambda line: None, self._run_node
+            UpOptions(nodes=nodes, base_port=base, services=services, secure=secure), lambda line: None, self._run_node
         )
         try:
             cluster.start()
@@ -229,8 +229,18 @@ def leader_and_ballot_of(config: NodeConfig) -> tuple[int, int]:
     import http.client  # slow to import, and few tests need it
 
     console = http.client.HTTPConnection(config.host, config.ports.console, timeout=STATUS_TIMEOUT_S)
+    headers = {}
     try:
-        console.request("GET", "/status")
+        if config.security.is_enabled:
+            from loggos.client.admin_api import node_profile
+            from loggos.security.basic_auth import format_basic
+            from loggos.security.secrets_directory import SecretsDirectory
+
+            profile = node_profile(SecretsDirectory(config.security.secrets), (), ())
+            context = profile.ssl_context()
+            console = http.client.HTTPSConnection(config.host, config.ports.console, timeout=STATUS_TIMEOUT_S, context=context)
+            headers["Authorization"] = format_basic(profile.user, profile.secret)
+        console.request("GET", "/status", headers=headers)
         found = json.loads(console.getresponse().read())
         return found["leader"], found.get("ballot", 0)
     except (OSError, http.client.HTTPException):

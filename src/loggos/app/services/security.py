@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from loggos.app.access import ACCESS_METRICS, ProcessSecurity, UsersListener
 from loggos.app.proposals import Proposer
-from loggos.app.security_reports import CONTROL, DATA, ProcessId, SecurityReports
+from loggos.app.security_reports import CONTROL, DATA, ProcessId, ProcessReport, SecurityReports
 from loggos.app.services.base import NodeService, ServiceContext
 from loggos.base.state_machine import Command
 from loggos.node.registrations.state_machine import RegistrationState
@@ -29,7 +29,7 @@ class SecurityNodeService(NodeService):
     def attach(self, replica: Replica) -> None:
         self._replica = replica
         self._proposer = Proposer(replica, USERS)
-        self.reports = SecurityReports(replica, CONTROL, self._security, lambda: self._context.env.entropy.below(1 << 62))
+        self.reports = SecurityReports(replica, CONTROL, self._security, self._context.config, self._context.env.entropy)
         replica.subscribe(USERS, UsersListener(self.access))
         self.access.users_changed()
         if self.access.is_enabled:
@@ -38,9 +38,13 @@ class SecurityNodeService(NodeService):
     async def change(self, command: Command) -> int:
         """Apply a command of the users state machine on all connected nodes. Returns and raises like `Proposer.propose`."""
         result = await self._proposer.propose(command)
-        is_connected = lambda node: node == self._replica.node or self._replica.mesh.is_up(node)
-        await self.reports.ask([each for each in self.processes() if is_connected(each[0])], PROPAGATION_TIMEOUT_S)
+        await self.ask_connected()
         return result
+
+    async def ask_connected(self) -> dict[ProcessId, ProcessReport]:
+        """Make the processes of all connected nodes catch up with the log, and return the reports of those that did in time."""
+        is_connected = lambda node: node == self._replica.node or self._replica.mesh.is_up(node)
+        return await self.reports.ask([each for each in self.processes() if is_connected(each[0])], PROPAGATION_TIMEOUT_S)
 
     def processes(self) -> list[ProcessId]:
         """Return the control process of every node, whether it is up or not, and every data process that serves."""

@@ -51,8 +51,11 @@ def inline_watcher(watcher: F) -> F:
 class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo has no types
     """kazoo's threading handler, with shorter connection timeouts and a record of when the server last sent data."""
 
-    def __init__(self, timeout_s: float) -> None:
+    def __init__(self, timeout_s: float, start_tls: Callable[[socket.socket], socket.socket] | None = None) -> None:
         super().__init__()
+        self._start_tls = start_tls
+        self.tls_error: OSError | None = None  # why the latest TLS handshake failed
+        self._hostname: str | None = None  # of the server that was last connected to
         self.timeout_s = timeout_s  # the session timeout
         self.resuming = False  # whether there is a session to resume
         self.received_s = now_s()  # when the server last sent data
@@ -94,13 +97,27 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         """Open a socket for kazoo with a shortened timeout. A server that was just found to hang is refused once."""
         if "address" not in options:  # a four-letter word, which uses a separate connection
             options["timeout"] = getattr(self._command_timeout, "seconds", _COMMAND_S)
-            return super().create_connection(*args, **options)
+            if "hostname" in options:  # kazoo 2.11 passes the port there, which fails with its own TLS options
+                options["hostname"] = self._hostname
+            return self._secured(super().create_connection(*args, **options), options["timeout"])
+        self._hostname = options.get("hostname")
         self._failures += 1
         if options["address"] == self._hung_address:
             self._hung_address = None
             raise ConnectionRefusedError("this server just stopped responding: trying the others first")
         options["timeout"] = self._cap_timeout(self._connect_timeout_s(options["timeout"]))
-        return super().create_connection(*args, **options)
+        return self._secured(super().create_connection(*args, **options), options["timeout"])
+
+    def _secured(self, connection: socket.socket, timeout_s: float | None) -> socket.socket:
+        """Return the connection, with TLS if the client has a profile."""
+        if self._start_tls is None:
+            return connection
+        connection.settimeout(timeout_s)
+        try:
+            return self._start_tls(connection)
+        except OSError as error:
+            self.tls_error = None if isinstance(error, TimeoutError) else error
+            raise
 
     def select(self, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None) -> Any:
         """Wait for kazoo's sockets, and record when the server last sent data.

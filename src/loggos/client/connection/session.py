@@ -17,7 +17,7 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 from kazoo.client import KazooClient
@@ -30,8 +30,11 @@ from kazoo.exceptions import (
     SessionMovedError,
 )
 from kazoo.handlers.threading import KazooTimeoutError
-from kazoo.protocol.states import KazooState
+from kazoo.protocol.states import KazooState, KeeperState
 
+from loggos.client.connection.sign_in import read_listeners_znode, rejected_error, requires_tls
+from loggos.security.profile import Profile
+from loggos.security.tls_errors import NEEDS_PROFILE, describe_tls_failure
 from loggos.base.limits import CLOSE_S
 from loggos.client.connection.handler import PROBE_SHARE, FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
@@ -48,6 +51,7 @@ UNKNOWN_OUTCOMES = (
     KazooTimeoutError,
 )
 _VERSION = re.compile(r"Zookeeper version: (\d+)\.(\d+)")
+_SIGN_IN_S = 10.0  # a server delays its rejection of a wrong secret
 _SILENCE_SHARE = PROBE_SHARE / 2  # of the session timeout; shorter, since data may have arrived just after the request
 _DISCONNECT_SHARE = 1 / 3  # of the session timeout: after this much silence, disconnect without a probe
 
@@ -58,8 +62,18 @@ class ClientSession:
     The condition variable `changed` is notified whenever the client connects, disconnects, loses its session or is closed.
     """
 
-    def __init__(self, client: KazooClient, requested_s: float, operation_timeout_s: float, logger: SessionLogger) -> None:
+    def __init__(
+        self,
+        client: KazooClient,
+        requested_s: float,
+        operation_timeout_s: float,
+        logger: SessionLogger,
+        profile: Profile | None = None,
+        profile_source: Any = False,
+    ) -> None:
         self.client = client
+        self.profile = profile
+        self.profile_source = profile_source  # the file system's `profile` argument, which pickles without the secret
         # None if the user passed another handler, in which case hung servers are not detected.
         self._handler: FailoverHandler | None = client.handler if isinstance(client.handler, FailoverHandler) else None
         self.operation_timeout_s = operation_timeout_s
@@ -100,13 +114,25 @@ class ClientSession:
             self.client.start_async()
             if not self.wait_connected(None if timeout_s is None else now_s() + timeout_s):
                 raise self.connect_error(timeout_s)
+            self.confirm_sign_in()
         except BaseException:
             self.close()
             raise
 
+    def confirm_sign_in(self) -> None:
+        """Wait until the server has accepted the profile's user, if there is a profile. Raises ConnectError otherwise."""
+        if self.profile is not None:
+            read_listeners_znode(self.client, self.profile.user, max(self.operation_timeout_s, _SIGN_IN_S))
+
     def connect_error(self, timeout_s: float | None) -> ConnectError:
         """Return the exception for a first connection that was not established within `timeout_s`."""
         hosts = ", ".join(f"{host}:{port}" for host, port in self.client.hosts)
+        if self.profile is not None and self.client.client_state == KeeperState.AUTH_FAILED:
+            return rejected_error(self.profile.user)
+        if self._handler is not None and self._handler.tls_error is not None:
+            return ConnectError(f"cannot connect to {hosts}: {describe_tls_failure(self._handler.tls_error)}")
+        if self.profile is None and not self.client.use_ssl and requires_tls(self.client.hosts[0]):
+            return ConnectError(f"cannot connect to {hosts}: {NEEDS_PROFILE}")
         reason = f" ({self._logger.reason})" if self._logger.reason else ""
         return ConnectError(
             f"no ZooKeeper-compatible server responded at {hosts} within {timeout_s:g} s{reason}: "
@@ -224,13 +250,23 @@ class ClientSession:
         return self._logger.servers.partition("/")[0]
 
     def kafka_address(self) -> str:
-        """Return the Kafka address that the server reports through the four-letter word `conf`, or "" if it reports none."""
+        """Return the Kafka address that the server reports through `conf` or a znode, or "" if it reports none."""
         self.check_usable()
         try:
-            lines = str(self.client.command(b"conf")).splitlines()
+            lines = self._configuration().splitlines()
         except (OSError, KazooException, AttributeError) as error:
             raise ConnectError("cannot read the server's Kafka address (four-letter word conf): try again") from error
         return next((line.removeprefix("kafka=") for line in lines if line.startswith("kafka=")), "")
+
+    def _configuration(self) -> str:
+        """Return the response to the four-letter word `conf`. A secured cluster refuses it, and has the lines in a znode."""
+        if self.profile is not None:
+            return read_listeners_znode(self.client, self.profile.user, self.operation_timeout_s)
+        text = str(self.client.command(b"conf"))
+        if self.client.use_ssl and "whitelist" in text:
+            with suppress(ConnectError):  # Apache ZooKeeper has no such znode
+                return read_listeners_znode(self.client, "the given user", self.operation_timeout_s)
+        return text
 
     def supports_containers(self) -> bool:
         """Return whether the server supports container nodes.

@@ -12,6 +12,8 @@ from typing import Any, Final, TypeVar
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
 
+from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.profile import Profile
 from loggos.client import kafka_admin
 from loggos.protocols.kafka.client import BrokerConnection, Kafka, KafkaFailure, raise_for_error
 from loggos.protocols.kafka.errors import Code
@@ -72,14 +74,15 @@ class MirrorCluster:
     `group` is the group.id that librdkafka requires. The consumer assigns partitions itself, and never joins that group.
     """
 
-    def __init__(self, servers: str, group: str, clock: Callable[[], float] = monotonic) -> None:
+    def __init__(self, servers: str, group: str, clock: Callable[[], float] = monotonic, profile: Profile | None = None) -> None:
         self.servers = servers
+        self.settings = {"bootstrap.servers": servers, **librdkafka_settings(profile)}
         self._clock = clock
-        self._admin = Kafka(servers)
+        self._admin = Kafka(servers, profile=profile)
         self._connected_s = clock()
         self._known_brokers: list[str] = []  # they take over if the bootstrap servers go down
         self._unreachable_s: float | None = None  # since when requests have had no answer
-        self._consumer: Any = Consumer({"bootstrap.servers": servers, "group.id": group, **_CONSUMER})
+        self._consumer: Any = Consumer({**self.settings, "group.id": group, **_CONSUMER})
 
     def __enter__(self) -> MirrorCluster:
         return self
@@ -101,7 +104,7 @@ class MirrorCluster:
     def reconnect(self) -> None:
         """Replace the Kafka admin client with a fresh one, which may also connect to the brokers discovered so far."""
         self._admin.__exit__(None, None, None)
-        self._admin = Kafka(",".join([self.servers, *self._known_brokers]))
+        self._admin = Kafka(",".join([self.servers, *self._known_brokers]), profile=self._admin.profile)
         self._connected_s = self._clock()
 
     def _retry(self, request: Callable[[], R]) -> R:

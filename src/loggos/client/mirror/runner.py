@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from confluent_kafka import KafkaError, KafkaException
 
+from loggos.security.profile import Profile
 from loggos.client import kafka_admin
 from loggos.client.mirror import settings
 from loggos.client.mirror.audit import COPY_AGAIN, TopicAudit
@@ -39,7 +40,8 @@ class Mirror:
     """Copies Kafka topics and consumer group offsets from the bootstrap servers `source` to those of `target`.
 
     If `topics` is empty, all but internal topics are copied. `report` receives progress and warnings. A target topic that is
-    inconsistent with its source is an error, or with `accept_differences` only a warning.
+    inconsistent with its source is an error, or with `accept_differences` only a warning. `profiles` are those of the source
+    and the target, if they are secured.
     """
 
     def __init__(
@@ -51,14 +53,16 @@ class Mirror:
         *,
         accept_differences: bool = False,
         transaction_wait_s: float = TRANSACTION_WAIT_S,
+        profiles: tuple[Profile | None, Profile | None] = (None, None),
     ) -> None:
         self._source = source
         self._target = target
+        self._profiles = profiles
         self._report = report
         self._accepts_differences = accept_differences
         self._transaction_wait_s = transaction_wait_s
         self._copied: Counter[str] = Counter()
-        with Kafka(source) as kafka:
+        with Kafka(source, profile=profiles[0]) as kafka:
             known = [str(row["topic"]) for row in kafka_admin.topics(kafka)]
         missing = [name for name in topics if name not in known]
         if missing:
@@ -80,7 +84,10 @@ class Mirror:
         self._copied.clear()
         audits: dict[str, TopicAudit] = {}
         failures = []
-        with MirrorCluster(self._source, CHECKPOINT_TOPIC) as source, MirrorCluster(self._target, CHECKPOINT_TOPIC) as target:
+        with (
+            MirrorCluster(self._source, CHECKPOINT_TOPIC, profile=self._profiles[0]) as source,
+            MirrorCluster(self._target, CHECKPOINT_TOPIC, profile=self._profiles[1]) as target,
+        ):
             checkpoints = Checkpoints(target, self.topics)
             supported = checkpoints.create_topic(replication_factor)
             self._catch_up(target, checkpoints)

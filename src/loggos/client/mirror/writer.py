@@ -27,7 +27,7 @@ class MirrorWriter:
         self._name = name
         self._producer: Any = Producer(
             {
-                "bootstrap.servers": target.servers,
+                **target.settings,
                 "transactional.id": f"{CHECKPOINT_TOPIC}-{name}",
                 "batch.size": max(min(batch_bytes, BATCH_BYTES), 1),
                 "message.max.bytes": RECORD_BYTES,

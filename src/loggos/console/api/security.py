@@ -68,9 +68,11 @@ async def enforce(call: Call, arguments: Arguments) -> None:
     call.audit("enforce security")
 
 
-async def trusted_certificates(call: Call, arguments: Arguments) -> dict[str, str]:
-    """Return the CA certificates that a client must trust, as PEM."""
-    return {"ca": _tls(call).contexts.client_bundle()}
+async def client_settings(call: Call, arguments: Arguments) -> dict[str, Any]:
+    """Return what a profile holds besides its user: the trusted CAs as PEM, and the addresses of the nodes that are up."""
+    ca = _tls(call).contexts.client_bundle()
+    reports = [report for process, report in sorted((await call.node.security.ask_connected()).items()) if report.console]
+    return {"ca": ca, "cluster": [report.zookeeper for report in reports], "consoles": [report.console for report in reports]}
 
 
 async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
@@ -85,7 +87,7 @@ async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
         raise ApiError("an earlier rotation is almost complete: run `loggos secure rotate-ca --finish` first", 409)
     await _distribute(call, authorities)
     call.audit("start CA rotation", fingerprint=authorities[1].fingerprint)
-    return await trusted_certificates(call, arguments)
+    return {"ca": _tls(call).contexts.client_bundle()}
 
 
 async def finish_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
@@ -103,7 +105,7 @@ async def finish_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
     await _distribute(call, (latest, *older))
     await _distribute(call, (latest,))
     call.audit("finish CA rotation", fingerprint=latest.fingerprint)
-    return await trusted_certificates(call, arguments)
+    return {"ca": _tls(call).contexts.client_bundle()}
 
 
 async def _authorities_to_rotate(call: Call) -> tuple[Authority, ...]:
@@ -129,7 +131,7 @@ async def _distribute(call: Call, authorities: tuple[Authority, ...]) -> None:
 ROUTES: Final = {
     "security/status": Route(Right.ADMIN, Arguments, show_status),
     "security/enforce": Route(Right.ADMIN, Arguments, enforce),
-    "security/ca": Route(Right.USER, Arguments, trusted_certificates),
+    "security/client-settings": Route(Right.USER, Arguments, client_settings),
     "security/start-rotation": Route(Right.ADMIN, Arguments, start_rotation),
     "security/finish-rotation": Route(Right.ADMIN, Arguments, finish_rotation),
 }

@@ -28,8 +28,12 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
         import confluent_kafka as kafka
     except ImportError:
         raise JobError("topics need a Kafka client: pip install 'loggos[streams]'") from None
+    from loggos.security.kafka_settings import librdkafka_settings
+    from loggos.security.profile import find_profile
+
     settings = {"bootstrap.servers": urlsplit(url).netloc, "group.id": "loggos-job", "enable.auto.commit": False, "log_level": 0}
     settings |= {"enable.partition.eof": True, "auto.offset.reset": "error", "isolation.level": "read_committed"}
+    settings |= librdkafka_settings(find_profile())
     try:
         with closing(kafka.Consumer(settings)) as consumer:
             yield consumer, kafka

@@ -1,0 +1,225 @@
+"""`loggos client-config`: the settings with which a stock client uses a secured cluster as the user of a profile."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+from typer import Argument, Option
+
+from loggos.base.addresses import split_address
+from loggos.base.errors import ConfigError
+from loggos.cli.admin_options import ProfileOption
+from loggos.cli.exit_codes import Situation
+from loggos.security.private_files import write_private
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
+
+_TIMEOUT_S: Final = 5.0
+_SECTIONS: Final = {"kafka": ("Kafka", "streams"), "webhdfs": ("WebHDFS", "files")}
+
+
+class Target:
+    """What the settings are made from: a profile, and a directory for the files that they refer to."""
+
+    def __init__(self, profile: Profile, directory: Path) -> None:
+        self.profile = profile
+        self.directory = directory.resolve()
+        self.zookeeper = ",".join(profile.cluster)
+        self.credentials = f"{profile.user}:{profile.secret}"
+
+    def write(self, name: str, text: str) -> str:
+        """Write a file that only its owner can read, and return its path."""
+        try:
+            write_private(self.directory / name, text.encode())
+        except OSError as error:
+            raise ConfigError(f"cannot write into {self.directory}: {error.strerror}: name another with --directory") from None
+        return str(self.directory / name)
+
+    def ca_file(self) -> str:
+        """Write the trusted CAs as a PEM file, and return its path."""
+        return self.write("ca.pem", self.profile.ca)
+
+    def addresses(self, service: str) -> list[str]:
+        """Return the "host:port" of "kafka" or "webhdfs" on each node that responds. Raises CommandError if there is none."""
+        from loggos.cli.probe import require_cluster
+        from loggos.cli.status import node_configuration
+
+        require_cluster(self.zookeeper)
+        nodes = [node_configuration(address, _TIMEOUT_S) for address in self.profile.cluster]
+        if not any(nodes):
+            raise Situation.NO_LEADER.error(address=self.zookeeper)
+        if not any(service in node for node in nodes):
+            raise Situation.NO_SERVICE.error(address=self.zookeeper, protocol=_SECTIONS[service][0], section=_SECTIONS[service][1])
+        return [node[service] for node in nodes if service in node]
+
+
+def _python_call(imports: str, assignment: str, **arguments: str) -> str:
+    """Return Python code that creates a client. The values of `arguments` are code."""
+    lines = "".join(f"    {name}={value},\n" for name, value in arguments.items())
+    return f"{imports}\n\n{assignment}(\n{lines})"
+
+
+def _properties(settings: dict[str, str]) -> str:
+    return "\n".join(f"{name}={value}" for name, value in settings.items())
+
+
+def _kazoo(target: Target) -> str:
+    return _python_call(
+        "from kazoo.client import KazooClient",
+        "client = KazooClient",
+        hosts=repr(target.zookeeper),
+        use_ssl="True",
+        ca=repr(target.ca_file()),
+        check_hostname="True",
+        auth_data=repr([("digest", target.credentials)]),
+    )
+
+
+def _zookeeper_java(target: Target) -> str:
+    settings = {
+        "zookeeper.clientCnxnSocket": "org.apache.zookeeper.ClientCnxnSocketNetty",
+        "zookeeper.client.secure": "true",
+        "zookeeper.ssl.trustStore.location": target.ca_file(),
+        "zookeeper.ssl.trustStore.type": "PEM",
+    }
+    usage = f'# Connect to {target.zookeeper}, then call addAuthInfo("digest", "{target.credentials}".getBytes())'
+    return f"{usage}\n{_properties(settings)}"
+
+
+def _librdkafka(target: Target) -> str:
+    return _properties(
+        {
+            "bootstrap.servers": ",".join(target.addresses("kafka")),
+            "security.protocol": "SASL_SSL",
+            "ssl.ca.location": target.ca_file(),
+            "sasl.mechanism": "SCRAM-SHA-256",
+            "sasl.username": target.profile.user,
+            "sasl.password": target.profile.secret,
+        }
+    )
+
+
+def _python_kafka_arguments(target: Target) -> dict[str, str]:
+    return {
+        "bootstrap_servers": repr(target.addresses("kafka")),
+        "security_protocol": repr("SASL_SSL"),
+        "sasl_mechanism": repr("SCRAM-SHA-256"),
+        "sasl_plain_username": repr(target.profile.user),
+        "sasl_plain_password": repr(target.profile.secret),
+    }
+
+
+def _aiokafka(target: Target) -> str:
+    context = f"ssl.create_default_context(cafile={target.ca_file()!r})"
+    imports = "import ssl\n\n# AIOKafkaProducer(**settings), AIOKafkaConsumer(topic, **settings)"
+    return _python_call(imports, "settings = dict", **_python_kafka_arguments(target), ssl_context=context)
+
+
+def _kafka_python(target: Target) -> str:
+    usage = "# KafkaProducer(**settings), KafkaConsumer(topic, **settings)"
+    return _python_call(usage, "settings = dict", **_python_kafka_arguments(target), ssl_cafile=repr(target.ca_file()))
+
+
+def _kafka_java(target: Target) -> str:
+    module = "org.apache.kafka.common.security.scram.ScramLoginModule"
+    return _properties(
+        {
+            "bootstrap.servers": ",".join(target.addresses("kafka")),
+            "security.protocol": "SASL_SSL",
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": target.ca_file(),
+            "sasl.mechanism": "SCRAM-SHA-256",
+            "sasl.jaas.config": f'{module} required username="{target.profile.user}" password="{target.profile.secret}";',
+        }
+    )
+
+
+def _hdfscli(target: Target) -> str:
+    urls = ";".join(f"https://{address}" for address in target.addresses("webhdfs"))
+    lines = (
+        "import hdfs\nimport requests\n",
+        "session = requests.Session()",
+        f"session.auth = {(target.profile.user, target.profile.secret)!r}",
+        f"session.verify = {target.ca_file()!r}",
+        "session.trust_env = False  # otherwise REQUESTS_CA_BUNDLE would replace the cluster's CA",
+        f"client = hdfs.Client({urls!r}, session=session)",
+    )
+    return "\n".join(lines)
+
+
+def _fsspec(target: Target) -> str:
+    host, port = split_address(target.addresses("webhdfs")[0])
+    return _python_call(
+        "import fsspec",
+        "fs = fsspec.filesystem",
+        protocol=repr("webhdfs"),
+        host=repr(host),
+        port=str(port),
+        use_https="True",
+        session_verify=repr(target.ca_file()),
+        user=repr(target.profile.user),
+        password=repr(target.profile.secret),
+    )
+
+
+def _hadoop(target: Target) -> str:
+    from loggos.client.files.filesystem import LoggosFileSystem
+    from loggos.client.files.hadoop_credentials import write_hadoop_credentials
+
+    target.addresses("webhdfs")
+    written = write_hadoop_credentials(LoggosFileSystem(target.zookeeper, profile=target.profile), target.directory)
+    lines = (
+        f"# hdfs dfs -ls swebhdfs://{written.addresses[0]}/",
+        "# The token is valid for 7 days. Run this command again to renew it.",
+        f"export HADOOP_TOKEN_FILE_LOCATION={shlex.quote(str(written.token_file))}",
+        f"export HADOOP_CLASSPATH={shlex.quote(str(target.directory))}",
+    )
+    return "\n".join(lines)
+
+
+def _curl(target: Target) -> str:
+    address = target.addresses("webhdfs")[0]
+    quoted = target.ca_file().replace("\\", "\\\\").replace('"', '\\"')
+    usage = f"# curl --config THIS_FILE 'https://{address}/webhdfs/v1/?op=LISTSTATUS'"
+    return f'{usage}\ncacert = "{quoted}"\nuser = "{target.credentials}"\nlocation'
+
+
+CLIENTS: Final[dict[str, Callable[[Target], str]]] = {
+    "kazoo": _kazoo,
+    "zookeeper-java": _zookeeper_java,
+    "librdkafka": _librdkafka,
+    "confluent-kafka": _librdkafka,
+    "aiokafka": _aiokafka,
+    "kafka-python": _kafka_python,
+    "kafka-java": _kafka_java,
+    "hdfscli": _hdfscli,
+    "fsspec": _fsspec,
+    "hadoop": _hadoop,
+    "curl": _curl,
+}
+
+
+def client_config(
+    client: Annotated[str, Argument(metavar="CLIENT", help=f"One of: {', '.join(CLIENTS)}", autocompletion=lambda: [*CLIENTS])],
+    directory: Annotated[
+        Path | None, Option(metavar="DIR", help="Where to write files such as ca.pem [default: the profile's path with .d]")
+    ] = None,
+    profile: ProfileOption = None,
+) -> None:
+    """Print the settings with which a stock client uses a secured cluster.
+
+    The output holds the user's secret, so protect it like the profile.
+
+    Example: loggos client-config kafka-java --profile alice.profile > client.properties
+    """
+    from loggos.security.profile import load_profile
+
+    if client.lower() not in CLIENTS:
+        raise ConfigError(f"there are no settings for {client!r}: choose from {', '.join(CLIENTS)}")
+    if profile is None:
+        raise ConfigError("the settings are made from a profile: name one with --profile or LOGGOS_PROFILE")
+    print(CLIENTS[client.lower()](Target(load_profile(profile), directory or Path(f"{profile.expanduser()}.d"))))

@@ -1,0 +1,193 @@
+"""`loggos grant`, `revoke` and `grants`: what users and roles may do, by service and name prefix."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Annotated, Any, Final
+
+import msgspec
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, secured_admin_client
+from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.framework import JsonOption
+from loggos.cli.tables import show
+from loggos.security.grants import CLUSTER_NAME, PATH_TYPES, WILDCARD, Grant, Operation, ResourceType
+
+JOB_LEDGERS: Final = "/loggos/jobs"
+RESOURCES: Final = {
+    "coordination": (ResourceType.ZNODE,),
+    "streams": (ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID),
+    "files": (ResourceType.FILE,),
+    "jobs": (ResourceType.ZNODE,),
+    "topics": (ResourceType.TOPIC,),
+    "groups": (ResourceType.GROUP,),
+    "transactions": (ResourceType.TRANSACTIONAL_ID,),
+    "cluster": (ResourceType.CLUSTER,),
+}
+_READ: Final = (Operation.READ,)
+_CHANGE: Final = (Operation.CREATE, Operation.WRITE, Operation.DELETE)
+# What "read" and "write" mean for each resource type. Kafka's consumers need READ on their group, also to commit offsets.
+_SHORTHANDS: Final[dict[str, dict[ResourceType, tuple[Operation, ...]]]] = {
+    "read": {
+        ResourceType.ZNODE: _READ,
+        ResourceType.FILE: _READ,
+        ResourceType.GROUP: _READ,
+        ResourceType.TOPIC: (Operation.READ, Operation.DESCRIBE_CONFIGS),
+        ResourceType.CLUSTER: (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS),
+    },
+    "write": {
+        ResourceType.ZNODE: _CHANGE,
+        ResourceType.FILE: _CHANGE,
+        ResourceType.TOPIC: (Operation.WRITE, Operation.DESCRIBE_CONFIGS),
+        ResourceType.TRANSACTIONAL_ID: (Operation.WRITE,),
+    },
+}
+
+Subject = Annotated[str, Argument(metavar="WHO", help="A user, role:ROLE, or * for every user")]
+Service = Annotated[str, Argument(metavar="SERVICE", help=f"One of: {', '.join(RESOURCES)}", autocompletion=lambda: [*RESOURCES])]
+Prefix = Annotated[str, Argument(metavar="[PREFIX]", help="A path, or the start of a name; * for all. Not for jobs and cluster")]
+Operations = Annotated[
+    list[str] | None,
+    Option("--op", metavar="NAME", help="read, write, create, delete, alter, describe, or another of Kafka's [default: all]"),
+]
+Exact = Annotated[bool, Option("--exact", help="Match only this name, not those that begin with it")]
+Deny = Annotated[bool, Option("--deny", help="A grant that forbids the operations, whatever others allow")]
+
+
+def make_grants(who: str, service: str, prefix: str, operations: Sequence[str], *, is_exact: bool, is_deny: bool) -> list[Grant]:
+    """Return the grants that a command line stands for. Raises ConfigError if it is not valid."""
+    service = service.lower()
+    if service not in RESOURCES:
+        raise ConfigError(f"there is no service {service!r}: choose from {', '.join(RESOURCES)}")
+    subject = who if ":" in who else f"user:{who}"
+    grants = []
+    for resource in RESOURCES[service]:
+        name = _resource_name(service, resource, prefix)
+        is_prefix = not is_exact and resource is not ResourceType.CLUSTER and name != WILDCARD
+        for word in [part.strip() for each in operations for part in each.split(",")] or ["all"]:
+            grants += [Grant(subject, resource, name, each, is_prefix, is_deny) for each in _operations(word, resource, is_deny)]
+    if not grants:
+        raise ConfigError(f"{service} has no operation {', '.join(operations)}: leave out --op, or name another")
+    return list(dict.fromkeys(grants))
+
+
+def _resource_name(service: str, resource: ResourceType, prefix: str) -> str:
+    if service in ("jobs", "cluster"):
+        if prefix not in ("", WILDCARD):
+            raise ConfigError(f"a grant for {service} has no prefix: leave out {prefix!r}")
+        return JOB_LEDGERS if service == "jobs" else CLUSTER_NAME
+    if not prefix:
+        raise ConfigError(f"a grant for {service} needs a prefix: name one, or write '*' for everything")
+    if prefix != WILDCARD and prefix.endswith(WILDCARD):
+        raise ConfigError(f"a prefix needs no *: write {prefix.rstrip(WILDCARD)!r}")
+    if resource in PATH_TYPES:
+        return "/" if prefix == WILDCARD else prefix.rstrip("/") or "/"
+    return prefix
+
+
+def _operations(word: str, resource: ResourceType, is_deny: bool) -> tuple[Operation, ...]:
+    name = word.lower().replace("-", "_")
+    if name in _SHORTHANDS:
+        found = _SHORTHANDS[name].get(resource, ())
+        is_shared = lambda operation: operation is Operation.DESCRIBE_CONFIGS and resource is ResourceType.TOPIC
+        return tuple(operation for operation in found if not (is_deny and is_shared(operation)))  # the other shorthand needs it
+    try:
+        return (Operation[name.upper()],)
+    except KeyError:
+        known = ", ".join(operation.name.lower() for operation in Operation)
+        raise ConfigError(f"there is no operation {word!r}: choose from {known}") from None
+
+
+def grant(
+    who: Subject,
+    service: Service,
+    prefix: Prefix = "",
+    operations: Operations = None,
+    exact: Exact = False,
+    deny: Deny = False,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+) -> None:
+    """Allow a user or a role to use a service.
+
+    `streams` stands for the topics, consumer groups and transactional ids with the prefix. The open connections of the affected
+    users are closed, and clients reconnect by themselves.
+
+    Example: loggos grant alice streams orders
+
+    Example: loggos grant role:analysts files /data --op read
+    """
+    grants = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
+    api = secured_admin_client(profile, console, secrets)
+    kind, _, name = grants[0].subject.partition(":")
+    users = api.call("users/list")
+    if kind == "user" and name != WILDCARD and not any(user["name"] == name for user in users):
+        raise Situation.NOT_FOUND.error(kind="user", name=name, command="loggos user ls")
+    api.call("grants/change", add=grants)
+    if kind == "role" and not any(name in user["roles"] for user in users):
+        warn(f"no user has the role {name} yet")
+    _show("granted", grants)
+
+
+def revoke(
+    who: Subject,
+    service: Service,
+    prefix: Prefix = "",
+    operations: Operations = None,
+    exact: Exact = False,
+    deny: Deny = False,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+) -> None:
+    """Remove grants of a user or a role.
+
+    Name them as for `loggos grant`. Without --op, the grants for all operations on that prefix are removed.
+
+    Example: loggos revoke alice streams orders
+    """
+    named = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
+    api = secured_admin_client(profile, console, secrets)
+    existing = msgspec.convert(api.call("grants/list"), list[Grant])
+    target = lambda each: (each.subject, each.resource, each.name, each.is_prefix, each.is_deny, operations and each.operation)
+    targets = [target(each) for each in named]
+    removed = [each for each in existing if target(each) in targets]
+    if not removed:
+        raise CommandError(Situation.NOT_FOUND, f"{who} has no such grant. List what exists with `loggos grants`")
+    api.call("grants/change", remove=removed)
+    _show("revoked", removed)
+
+
+def list_grants(
+    profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None, as_json: JsonOption = False
+) -> None:
+    """List the grants of all users and roles.
+
+    Example: loggos grants
+    """
+    grants = msgspec.convert(secured_admin_client(profile, console, secrets).call("grants/list"), list[Grant])
+    if as_json:
+        print(json.dumps({"grants": [_describe(each) for each in grants]}))
+    else:
+        _show("grants", grants)
+
+
+def _describe(grant: Grant) -> dict[str, Any]:
+    return {
+        "subject": grant.subject,
+        "effect": "deny" if grant.is_deny else "allow",
+        "operation": grant.operation.name.lower(),
+        "resource": grant.resource.name.lower(),
+        "name": grant.name,
+        "match": "prefix" if grant.is_prefix else "exact",
+        "host": grant.host or WILDCARD,
+    }
+
+
+def _show(title: str, grants: Sequence[Grant]) -> None:
+    columns = ("subject", "effect", "operation", "resource", "name", "match", "host")
+    show(title, columns, [[described[column] for column in columns] for described in map(_describe, grants)])

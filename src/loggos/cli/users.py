@@ -1,0 +1,153 @@
+"""`loggos user`: manage the users of a secured cluster, and write their profiles."""
+
+from __future__ import annotations
+
+import json
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, secured_admin_client
+from loggos.cli.framework import JsonOption, command_group
+from loggos.cli.tables import show
+
+if TYPE_CHECKING:
+    from loggos.client.admin_api import AdminClient
+    from loggos.security.profile import Profile
+
+user_app = command_group("Manage the users of a secured cluster, and write their profiles.")
+
+UserName = Annotated[str, Argument(metavar="NAME", help="Name of the user")]
+Roles = Annotated[list[str] | None, Option("--role", metavar="ROLE", help="A role of the user; repeatable. `admin` may do anything")]
+Output = Annotated[Path | None, Option("--output", "-o", metavar="FILE", help="The profile to write [default: NAME.profile]")]
+
+
+@user_app.command()
+def add(
+    name: UserName,
+    roles: Roles = None,
+    output: Output = None,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Add a user, and write its profile.
+
+    The profile holds the only copy of the user's secret. The user can do nothing until it gets a grant.
+
+    Example: loggos user add alice --role analysts
+    """
+    api = secured_admin_client(profile, console, secrets)
+    path = _profile_path(name, output)
+    if path.exists():
+        raise ConfigError(f"{path} already exists: name another file with --output")
+    blank = _blank_profile(api, name)
+    _save(blank, api.call("users/add", name=name, roles=roles or [])["secret"], path, as_json)
+
+
+@user_app.command()
+def ls(
+    profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None, as_json: JsonOption = False
+) -> None:
+    """List the users, with their roles and the dates of their secrets.
+
+    Example: loggos user ls
+    """
+    users = secured_admin_client(profile, console, secrets).call("users/list")
+    if as_json:
+        print(json.dumps({"users": users}))
+        return
+    rows = []
+    for user in users:
+        dates = (datetime.fromtimestamp(ms / 1000, UTC).date().isoformat() for ms in user["secrets_created_ms"])
+        rows.append((user["name"], " ".join(user["roles"]), " ".join(dates)))
+    show("users", ("name", "roles", "secrets created"), rows)
+
+
+@user_app.command()
+def rm(name: UserName, profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None) -> None:
+    """Remove a user and its grants, and close its connections.
+
+    Example: loggos user rm alice
+    """
+    secured_admin_client(profile, console, secrets).call("users/remove", name=name)
+    print(f"Removed user {name}.")
+
+
+@user_app.command()
+def rotate(
+    name: UserName,
+    keep_old: Annotated[bool, Option("--keep-old", help="Keep the earlier secrets valid until --finish")] = False,
+    finish: Annotated[bool, Option("--finish", help="Create no secret, and remove all but the latest")] = False,
+    output: Output = None,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Give a user another secret, and write its profile.
+
+    The old secret stops working at once. To rotate without downtime, add --keep-old, deploy the profile, and then run the command
+    with --finish. If you rotate your own secret, the profile in use is updated.
+
+    Example: loggos user rotate alice --keep-old
+    """
+    if finish and (keep_old or output):
+        raise ConfigError("--finish creates no secret: leave out --keep-old and --output")
+    api = secured_admin_client(profile, console, secrets)
+    if finish:
+        removed = api.call("users/retire", name=name)["removed"]
+        print(json.dumps({"removed": removed}) if as_json else f"Old secrets of {name} removed: {removed}.")
+        return
+    is_own = secrets is None and api.profile is not None and api.profile.user == name
+    path = _profile_path(name, output or (profile if is_own else None))
+    if path.exists():
+        from loggos.security.profile import load_profile
+
+        if load_profile(path).user != name:
+            raise ConfigError(f"{path} is the profile of another user: name another file with --output")
+    blank = _blank_profile(api, name)
+    _save(blank, api.call("users/rotate", name=name, keep_old=keep_old)["secret"], path, as_json)
+
+
+@user_app.command("set-roles")
+def set_roles(
+    name: UserName, roles: Roles = None, profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None
+) -> None:
+    """Replace a user's roles.
+
+    Example: loggos user set-roles alice --role analysts --role billing
+    """
+    secured_admin_client(profile, console, secrets).call("users/set-roles", name=name, roles=roles or [])
+    print(f"Roles of {name}: {', '.join(roles or ['none'])}.")
+
+
+def _profile_path(name: str, output: Path | None) -> Path:
+    """Return where the profile goes. It is checked first, because a secret that cannot be saved is lost."""
+    path = output or Path(f"{name.replace('/', '_')}.profile")
+    if os.path.isdir(path) or not os.access(path.parent, os.W_OK | os.X_OK):
+        raise ConfigError(f"cannot write the profile {path}: name a file in a writable directory with --output")
+    return path
+
+
+def _blank_profile(api: AdminClient, name: str) -> Profile:
+    """Return a profile without a secret, with the cluster's current addresses and CAs."""
+    from loggos.security.profile import Profile
+
+    access = api.call("security/client-settings")
+    return Profile(tuple(access["cluster"]), tuple(access["consoles"]), name, "", access["ca"])
+
+
+def _save(blank: Profile, secret: str, path: Path, as_json: bool) -> None:
+    from msgspec.structs import replace
+
+    replace(blank, secret=secret).save(path)
+    if as_json:
+        print(json.dumps({"user": blank.user, "profile": str(path.resolve())}))
+    else:
+        print(f"Wrote the profile of {blank.user} to {path}. Use it with --profile or LOGGOS_PROFILE.")

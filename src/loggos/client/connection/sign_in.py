@@ -1,0 +1,49 @@
+"""What a ZooKeeper session needs on a secured cluster: the result of its sign-in, and the reason why it cannot connect."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from typing import Final
+
+from kazoo.client import KazooClient
+from kazoo.exceptions import AuthFailedError, KazooException
+from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.protocol.serialization import GetData
+from kazoo.protocol.states import KeeperState
+
+from loggos.security.tls_errors import TLS_ALERT
+from loggos.client.errors import ConnectError
+from loggos.client.listeners import LISTENERS
+
+_PROBE_TIMEOUT_S: Final = 1.0
+
+
+def read_listeners_znode(client: KazooClient, user: str, timeout_s: float) -> str:
+    """Return the `key=value` lines that list the connected node's listeners. A secured node serves them only after a sign-in.
+
+    kazoo does not wait for the result of a sign-in, so this request also reveals it. Raises ConnectError.
+    """
+    result = client.handler.async_result()
+    try:
+        client._call(GetData(LISTENERS.decode(), None), result)  # `get` would put the chroot before the path
+        return bytes(result.get(timeout=timeout_s)[0]).decode(errors="replace")
+    except (KazooException, KazooTimeoutError) as error:
+        if isinstance(error, AuthFailedError) or client.client_state == KeeperState.AUTH_FAILED:
+            raise rejected_error(user) from None
+        raise ConnectError(f"cannot sign in as {user} ({type(error).__name__}): try again, or check `loggos status`") from error
+
+
+def rejected_error(user: str) -> ConnectError:
+    """Return the error for a wrong user or secret."""
+    return ConnectError(f"the cluster rejects the user {user} or its secret: check the profile, or ask for `loggos user rotate`")
+
+
+def requires_tls(address: tuple[str, int]) -> bool:
+    """Return whether the port refuses a plain ZooKeeper request with a TLS alert."""
+    try:
+        with socket.create_connection(address, _PROBE_TIMEOUT_S) as connection:
+            connection.sendall(b"ruok")
+            return connection.recv(len(TLS_ALERT)) == TLS_ALERT
+    except OSError:
+        return False

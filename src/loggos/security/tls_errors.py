@@ -1,0 +1,16 @@
+"""The words in which our clients explain why they cannot use a secured cluster."""
+
+from __future__ import annotations
+
+import ssl
+from typing import Final
+
+TLS_ALERT: Final = b"\x15\x03"  # how a port that requires TLS begins its answer to a plain request
+NEEDS_PROFILE: Final = "it requires TLS and a user: name a profile with --profile, profile= or LOGGOS_PROFILE"
+
+
+def describe_tls_failure(error: OSError) -> str:
+    """Return why a TLS handshake with a node failed, and what to do."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not accepted ({error.verify_message}): use a current profile of this cluster"
+    return "it does not speak TLS: check the port, and that the cluster is secured, or use no profile"
