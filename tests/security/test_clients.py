@@ -1,7 +1,6 @@
 """Our clients and commands on a real secured cluster, with nothing but a profile."""
 
 import asyncio
-import json
 import os
 import pickle
 import subprocess
@@ -85,7 +84,11 @@ def test_each_failure_to_connect_names_its_cause(secured, tmp_path):
     foreign = replace(secured.admin, ca=create_authority("other", 1_700_000_000).certificate)
     wrong = replace(secured.admin, secret="0" * 32)
     address = secured.admin.cluster[0]
-    for profile, cause in ((False, "requires TLS and a user"), (foreign, "certificate is not accepted"), (wrong, "or its secret")):
+    for profile, cause in (
+        (False, "requires TLS and a user"),
+        (foreign, "certificate is not accepted"),
+        (wrong, "or its secret"),
+    ):
         if profile:
             profile.save(tmp_path / "profile")
         option = ["--profile", str(tmp_path / "profile")] if profile else []

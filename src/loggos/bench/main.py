@@ -171,6 +171,25 @@ def _files(
     _measure(context, lambda: files.run(options), as_json, record)
 
 
+@bench_app.command("tls", cls=_Benchmark)
+def _tls(
+    context: typer.Context,
+    percent: Percent = 100,
+    repeats: Repeats = 3,
+    data: Data = None,
+    as_json: JsonOption = False,
+    record: Record = None,
+) -> None:
+    """Measure the CPU that TLS and sign-in cost, and 1,000 clients that connect at once.
+
+    Example: loggos bench tls --percent 10
+    """
+    from loggos.bench import tls
+
+    options = workspace.SuiteOptions(False, None, percent / 100, repeats, data, _progress)
+    _measure(context, lambda: tls.run(options), as_json, record)
+
+
 @bench_app.command("jobs", cls=_Benchmark)
 def _jobs(
     context: typer.Context,

@@ -51,7 +51,9 @@ def admin_client(profile: Path | None, console: str = "", secrets: Path | None =
 def secured_admin_client(profile: Path | None, console: str = "", secrets: Path | None = None) -> AdminClient:
     """Return a client of the admin API for a command that exists only on a secured cluster."""
     if profile is None and secrets is None:
-        raise ConfigError("this command needs an administrator: name a profile with --profile or LOGGOS_PROFILE, or use --secrets")
+        raise ConfigError(
+            "this command needs an administrator: name a profile with --profile or LOGGOS_PROFILE, or use --secrets"
+        )
     return admin_client(profile, console, secrets)
 
 

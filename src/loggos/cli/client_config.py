@@ -53,7 +53,9 @@ class Target:
         if not any(nodes):
             raise Situation.NO_LEADER.error(address=self.zookeeper)
         if not any(service in node for node in nodes):
-            raise Situation.NO_SERVICE.error(address=self.zookeeper, protocol=_SECTIONS[service][0], section=_SECTIONS[service][1])
+            raise Situation.NO_SERVICE.error(
+                address=self.zookeeper, protocol=_SECTIONS[service][0], section=_SECTIONS[service][1]
+            )
         return [node[service] for node in nodes if service in node]
 
 

@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from loggos.base.addresses import join_address
-from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_tls_failure
-from loggos.cli.framework import current_profile
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.framework import current_profile
+from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_tls_failure
 
 # Every address first gets a short time, so that one hung node delays a command only briefly. Silent ones then get a longer one.
 QUICK_TIMEOUT_S: Final = 0.5

@@ -12,7 +12,7 @@ from typer import Argument, Option
 from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, secured_admin_client
 from loggos.cli.exit_codes import CommandError, Situation
-from loggos.cli.framework import DEFAULT_CLUSTER, JsonOption, YesOption, command_group
+from loggos.cli.framework import JsonOption, YesOption, command_group
 from loggos.cli.tables import show
 
 secure_app = command_group("Secure a running cluster, and rotate its certificate authority (CA).")

@@ -8,18 +8,17 @@ from __future__ import annotations
 
 import http.client
 import json
-import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any, Final
 
-from loggos.cli.framework import current_profile
-from loggos.security.basic_auth import format_basic
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_BYTES_MAX
 from loggos.cli.exit_codes import ExitCode
+from loggos.cli.framework import current_profile
 from loggos.cli.probe import HTTP, KAFKA, NOT_SERVING, ZOOKEEPER, describe_os_error, open_connection, probe, read_configuration
 from loggos.node.config import parse_address
+from loggos.security.basic_auth import format_basic
 
 NO_LEADER: Final = "the node runs, but has no leader: its node.log names the missing nodes"
 FIELDS: Final = {

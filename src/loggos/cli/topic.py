@@ -12,12 +12,21 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from typer import Argument, Option
 
-from loggos.cli.framework import cluster_or_profile, current_profile
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+from loggos.cli.framework import (
+    ADDRESSES,
+    CLUSTER_VARIABLE,
+    DEFAULT_CLUSTER,
+    ClusterOption,
+    JsonOption,
+    YesOption,
+    cluster_or_profile,
+    command_group,
+    current_profile,
+)
 from loggos.cli.json_values import bytes_fields
 from loggos.cli.probe import check_service, require_brokers, require_cluster
 
@@ -395,7 +404,9 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
     responses = [console_status(address, STATUS_TIMEOUT_MS / 1000, page) for address in addresses]
     if not any(responses):
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
-        raise Situation.NO_CLUSTER.error(address=cluster, reason="no console responds to this machine and user", option="--cluster")
+        raise Situation.NO_CLUSTER.error(
+            address=cluster, reason="no console responds to this machine and user", option="--cluster"
+        )
     found: list[str] = next((one["why"] for one in responses if one.get("why")), [])
     if not found:
         kind, command = ("partition", "loggos topic ls") if slash else ("group", "loggos group ls")

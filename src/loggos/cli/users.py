@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 user_app = command_group("Manage the users of a secured cluster, and write their profiles.")
 
 UserName = Annotated[str, Argument(metavar="NAME", help="Name of the user")]
-Roles = Annotated[list[str] | None, Option("--role", metavar="ROLE", help="A role of the user; repeatable. `admin` may do anything")]
+Roles = Annotated[
+    list[str] | None, Option("--role", metavar="ROLE", help="A role of the user; repeatable. `admin` may do anything")
+]
 Output = Annotated[Path | None, Option("--output", "-o", metavar="FILE", help="The profile to write [default: NAME.profile]")]
 
 

@@ -20,15 +20,14 @@ from kazoo.client import KazooClient
 from kazoo.handlers.threading import KazooTimeoutError
 from typer import Argument, Option
 
-from loggos.cli.framework import current_profile
-from loggos.client.connection.sign_in import read_listeners_znode
-from loggos.security.kazoo_tls import kazoo_options
 from loggos.base.errors import ConfigError
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group, current_profile
 from loggos.cli.json_values import bytes_fields
 from loggos.cli.probe import ZOOKEEPER, parse_target, require_cluster
+from loggos.client.connection.sign_in import read_listeners_znode
+from loggos.security.kazoo_tls import kazoo_options
 
 znode_app = command_group("Read, write and watch znodes, on Loggos or on Apache ZooKeeper.")
 

@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.security.tls_errors import describe_tls_failure
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.client.errors import ConnectError, OutcomeUnknown
@@ -20,6 +19,7 @@ from loggos.security.profile import Profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import NODE_USER
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+from loggos.security.tls_errors import describe_tls_failure
 
 CONNECT_TIMEOUT_S: Final = 5.0
 CALL_TIMEOUT_S: Final = 30.0

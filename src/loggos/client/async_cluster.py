@@ -13,7 +13,6 @@ from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
-from loggos.client.files.credentials import ProfileArgument
 from loggos.client.base_cluster import BaseCluster
 from loggos.client.cluster import (
     checked_path,
@@ -27,6 +26,7 @@ from loggos.client.connection.async_driver import AsyncDriver
 from loggos.client.connection.awaitable_context import AwaitableContext
 from loggos.client.connection.background import BackgroundTasks
 from loggos.client.connection.session import ClientSession
+from loggos.client.files.credentials import ProfileArgument
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.node_names import READ_NAMINGS, WRITE_NAMINGS
 from loggos.client.recipes.barrier import AsyncBarrier

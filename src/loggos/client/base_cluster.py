@@ -7,10 +7,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from loggos.security.kafka_settings import librdkafka_settings
 from loggos.client.connection.session import ClientSession
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.watchdog import LockWatchdog
+from loggos.security.kafka_settings import librdkafka_settings
 
 if TYPE_CHECKING:  # needs a Kafka client
     from loggos.client.streams.topic import BrokerAccess

@@ -15,9 +15,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from kazoo.client import KazooClient
 
-from loggos.client.files.credentials import ProfileFile, choose_profile
-from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
-from loggos.client.files.credentials import ProfileArgument
 from loggos.base.errors import ClientError
 from loggos.base.limits import IDENTIFIER_BYTES_MAX
 from loggos.client.base_cluster import BaseCluster
@@ -27,6 +24,7 @@ from loggos.client.connection.handler import FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
 from loggos.client.connection.server_errors import check_path_characters
 from loggos.client.connection.session import ClientSession
+from loggos.client.files.credentials import ProfileArgument, ProfileFile, choose_profile
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.node_names import EXCLUSIVE_NAMINGS, READ_NAMINGS, WRITE_NAMINGS, NodeNaming
 from loggos.client.recipes.barrier import Barrier
@@ -41,6 +39,7 @@ from loggos.client.recipes.semaphore import Semaphore
 from loggos.client.timeouts import accepts_timeout_s, is_number
 from loggos.client.watches.config import Config, open_config
 from loggos.client.watches.members import Members, open_members
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are optional
     from loggos.client.files.filesystem import LoggosFileSystem

@@ -8,12 +8,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from loggos.security.profile import find_profile
 from loggos.base.users import hadoop_user
 from loggos.jobs.model import Job
 from loggos.jobs.records import JobError
 from loggos.jobs.steps.external_commands import COMPRESS, CommandStep
 from loggos.jobs.steps.key_fields import field_key_function
+from loggos.security.profile import find_profile
 
 USAGE: Final = (
     "-input PATH -output DIR -mapper COMMAND [-combiner COMMAND] [-reducer COMMAND] [-numReduceTasks N] "

@@ -32,14 +32,14 @@ from kazoo.exceptions import (
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.states import KazooState, KeeperState
 
-from loggos.client.connection.sign_in import read_listeners_znode, rejected_error, requires_tls
-from loggos.security.profile import Profile
-from loggos.security.tls_errors import NEEDS_PROFILE, describe_tls_failure
 from loggos.base.limits import CLOSE_S
 from loggos.client.connection.handler import PROBE_SHARE, FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
+from loggos.client.connection.sign_in import read_listeners_znode, rejected_error, requires_tls
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.timeouts import now_s as now_s
+from loggos.security.profile import Profile
+from loggos.security.tls_errors import NEEDS_PROFILE, describe_tls_failure
 
 T = TypeVar("T")
 UNKNOWN_OUTCOMES = (

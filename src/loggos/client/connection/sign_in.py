@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import ssl
 from typing import Final
 
 from kazoo.client import KazooClient
@@ -12,9 +11,9 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.serialization import GetData
 from kazoo.protocol.states import KeeperState
 
-from loggos.security.tls_errors import TLS_ALERT
 from loggos.client.errors import ConnectError
 from loggos.client.listeners import LISTENERS
+from loggos.security.tls_errors import TLS_ALERT
 
 _PROBE_TIMEOUT_S: Final = 1.0
 

@@ -12,11 +12,11 @@ from typing import Any, Final, TypeVar
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
 
-from loggos.security.kafka_settings import librdkafka_settings
-from loggos.security.profile import Profile
 from loggos.client import kafka_admin
 from loggos.protocols.kafka.client import BrokerConnection, Kafka, KafkaFailure, raise_for_error
 from loggos.protocols.kafka.errors import Code
+from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.profile import Profile
 
 R = TypeVar("R")
 Chunks = Generator[list[Any], None, None]

@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from confluent_kafka import KafkaError, KafkaException
 
-from loggos.security.profile import Profile
 from loggos.client import kafka_admin
 from loggos.client.mirror import settings
 from loggos.client.mirror.audit import COPY_AGAIN, TopicAudit
@@ -20,6 +19,7 @@ from loggos.client.mirror.topic_copy import TopicCopy
 from loggos.client.mirror.writer import MirrorWriter
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from loggos.protocols.kafka.errors import Code
+from loggos.security.profile import Profile
 
 TRANSACTION_WAIT_S: Final = 5.0  # how long to wait for an open transaction
 # A record may fit its topic's limit only when compressed. Uncompressed comes first, because every consumer can read it.
