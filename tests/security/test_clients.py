@@ -23,9 +23,10 @@ from loggos.testing import start_cluster
 from tests.cli.kit import environment, error_line, loggos, loggos_json
 
 WORDS = """
-from loggos.jobs import Job
+import loggos
 
-class Words(Job):
+@loggos.job
+class Words:
     def map(self, line):
         for word in line.split():
             yield word, 1

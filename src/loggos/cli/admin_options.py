@@ -9,7 +9,8 @@ import typer
 
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES, PROFILE_HELP, PROFILE_VARIABLE, export_profile
+from loggos.cli.framework import ADDRESSES
+from loggos.cli.framework import ProfileOption as ProfileOption
 
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
@@ -17,10 +18,6 @@ if TYPE_CHECKING:
 DEFAULT_CONSOLE: Final = "127.0.0.1:8080"
 _DISCOVERY_TIMEOUT_S: Final = 5.0
 
-ProfileOption = Annotated[
-    Path | None,
-    typer.Option("--profile", envvar=PROFILE_VARIABLE, metavar="FILE", help=PROFILE_HELP, is_eager=True, callback=export_profile),
-]
 ConsoleOption = Annotated[
     str, typer.Option("--console", metavar=ADDRESSES, help="Console address of any node [default: those of the profile]")
 ]

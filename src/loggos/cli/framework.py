@@ -12,6 +12,7 @@ import os
 import re
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -58,6 +59,10 @@ ClusterOption = Annotated[
         "--cluster", envvar=CLUSTER_VARIABLE, metavar=ADDRESSES, help="ZooKeeper address of any node", callback=cluster_or_profile
     ),
 ]
+ProfileOption = Annotated[
+    Path | None,
+    typer.Option("--profile", envvar=PROFILE_VARIABLE, metavar="FILE", help=PROFILE_HELP, is_eager=True, callback=export_profile),
+]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation")]
 
@@ -97,18 +102,17 @@ def _with_plain_placeholders(parameters: list[Any]) -> list[Any]:
     return parameters
 
 
-def _profile_option() -> TyperOption:
+def _with_profile(profile: ProfileOption = None) -> None:
+    """Declares --profile, so that Typer builds the option."""
+
+
+def _profile_option() -> Any:
     """Return an option --profile that is not passed to the command's function."""
-    return TyperOption(
-        param_decls=["--profile"],
-        metavar="FILE",
-        help=PROFILE_HELP,
-        envvar=PROFILE_VARIABLE,
-        show_envvar=True,
-        is_eager=True,
-        expose_value=False,
-        callback=lambda context, parameter, path: export_profile(path),
-    )
+    app = typer.Typer(add_completion=False)
+    app.command()(_with_profile)
+    (option,) = typer.main.get_command(app).params
+    option.expose_value = False
+    return option
 
 
 class _Command(TyperCommand):

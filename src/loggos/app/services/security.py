@@ -9,11 +9,22 @@ from loggos.app.proposals import Proposer
 from loggos.app.security_reports import CONTROL, DATA, ProcessId, ProcessReport, SecurityReports
 from loggos.app.services.base import NodeService, ServiceContext
 from loggos.base.state_machine import Command
+from loggos.node.log_listeners import BaseLogListener
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
-from loggos.security.state_machine import USERS
+from loggos.security.state_machine import USERS, UsersStateMachine
 
 PROPAGATION_TIMEOUT_S: Final = 2.0  # a process that is slower applies the change when it catches up
+
+
+class _LevelRequest(BaseLogListener):
+    """Makes an idle cluster activate the feature level of the users state machine (node/feature_activation.py)."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+
+    def has_waiters(self) -> bool:
+        return self._replica.level < UsersStateMachine.LEVEL
 
 
 class SecurityNodeService(NodeService):
@@ -33,6 +44,7 @@ class SecurityNodeService(NodeService):
         replica.subscribe(USERS, UsersListener(self.access))
         self.access.users_changed()
         if self.access.is_enabled:
+            replica.subscribe(USERS, _LevelRequest(replica))
             self._context.metrics.add(ACCESS_METRICS, lambda: self.access)
 
     async def change(self, command: Command) -> int:
@@ -43,8 +55,8 @@ class SecurityNodeService(NodeService):
 
     async def ask_connected(self) -> dict[ProcessId, ProcessReport]:
         """Make the processes of all connected nodes catch up with the log, and return the reports of those that did in time."""
-        is_connected = lambda node: node == self._replica.node or self._replica.mesh.is_up(node)
-        return await self.reports.ask([each for each in self.processes() if is_connected(each[0])], PROPAGATION_TIMEOUT_S)
+        connected = {self._replica.node, *filter(self._replica.mesh.is_up, self._replica.mesh.links)}
+        return await self.reports.ask([each for each in self.processes() if each[0] in connected], PROPAGATION_TIMEOUT_S)
 
     def processes(self) -> list[ProcessId]:
         """Return the control process of every node, whether it is up or not, and every data process that serves."""
