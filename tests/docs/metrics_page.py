@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from loggos.app.access import ACCESS_METRICS, DATA_ACCESS_METRICS
 from loggos.app.node_metrics import DATA_PROCESS_METRICS, REPLICA_METRICS
 from loggos.base.limits import METRICS_AGE_MS_MAX, METRICS_REPORT_MS
 from loggos.coordination import metrics as coordination
@@ -20,6 +21,7 @@ SECTIONS: dict[str, Sequence[MetricSpec[Any]]] = {
     "Coordination": (*coordination.METRICS, *coordination.SERVER_METRICS),
     "Streams": streams.METRICS,
     "Files": files.METRICS,
+    "Security": (*ACCESS_METRICS, *DATA_ACCESS_METRICS),
 }
 
 INTRODUCTION = f"""\
