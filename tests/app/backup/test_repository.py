@@ -256,7 +256,7 @@ def test_the_commands_restore_a_configured_node_and_report_damage(tmp_path):
     damaged = add_backup(repository, NAMES[1], b"lost")
     repository.remove(object_path(next(damaged.pieces()).sha256))
     config = tmp_path / "node.toml"
-    config.write_text(f'id = 2\ndata = "{tmp_path}/data"\n[voters]\n1 = "127.0.0.1:1"\n2 = "127.0.0.1:2"\n[streams]\n')
+    config.write_text(f'id = 2\ndata = "{tmp_path}/data"\n[voters]\n1 = "127.0.0.1:1"\n2 = "127.0.0.1:2"\n[streams]\n[files]\n')
     report = loggos("backup", "verify", url, code=1).stdout.decode()
     assert f"{manifest.name}: intact" in report and f"{damaged.name}: CANNOT BE RESTORED" in report
     assert b"Nothing was restored" in loggos("restore", url, "--config", str(config), code=1).stderr
