@@ -76,6 +76,14 @@ groups:
           summary: "{{ $labels.instance }} does not serve streams or files."
           description: "Its data process has exited or hangs. See /health/streams, /health/files and the node's log."
 
+      - alert: LoggosFailedSignIns
+        expr: increase(loggos_failed_sign_ins_total[10m]) > 20 or increase(loggos_data_failed_sign_ins_total[10m]) > 20
+        labels:
+          severity: warning
+        annotations:
+          summary: "Clients of {{ $labels.instance }} keep signing in with a wrong secret."
+          description: "The `audit sign-in failed` lines in the node's logs name their addresses."
+
       - alert: LoggosDataProcessRestarts
         # A process that serves briefly between its crashes never triggers LoggosDataProcessDown.
         expr: increase(loggos_data_process_starts_total[15m]) > 3

@@ -129,15 +129,15 @@ class DataProcess:
             registration.stop()
 
     def _secure(self, log: RemoteLog, users: UsersStateMachine, metrics: dict[str, MetricSet]) -> AccessControl:
-        """Return the process's access control, and add its metrics if the node is secured."""
+        """Return the process's access control, and add its metrics to `metrics`."""
         security = secure_process(self._arguments.config, self._env, users, log.read_barrier)
         access = security.access
         if access.is_enabled:
             SecurityReports(log, KIND, security, self._arguments.config, self._env.entropy)
             log.subscribe(USERS, UsersListener(access))
             access.users_changed()
-            metrics["security"] = MetricSet()
-            metrics["security"].add(DATA_ACCESS_METRICS, lambda: access)
+        metrics["security"] = MetricSet()
+        metrics["security"].add(DATA_ACCESS_METRICS, lambda: access)
         return access
 
     async def _report_metrics(self, log: Log, registration: RegistrationManager, metrics: Sequence[MetricSet]) -> None:

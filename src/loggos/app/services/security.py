@@ -45,7 +45,7 @@ class SecurityNodeService(NodeService):
         self.access.users_changed()
         if self.access.is_enabled:
             replica.subscribe(USERS, _LevelRequest(replica))
-            self._context.metrics.add(ACCESS_METRICS, lambda: self.access)
+        self._context.metrics.add(ACCESS_METRICS, lambda: self.access)
 
     async def change(self, command: Command) -> int:
         """Apply a command of the users state machine on all connected nodes. Returns and raises like `Proposer.propose`."""
