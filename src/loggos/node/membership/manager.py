@@ -198,7 +198,11 @@ class MembershipManager:
         """Return the members as this node sees them, ordered by id. Only the leader knows which have caught up."""
         is_leader = self._replica.leader == self._replica.node
         return [
-            MemberStatus(*msgspec.structs.astuple(info), self.is_connected(node), self.is_caught_up(node) if is_leader else None)
+            MemberStatus(
+                **msgspec.structs.asdict(info),
+                is_connected=self.is_connected(node),
+                is_caught_up=self.is_caught_up(node) if is_leader else None,
+            )
             for node, info in self._roster.nodes.items()
         ]
 

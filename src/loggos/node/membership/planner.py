@@ -8,6 +8,7 @@ later leader finishes the pair, or undoes it if the second learner stays away. T
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -86,7 +87,7 @@ class Planner:
     def _free_id(self) -> int:
         """Return the first unused id after the highest one in use, continuing at 1 after the largest possible id."""
         highest = self._present.nodes[-1].node
-        for node in (*range(highest + 1, NODE_ID_MAX + 1), *range(1, highest)):
+        for node in chain(range(highest + 1, NODE_ID_MAX + 1), range(1, highest)):
             if self._present.get(node) is None:
                 return node
         raise CommandRejectedError(f"the cluster has {NODE_ID_MAX} members, which is the limit: remove one first")
