@@ -21,7 +21,7 @@ from loggos.app.connection_limits import ConnectionLimits, connection_limits, de
 from loggos.app.member_records import record_store
 from loggos.app.services.registry import load_services
 from loggos.base.errors import ConfigError, DamageError, LoggosError
-from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS
+from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS, VOTERS_MAX
 from loggos.cli.exit_codes import ExitCode
 from loggos.cli.ports import check_ports_free
 from loggos.console.gateway import Gateway
@@ -128,7 +128,7 @@ class NodeProcess:
     def _connection_limits(self) -> ConnectionLimits:
         """Derive connection limits from the limit of open files. Logs if that is low, and raises ConfigError if too low."""
         descriptors = raise_descriptor_limit()
-        peers = len(self.config.peer_addresses()) - 1
+        peers = (VOTERS_MAX if self.config.address else len(self.config.peer_addresses())) - 1  # others may join later
         limits = connection_limits(descriptors, peers)
         if limits.clients < CONNECTIONS_MAX:
             self.log(
