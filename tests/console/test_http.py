@@ -76,6 +76,24 @@ def test_a_folder_answers_for_all_below_it_and_hears_what_is_accepted(tmp_path: 
     run_loop(main)
 
 
+@pytest.mark.parametrize("method", [b"GET", b"HEAD"])
+def test_a_malformed_body_is_refused(method: bytes, tmp_path: Path) -> None:
+    async def main() -> None:
+        world, console, port = await serve(tmp_path, [])
+        said = await ask(port, method + b" / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nnot a size\r\n")
+        assert said.startswith(b"HTTP/1.1 400") and said.endswith(b"\r\n\r\n") is (method == b"HEAD")
+        console.close()
+        await world.close()
+
+    run_loop(main)
+
+
+def test_a_path_of_many_parts_finds_its_folder() -> None:
+    console = ConsoleServer(PAGES)
+    assert console.page("/all" + "/" * 10_000) is PAGES["/all/"]
+    assert console.page("/" * 10_000) is None
+
+
 def test_the_oldest_connection_makes_room(tmp_path: Path) -> None:
     """Whoever connects only to be silent keeps nobody out."""
 

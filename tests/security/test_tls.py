@@ -7,11 +7,15 @@ import time
 from contextlib import asynccontextmanager
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA384
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from loggos.base.errors import ConfigError
 from loggos.host.loop import run
 from loggos.host.network import HostNetwork
 from loggos.host.secure_network import NODE_HANDSHAKES_MAX, HandshakeQueue, SecureNetwork
+from loggos.host.tls import TlsConnection
 from loggos.security.certificates import create_authority, issue_certificate
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME, NodeContexts, OperatorCertificate, client_context
@@ -227,6 +231,83 @@ def test_silent_connections_to_a_port_for_nodes_make_way(tmp_path):
                 writer.close()
 
     run(main)
+
+
+class Wire(asyncio.Transport):
+    """A server's `TlsConnection` and a client, joined in memory. The client has sent its hello, which is not answered yet."""
+
+    def __init__(self, directory, application):
+        secrets = SecretsDirectory(directory)
+        secrets.create("test", time.time())
+        self.key_log = directory / "keys"
+        context = client_context(secrets.ca_bundle())
+        context.keylog_filename = self.key_log
+        self.to_client, self.to_server, self.is_aborted = ssl.MemoryBIO(), ssl.MemoryBIO(), False
+        self.client = context.wrap_bio(self.to_client, self.to_server, server_hostname=HOST)
+        self.server = TlsConnection(application)
+        self.server.handshake_needed = lambda: None  # as if it waited in the queue
+        self.server.connection_made(self)
+        self.server.attach()
+        self.server.start_tls(NodeContexts(secrets, 1, [HOST], time.time).current().for_clients, is_server=True)
+        with pytest.raises(ssl.SSLWantReadError):
+            self.client.do_handshake()
+        self.server.data_received(self.to_server.read())
+
+    def finish_handshake(self):
+        self.server.advance_handshake()
+        self.client.do_handshake()
+        self.server.data_received(self.to_server.read())
+        self.server.advance_handshake()
+
+    def write(self, data):
+        self.to_client.write(data)
+
+    def writelines(self, buffers):
+        self.write(b"".join(buffers))
+
+    def is_closing(self):
+        return self.is_aborted
+
+    def abort(self):
+        self.is_aborted = True
+
+
+def test_a_client_that_gives_up_in_the_queue_costs_no_handshake(tmp_path):
+    wire = Wire(tmp_path, Echo())
+    assert wire.server.eof_received() is False and not wire.to_client.pending
+
+
+def test_input_after_the_end_is_not_kept(tmp_path):
+    class HalfOpen(Echo):
+        def eof_received(self):
+            return True
+
+    wire = Wire(tmp_path, HalfOpen())
+    wire.finish_handshake()
+    with pytest.raises(ssl.SSLWantReadError):
+        wire.client.unwrap()
+    wire.server.data_received(wire.to_server.read())
+    wire.server.data_received(bytes(1_000))
+    wire.server.write(b"late answer")
+    assert not wire.server._input and wire.to_client.pending and not wire.is_aborted
+
+
+@pytest.mark.parametrize("method", ["writelines", "write_messages"])
+def test_a_write_after_half_a_key_update_closes_the_connection_and_does_not_raise(tmp_path, method):
+    wire = Wire(tmp_path, Echo())
+    wire.finish_handshake()
+    assert wire.client.cipher()[0] == "TLS_AES_256_GCM_SHA384"
+    secret = bytes.fromhex(wire.key_log.read_text().partition("CLIENT_TRAFFIC_SECRET_0")[2].split()[1])
+
+    def derived(label, size):  # RFC 8446, sections 7.1 and 7.3
+        return HKDFExpand(SHA384(), size, bytes((0, size, 6 + len(label))) + b"tls13 " + label + b"\0").derive(secret)
+
+    header = bytes((23, 3, 3, 0, 21))
+    cut_off = bytes((24, 0, 0, 1, 22))  # a KeyUpdate without its body, and the record's type
+    wire.server.data_received(header + AESGCM(derived(b"key", 32)).encrypt(derived(b"iv", 12), cut_off, header))
+    assert not wire.is_aborted
+    getattr(wire.server, method)([b"answer"])
+    assert wire.is_aborted
 
 
 def test_handshakes_of_nodes_go_first_and_clients_get_half_of_the_time():

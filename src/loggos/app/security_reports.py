@@ -122,6 +122,10 @@ class SecurityReports(BaseLogListener):
     def _store(self, authorities: tuple[Authority, ...]) -> None:
         tls = self._security.tls
         if authorities and tls is not None and self._process == CONTROL and self._security.access.is_enforced:
+            # A rotation never switches to a signer that is not trusted yet. So this is a late message of an earlier step, which
+            # would cut this node off from the others.
+            if authorities[0] not in tls.secrets.authorities():
+                return
             try:
                 tls.secrets.write_authorities(authorities)
             except ConfigError as error:  # the report then shows the old CAs, which fails the rotation

@@ -160,7 +160,8 @@ class _Connection(asyncio.Protocol):
 
     def _refuse(self, error: h11.RemoteProtocolError) -> None:
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
-            self._send(error.error_status_hint or 400, _TEXT, f"{error}\n".encode(), with_body=True)
+            is_head = self._request is not None and self._request.method == b"HEAD"  # h11 raises if its response has a body
+            self._send(error.error_status_hint or 400, _TEXT, f"{error}\n".encode(), with_body=not is_head)
         else:
             self._close(b"")
 
@@ -211,9 +212,8 @@ class ConsoleServer:
         """Return the handler for a URL path, by exact match or else by the longest prefix, or None."""
         if path in self.pages:
             return self.pages[path]
-        parts = path.split("/")
-        prefixes = ["/".join(parts[:count]) + "/" for count in range(len(parts) - 1, 1, -1)]  # the longest first
-        return next((self.pages[prefix] for prefix in prefixes if prefix in self.pages), None)
+        prefixes = [prefix for prefix in self.pages if prefix != "/" and prefix.endswith("/") and path.startswith(prefix)]
+        return self.pages[max(prefixes, key=len)] if prefixes else None
 
     def track(self, connection: _Connection) -> None:
         """Track a new connection, and close the oldest one if the limit is exceeded."""

@@ -152,12 +152,14 @@ class _Dialled(TlsConnection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if self._context is None:
-            self._network.plain[self] = None
-            self.handshake_done()
-        else:
+        if self._context is not None:
             self.start_tls(self._context, is_server=False)
             self.advance_handshake()
+        elif self._network.is_enforced():  # it was enforced while this connection was being made
+            self.abort()
+        else:
+            self._network.plain[self] = None
+            self.handshake_done()
 
     def handshake_done(self) -> None:
         if self.established.done():  # the caller has given up

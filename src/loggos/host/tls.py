@@ -41,6 +41,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._outgoing = ssl.MemoryBIO()
         self._input = _NOTHING  # received bytes that were passed on to neither OpenSSL nor the application
         self._early_output: list[bytes] = []  # written during the handshake
+        self._has_sent_hello = False  # this side has sent its first handshake messages, which are the costly ones
         self._is_paused = False
         self._eof_is_pending = False  # the peer has finished sending, but the application has paused
         self._has_ended = False  # the peer has finished sending, and the application knows
@@ -52,6 +53,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
     def start_tls(self, context: ssl.SSLContext, *, is_server: bool) -> None:
         """Encrypt the connection, beginning with the input that was not yet delivered."""
+        self._tls_context = context  # OpenSSL may use its SNI callback even after that has switched to another context
         self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
         is_buffered = isinstance(self.application, asyncio.BufferedProtocol)
         self._deliver = self._decrypt_into_buffer if is_buffered else self._decrypt_to_bytes
@@ -84,6 +86,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         except ssl.SSLError as error:
             self._fail(error)
             return
+        self._has_sent_hello |= self._outgoing.pending > 0
         self._flush()
         if not self.is_handshaking:
             self.writelines(self._early_output)
@@ -102,6 +105,8 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self.socket = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
+        if self._has_ended:  # whatever follows a close_notify is ignored (RFC 8446, section 6.1)
+            return
         self._input = memoryview(bytes(self._input) + data if self._input else data)
         if not self.is_handshaking:
             self._deliver_all()
@@ -111,7 +116,10 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.handshake_needed()
 
     def eof_received(self) -> bool:
-        self.advance_handshake()  # a client may send its last handshake message, a request and its end of file at once
+        # A client may send its last handshake message, a request and its end of file at once. One that has given up earlier must
+        # cost no handshake, because in a storm of connections many give up together.
+        if self._has_sent_hello:
+            self.advance_handshake()
         if self.is_handshaking or not self.is_attached:
             return False
         if self._is_paused:  # the application has not seen all input yet
@@ -142,6 +150,8 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
                 pass
         except ssl.SSLError as error:
             self._fail(error)
+        if self._outgoing.pending > STEP_BYTES:  # OpenSSL's own replies, such as to renegotiations, wait for the next write
+            self.socket.abort()
 
     def _feed(self) -> bool:
         """Give OpenSSL the next step of the input, and return whether there was any."""
@@ -253,8 +263,14 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.socket.writelines(buffers)
         elif self.is_handshaking:
             self._early_output += map(bytes, buffers)
-        elif records := self._encrypt(self.tls, buffers):
-            self.socket.writelines(records)
+        else:
+            try:
+                records = self._encrypt(self.tls, buffers)
+            except ssl.SSLError as error:  # for example, the peer has stopped in the middle of a message after the handshake
+                self._fail(error)
+                return
+            if records:
+                self.socket.writelines(records)
 
     def write_messages(self, messages: Iterable[Buffer]) -> None:
         """Like `writelines`, but never put two of the messages into one TLS record."""
@@ -263,12 +279,16 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.writelines(messages)
             return
         records = []
-        for message in messages:
-            if len(message) > RECORD_BYTES:
-                records += self._encrypt(tls, (message,))
-            else:
-                tls.write(message)
-                records.append(self._outgoing.read())
+        try:
+            for message in messages:
+                if len(message) > RECORD_BYTES:
+                    records += self._encrypt(tls, (message,))
+                else:
+                    tls.write(message)
+                    records.append(self._outgoing.read())
+        except ssl.SSLError as error:
+            self._fail(error)
+            return
         self.socket.write(b"".join(records))
 
     def _encrypt(self, tls: ssl.SSLObject, buffers: Iterable[Buffer]) -> list[bytes]:

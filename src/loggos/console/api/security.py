@@ -12,7 +12,9 @@ from msgspec.structs import replace
 
 from loggos.app.access import NodeTls
 from loggos.app.security_reports import CONTROL, ProcessId, ProcessReport
+from loggos.base.errors import NotReadyError
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
+from loggos.console.api.users import change_and_audit
 from loggos.node.feature_levels import level_not_active_error
 from loggos.security.authority import Authority
 from loggos.security.grants import ADMIN_ROLE
@@ -64,14 +66,15 @@ async def enforce(call: Call, arguments: Arguments) -> None:
     _require_all(call, reports)
     if not any(ADMIN_ROLE in user.roles for user in call.node.access.users.users):
         raise ApiError(f"no user has the role {ADMIN_ROLE}: run `loggos user add admin --role {ADMIN_ROLE}` first", 409)
-    await call.node.security.change(Enforce())
-    call.audit("enforce security")
+    await change_and_audit(call, Enforce(), "enforce security")
 
 
 async def client_settings(call: Call, arguments: Arguments) -> dict[str, Any]:
     """Return what a profile holds besides its user: the trusted CAs as PEM, and the addresses of the nodes that are up."""
     ca = _tls(call).contexts.client_bundle()
     reports = [report for process, report in sorted((await call.node.security.ask_connected()).items()) if report.console]
+    if not reports:
+        raise NotReadyError("no node has reported its addresses in time: check that the cluster has a leader")
     return {"ca": ca, "cluster": [report.zookeeper for report in reports], "consoles": [report.console for report in reports]}
 
 
@@ -96,6 +99,7 @@ async def finish_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
     latest = max(authorities, key=lambda authority: authority.generation)
     older = tuple(authority for authority in authorities if authority != latest)
     reports = await _reports(call)
+    _require_all(call, reports)
     if not older and all(report.authorities == (latest.fingerprint,) for report in reports.values()):
         raise ApiError("no rotation is in progress: start one with `loggos secure rotate-ca`", 409)
     if any(latest.fingerprint not in report.authorities for report in reports.values()):

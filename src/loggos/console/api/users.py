@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from loggos.app.proposals import OutcomeUnknownError
 from loggos.base.state_machine import Command
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
@@ -38,11 +39,15 @@ class GrantChange(Arguments, frozen=True):
     remove: tuple[Grant, ...] = ()
 
 
-async def _change(call: Call, command: Command, action: str, **details: object) -> int:
+async def change_and_audit(call: Call, command: Command, action: str, **details: object) -> int:
     """Apply a command of the users state machine, and log it. Only a secured node may do so, over TLS."""
     if not call.node.access.is_enabled:
         raise ApiError("this node is not secured: add a [security] section to its configuration", 409)
-    result = await call.node.security.change(command)
+    try:
+        result = await call.node.security.change(command)
+    except OutcomeUnknownError:
+        call.audit(action, **details, outcome="unknown")
+        raise
     call.audit(action, **details)
     return result
 
@@ -51,7 +56,7 @@ async def add_user(call: Call, arguments: NameAndRoles) -> dict[str, str]:
     """Add a user, and return its secret. The cluster keeps only verifiers of it."""
     secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
     command = AddUser(arguments.name, arguments.roles, make_credential(arguments.name, secret))
-    await _change(call, command, "add user", name=arguments.name, roles=",".join(arguments.roles))
+    await change_and_audit(call, command, "add user", name=arguments.name, roles=",".join(arguments.roles))
     return {"secret": secret}
 
 
@@ -67,33 +72,33 @@ async def list_users(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
 
 async def remove_user(call: Call, arguments: Name) -> None:
     """Remove a user and its grants, and close its connections."""
-    await _change(call, RemoveUser(arguments.name), "remove user", name=arguments.name)
+    await change_and_audit(call, RemoveUser(arguments.name), "remove user", name=arguments.name)
 
 
 async def rotate_secret(call: Call, arguments: Rotation) -> dict[str, str]:
     """Give a user another secret, and return it."""
     secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
     command = RotateSecret(arguments.name, make_credential(arguments.name, secret), arguments.keep_old)
-    await _change(call, command, "rotate secret", name=arguments.name, keep_old=arguments.keep_old)
+    await change_and_audit(call, command, "rotate secret", name=arguments.name, keep_old=arguments.keep_old)
     return {"secret": secret}
 
 
 async def retire_secrets(call: Call, arguments: Name) -> dict[str, int]:
     """Remove all secrets of a user except the latest, and return how many were removed."""
-    return {"removed": await _change(call, RetireSecrets(arguments.name), "retire secrets", name=arguments.name)}
+    return {"removed": await change_and_audit(call, RetireSecrets(arguments.name), "retire secrets", name=arguments.name)}
 
 
 async def set_roles(call: Call, arguments: NameAndRoles) -> None:
     """Replace a user's roles."""
     command = SetRoles(arguments.name, arguments.roles)
-    await _change(call, command, "set roles", name=arguments.name, roles=",".join(arguments.roles))
+    await change_and_audit(call, command, "set roles", name=arguments.name, roles=",".join(arguments.roles))
 
 
 async def change_grants(call: Call, arguments: GrantChange) -> dict[str, int]:
     """Add and remove grants, and return how many that changed."""
     command = ChangeGrants(arguments.add, arguments.remove)
     details = {"add": "; ".join(map(str, arguments.add)), "remove": "; ".join(map(str, arguments.remove))}
-    return {"changed": await _change(call, command, "change grants", **details)}
+    return {"changed": await change_and_audit(call, command, "change grants", **details)}
 
 
 async def list_grants(call: Call, arguments: Arguments) -> list[Grant]:
