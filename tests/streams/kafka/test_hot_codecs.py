@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from typing import Any
 
 import pytest
@@ -9,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import FrameError
-from loggos.protocols.kafka.codec import reader, writer
+from loggos.base.limits import KAFKA_ITEMS_MAX, KAFKA_STRING_BYTES_MAX
+from loggos.protocols.kafka.codec import put_varint, reader, writer
 from loggos.streams.kafka import fetch_codec, produce_codec
 
 NAMES = st.text("abc-é", max_size=5)
@@ -56,6 +58,32 @@ def test_a_produce_request_that_is_cut_off_is_none(version: int) -> None:
     for size in range(len(data)):
         with pytest.raises(FrameError):
             produce_codec.read_request(memoryview(data)[:size], version)
+
+
+def test_a_negative_name_length_cannot_make_the_reader_go_back() -> None:
+    # The length -6 points at the previous topic's partition count, so the same bytes would be read as every further topic.
+    data = struct.pack(">hhii", -1, 1, 0, 1000) + struct.pack(">hi", 0, 0) + struct.pack(">h", -6)
+    with pytest.raises(FrameError):
+        produce_codec.read_request(memoryview(data), 3)
+
+
+@pytest.mark.parametrize("version", [3, 9])
+@pytest.mark.parametrize("topics, partitions", [(KAFKA_ITEMS_MAX + 1, 0), (1, KAFKA_ITEMS_MAX)])
+def test_a_produce_request_with_too_many_items_is_not_decoded(version: int, topics: int, partitions: int) -> None:
+    if version < produce_codec.FLEXIBLE_FROM:
+        data = bytearray(struct.pack(">hhiihi", -1, 1, 0, topics, 0, partitions))
+    else:
+        data = bytearray(struct.pack(">bhi", 0, 1, 0))
+        for number in (topics, 0, partitions):  # the 0 is the length of the first topic's name
+            put_varint(data, number + 1)
+    with pytest.raises(FrameError, match="limit"):
+        produce_codec.read_request(memoryview(data), version)
+
+
+def test_a_transactional_id_has_the_limit_of_any_string() -> None:
+    data = _written("Produce", "request", 12, {"transactional_id": "x" * (KAFKA_STRING_BYTES_MAX + 1)})
+    with pytest.raises(FrameError, match="limit"):
+        produce_codec.read_request(memoryview(data), 12)
 
 
 DONE = st.fixed_dictionaries(

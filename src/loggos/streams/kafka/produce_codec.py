@@ -13,6 +13,7 @@ import msgspec
 
 from loggos.base.errors import FrameError
 from loggos.base.interfaces import Buffer
+from loggos.base.limits import KAFKA_ITEMS_MAX, KAFKA_STRING_BYTES_MAX
 from loggos.protocols.kafka.codec import Cursor, put_varint, writer
 from loggos.protocols.kafka.schema import UUID_BYTES
 
@@ -25,6 +26,7 @@ _ACKS: Final = struct.Struct(">hi")  # acks, timeout
 _DATA: Final = struct.Struct(">ii")  # partition, size of the records
 _PARTITION: Final = struct.Struct(">ihqqq")  # partition, error, base offset, log append time, log start offset
 _OLD_PARTITION: Final = struct.Struct(">ihqq")
+_TOO_MANY: Final = f"a Produce request exceeds the limit of {KAFKA_ITEMS_MAX} topics and partitions"
 _NO_ERRORS: Final = {False: bytes(4) + b"\xff\xff", True: b"\x01\x00\x00"}  # no record errors, message or tags
 
 
@@ -53,7 +55,7 @@ class ProduceRequest(NamedTuple):
 
 
 def read_request(body: Buffer, version: int) -> ProduceRequest:
-    """Decode a Produce request. Raises FrameError if it is malformed."""
+    """Decode a Produce request. Raises FrameError if it is malformed, or exceeds the generic codec's limits."""
     try:
         return _read_flexible(Cursor(body), version >= IDS_FROM) if version >= FLEXIBLE_FROM else _read_non_flexible(body)
     except (struct.error, IndexError):
@@ -68,7 +70,7 @@ def _read_non_flexible(body: Buffer) -> ProduceRequest:
     transactional_id = str(body[2:at], "utf-8") if size >= 0 else None
     acks, timeout_ms = _ACKS.unpack_from(body, at)
     topics = []
-    left = _INT.unpack_from(body, at + _ACKS.size)[0]
+    items = left = _INT.unpack_from(body, at + _ACKS.size)[0]
     at += _ACKS.size + 4
     while left > 0:
         left -= 1
@@ -76,6 +78,10 @@ def _read_non_flexible(body: Buffer) -> ProduceRequest:
         name = str(body[at + 2 : end], "utf-8")
         partitions = []
         count = _INT.unpack_from(body, end)[0]
+        if end < at + 2 or count < 0:
+            raise FrameError("a topic of a Produce request has a negative length")
+        if (items := items + count) > KAFKA_ITEMS_MAX:
+            raise FrameError(_TOO_MANY)
         at = end + 4
         while count > 0:
             count -= 1
@@ -97,11 +103,14 @@ def _records(body: Buffer, at: int, size: int) -> Buffer | None:
 
 def _read_flexible(source: Cursor, has_ids: bool) -> ProduceRequest:
     size = source.varint()
+    if size - 1 > KAFKA_STRING_BYTES_MAX:  # the id may become part of a log command
+        raise FrameError(f"a transactional id of {size - 1} bytes; the limit is {KAFKA_STRING_BYTES_MAX}")
     transactional_id = str(source.take(size - 1), "utf-8") if size else None
     acks, timeout_ms = _ACKS.unpack_from(source.data, source.at)
     source.at += _ACKS.size
     topics = []
-    for _ in range(source.varint() - 1):
+    items = source.varint() - 1
+    for _ in range(items):
         name = ""
         topic_id = _NO_ID
         if has_ids:
@@ -109,7 +118,12 @@ def _read_flexible(source: Cursor, has_ids: bool) -> ProduceRequest:
         else:
             name = str(source.take(source.varint() - 1), "utf-8")
         partitions = []
-        for _ in range(source.varint() - 1):
+        count = source.varint() - 1
+        if count < 0:
+            raise FrameError("a topic of a Produce request has a negative length")
+        if (items := items + count) > KAFKA_ITEMS_MAX:
+            raise FrameError(_TOO_MANY)
+        for _ in range(count):
             index = _INT.unpack_from(source.data, source.at)[0]
             source.at += 4
             size = source.varint()
