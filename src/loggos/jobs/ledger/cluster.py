@@ -97,7 +97,6 @@ class ClusterBackend:
             return []
 
     def jobs(self) -> list[str]:
-        """Return the ids of the jobs whose progress is stored on this cluster."""
         """Return the ids of the stored jobs. On a secured cluster, those of other users are left out."""
         return [job for job in self._children(ROOT) if self._profile is None or self._may_read(job)]
 
