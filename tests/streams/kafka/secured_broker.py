@@ -25,6 +25,7 @@ from loggos.security.grants import Grant
 from loggos.security.state_machine import USERS, AddUser, ChangeGrants, UsersStateMachine
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.secure_server import SecureKafkaServer
+from loggos.streams.layout import REPLICAS
 from loggos.streams.machine import STREAMS, StreamsMachine
 from loggos.streams.topics.creation import TopicSpec
 
@@ -162,7 +163,7 @@ class SecuredBroker:
     async def start(self, mode, apis, connections_max, server_type):
         machine = self.log.machines[STREAMS]
         members = MembersStateMachine()
-        addresses = (Address("kafka", f"{HOST}:9092"),)
+        addresses = (Address("kafka", f"{HOST}:9092"), Address(REPLICAS, f"{HOST}:9093"))
         members.registrations.put(Registration(1, "data", 1, 1, 1, RegistrationState.LIVE, addresses=addresses))
         machine.topics.handle_event(RegistrationLive(1, "data", 1, 1))
         self.access = PromptAccess(
