@@ -277,6 +277,24 @@ def test_a_client_that_gives_up_in_the_queue_costs_no_handshake(tmp_path):
     assert wire.server.eof_received() is False and not wire.to_client.pending
 
 
+def test_a_protocol_that_fails_on_its_first_input_loses_only_its_connection(tmp_path, caplog):
+    class Faulty(Echo):
+        def data_received(self, data):
+            raise ValueError("unexpected input")
+
+    async def main():
+        wire = Wire(tmp_path, Faulty())
+        wire.server.advance_handshake()
+        wire.client.do_handshake()
+        wire.client.write(b"request")
+        wire.server.data_received(wire.to_server.read())
+        wire.server.advance_handshake()  # the queue's callback, in which an exception would stop the node
+        assert wire.is_aborted
+
+    run(main)
+    assert "unexpected input" in caplog.text
+
+
 def test_input_after_the_end_is_not_kept(tmp_path):
     class HalfOpen(Echo):
         def eof_received(self):

@@ -19,6 +19,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
         "AsyncCall._try",
     ): "the caller's function: its error is judged, and raised if it is the last",
     ("src/loggos/balance/pool/calls.py", "_try_in_thread"): "the same, in a thread",
+    ("src/loggos/host/tls.py", "TlsConnection._deliver_all"): "a transport: it logs a protocol's error and closes the connection",
     (
         "src/loggos/balance/pool/maintenance.py",
         "PoolMaintenance._keep_polling",

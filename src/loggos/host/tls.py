@@ -150,6 +150,9 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
                 pass
         except ssl.SSLError as error:
             self._fail(error)
+        except Exception as error:  # as the loop's transports do; from a callback such as `_resume`, it would stop the node
+            asyncio.get_running_loop().call_exception_handler({"message": "a protocol failed on its input", "exception": error})
+            self.socket.abort()
         if self._outgoing.pending > STEP_BYTES:  # OpenSSL's own replies, such as to renegotiations, wait for the next write
             self.socket.abort()
 
