@@ -30,7 +30,7 @@ _START_HINT = "Start a cluster with `loggos up`, or give its address with {optio
 class Situation(Enum):
     """A way in which a command can end. `template` is its message, or "" if the message depends on the command."""
 
-    SUCCESS = ExitCode.OK, "The command succeeded, or a signal stopped `up` or `node`."
+    SUCCESS = ExitCode.OK, "The command succeeded, or a signal stopped `up`, `node`, `init` or `join`."
     NOT_FOUND = (
         ExitCode.FAILED,
         "The znode, topic, group or job does not exist. `fs` reports a missing path in the words of `hdfs dfs`.",

@@ -90,7 +90,7 @@ def join(
         raise ConfigError("the join token is missing: give it after the address, with --token-file, or in LOGGOS_JOIN_TOKEN")
     if files.is_configured and files.has_data:
         _check_same_cluster(files, token)
-        warn(f"the token is not used, because {files.data} holds the data of a node that has joined before")
+        warn(f"the token is not used, because {files.data} holds the data of a node: to join again, empty it")
         return start_member(files, update_config(files, machine), start)
     return start_member(files, enrol(files, console, token, machine, wants_vote=wants_vote), start)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -27,7 +28,7 @@ from loggos.cli.members_client import (
     voter_warnings,
     wait_for_drain,
 )
-from loggos.cli.node_files import NodeFiles, default_directories
+from loggos.cli.node_files import SYSTEM_DIRECTORY, NodeFiles, default_directories
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
 
@@ -62,8 +63,8 @@ class _Session:
 def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: Path | None, cluster: str) -> _Session:
     """Sign in as the options say, or else with the secrets of this machine's node. List the nodes, and update the profile."""
     is_unspecified = profile is None and secrets is None and not console and cluster == DEFAULT_CLUSTER
-    if config_dir is None and is_unspecified and NodeFiles(*default_directories()).is_configured:
-        config_dir = default_directories()[1]
+    if config_dir is None and is_unspecified:
+        config_dir = _own_node_directory()
     if config_dir is not None:
         from loggos.app.services.registry import sections
         from loggos.cli.node_settings import as_seen_locally
@@ -77,6 +78,16 @@ def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: 
     if session.profile is not None:
         refresh_profile(api, session.profile)
     return session
+
+
+def _own_node_directory() -> Path | None:
+    """Return the default configuration directory if it has a node. Raises ConfigError if only root could use the node."""
+    files = NodeFiles(*default_directories())
+    if files.is_configured:
+        return files.directory
+    if SYSTEM_DIRECTORY.is_dir() and not os.access(SYSTEM_DIRECTORY, os.R_OK):
+        raise ConfigError(f"this user cannot read {SYSTEM_DIRECTORY}: use sudo, or name a profile with --profile")
+    return None
 
 
 def _confirm(description: str, yes: bool) -> None:

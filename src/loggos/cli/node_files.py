@@ -21,6 +21,7 @@ from typing import Any, Final
 from loggos.base.errors import ConfigError
 from loggos.security.private_files import write_private
 
+SYSTEM_DIRECTORY: Final = Path("/etc/loggos")
 INIT_PENDING: Final = "init.pending"
 JOIN_CLAIM: Final = "join.claim"
 JOIN_DONE: Final = "join.done"
@@ -31,7 +32,7 @@ _NODE_DATA: Final = ("identity.json", "journal", "snapshots", "data")
 def default_directories() -> tuple[Path, Path]:
     """Return the default data directory and configuration directory: the system's for root, and the user's own otherwise."""
     if os.geteuid() == 0:
-        return Path("/var/lib/loggos"), Path("/etc/loggos")
+        return Path("/var/lib/loggos"), SYSTEM_DIRECTORY
     return Path.home() / ".local/share/loggos", Path.home() / ".config/loggos"
 
 
