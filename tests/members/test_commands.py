@@ -17,6 +17,7 @@ from loggos.security.profile import load_profile
 from tests.cli.kit import DEADLINE_S, error_line, loggos
 from tests.members.machines import Machine, eventually
 from tests.reserved_ports import reserved_base
+from tests.security.secured import secured_cluster
 
 pytestmark = pytest.mark.process
 
@@ -172,3 +173,17 @@ def test_init_can_leave_the_node_to_systemd_and_never_founds_twice(tmp_path):
         assert not (machine.files.data / "journal").exists()
     finally:
         machine.kill()
+
+
+@pytest.mark.full
+def test_a_machine_joins_and_leaves_a_cluster_that_has_a_voters_section(tmp_path):
+    machine = Machine(tmp_path / "machine", flags=("--advertise", "127.0.0.1", "--base-port", str(reserved_base(1))))
+    with ExitStack() as stack:
+        cluster = stack.enter_context(secured_cluster(tmp_path / "up"))
+        stack.callback(machine.kill)
+        issued = cluster.api.call("members/token")
+        (tmp_path / "token").write_text(issued["token"])
+        assert machine.start("join", issued["address"], "--token-file", str(tmp_path / "token"))["node"] == 2
+        eventually(lambda: cluster.api.call("members/list")[1]["is_caught_up"], "the learner catches up")
+        loggos("members", "remove", "2", "--yes", "--profile", cluster.admin_path)
+        assert machine.process.wait(DEADLINE_S) == 2
