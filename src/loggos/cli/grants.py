@@ -63,11 +63,12 @@ def make_grants(who: str, service: str, prefix: str, operations: Sequence[str], 
     if service not in RESOURCES:
         raise ConfigError(f"there is no service {service!r}: choose from {', '.join(RESOURCES)}")
     subject = who if ":" in who else f"user:{who}"
+    default = ["read", "write"] if service == "jobs" else ["all"]  # with ALTER, a user could lock others' jobs out
     grants = []
     for resource in RESOURCES[service]:
         name = _resource_name(service, resource, prefix)
         is_prefix = not is_exact and resource is not ResourceType.CLUSTER and name != WILDCARD
-        for word in [part.strip() for each in operations for part in each.split(",")] or ["all"]:
+        for word in [part.strip() for each in operations for part in each.split(",")] or default:
             grants += [Grant(subject, resource, name, each, is_prefix, is_deny) for each in _operations(word, resource, is_deny)]
     if not grants:
         raise ConfigError(f"{service} has no operation {', '.join(operations)}: leave out --op, or name another")

@@ -74,6 +74,15 @@ class Cursor:
             if shift > 28:
                 raise FrameError("a varint is longer than 5 bytes")
 
+    def tag_count(self) -> int:
+        """Read the number of tagged fields that follow. They count as array items, because skipping each takes time."""
+        count = self.varint()
+        if count:
+            self.items_left -= count
+            if self.items_left < 0:
+                raise FrameError("a message has more tagged fields and array items than the limit allows")
+        return count
+
 
 Read = Callable[[Cursor], Any]
 Write = Callable[[bytearray, Any], None]
@@ -90,7 +99,7 @@ def put_varint(out: bytearray, value: int) -> None:
 def after_tags(data: Buffer) -> Buffer:
     """Skip the tagged fields of a message header, and return the rest."""
     source = Cursor(data)
-    for _ in range(source.varint()):
+    for _ in range(source.tag_count()):
         source.varint()
         source.take(source.varint())
     return data[source.at :]
@@ -150,7 +159,7 @@ def _record_reader(fields: tuple[Field, ...], version: int, is_flexible: bool) -
         for slot, step in steps:
             values[slot] = step(source)
         if is_flexible:
-            for _ in range(source.varint()):
+            for _ in range(source.tag_count()):
                 tag = source.varint()
                 size = source.varint()
                 inner = Cursor(source.take(size), items_left=source.items_left)

@@ -136,7 +136,7 @@ def _read_flexible(source: Cursor, has_ids: bool) -> ProduceRequest:
 
 
 def _skip_tags(source: Cursor) -> None:
-    for _ in range(source.varint()):
+    for _ in range(source.tag_count()):
         source.varint()
         source.take(source.varint())
 
