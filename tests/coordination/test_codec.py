@@ -9,10 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.base.errors import FrameError
-from loggos.base.limits import KAFKA_ITEMS_MAX
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import Acl, Reader
-from loggos.protocols.kafka.codec import after_tags, put_varint
 
 
 def test_a_reply_is_length_xid_zxid_error_and_body() -> None:
@@ -122,10 +120,3 @@ def test_acls_survive_the_round_trip(acl: list[Acl]) -> None:
     for cut in range(len(encoded)):
         with pytest.raises(FrameError):
             Reader(encoded[:cut]).acl()
-
-
-def test_tagged_fields_count_against_the_limit_of_items() -> None:
-    count = bytearray()
-    put_varint(count, KAFKA_ITEMS_MAX + 1)
-    with pytest.raises(FrameError, match="more tagged fields"):
-        after_tags(bytes(count) + bytes(2 * (KAFKA_ITEMS_MAX + 1)))

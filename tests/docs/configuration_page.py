@@ -82,6 +82,8 @@ def _type_name(kind: inspect.Type) -> str:
             return "array of strings"
         case inspect.DictType():
             return "table"
+    if isinstance(kind, inspect.LiteralType):
+        return " or ".join(code(f'"{value}"') for value in kind.values)
     raise AssertionError(f"add a name for {kind} to tests/docs/configuration_page.py")
 
 

@@ -127,7 +127,7 @@ def create(
 
     The backup holds everything that was acknowledged before it began. It stores only what the earlier backups at URL lack.
 
-    Example: loggos backup /mnt/backups/loggos
+    Example: loggos backup create /mnt/backups/loggos
     """
     from loggos.app.backup.repository import Repository
     from loggos.app.backup.session import BackupSession

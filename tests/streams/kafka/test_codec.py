@@ -95,3 +95,10 @@ def test_the_tags_of_a_header_are_passed_over() -> None:
     for cut in (b"", b"\x01", b"\x01\x05\x09x", b"\xff\xff\xff\xff\xff\x01"):
         with pytest.raises(FrameError):
             after_tags(cut)
+
+
+def test_tagged_fields_count_against_the_limit_of_items() -> None:
+    count = bytearray()
+    put_varint(count, KAFKA_ITEMS_MAX + 1)
+    with pytest.raises(FrameError, match="more tagged fields"):
+        after_tags(bytes(count) + bytes(2 * (KAFKA_ITEMS_MAX + 1)))
