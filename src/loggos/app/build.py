@@ -15,6 +15,7 @@ from loggos import __version__
 from loggos.app.access import secure_process
 from loggos.app.backup.service import BackupsNodeService
 from loggos.app.connection_limits import ConnectionLimits
+from loggos.app.erasure.service import ErasureService
 from loggos.app.member_records import record_store
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
 from loggos.app.services.base import DataService, NodeService, ServiceContext
@@ -102,6 +103,8 @@ class Node:
         self.placement = PlacementService(context, data_services)
         self.services.append(self.placement)
         served = [service for service in data_services if service.NAME in config.services]
+        self.erasure = ErasureService(context, self.backups.machine, has_data_process=bool(served))
+        self.services.append(self.erasure)
         if served:
             # Imported late, so that a node without a data process starts faster.
             from loggos.app.data_process_supervisor import DataProcessService

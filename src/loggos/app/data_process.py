@@ -20,6 +20,7 @@ from loggos.app.access import DATA_ACCESS_METRICS, UsersListener, secure_process
 from loggos.app.backup.source import BackupSource
 from loggos.app.backup.state_machine import BackupsStateMachine
 from loggos.app.connection_limits import data_process_limits
+from loggos.app.erasure.worker import ErasureWorker
 from loggos.app.lock_binding import COORDINATION, FOLLOWED, LockBinder
 from loggos.app.security_reports import SecurityReports
 from loggos.app.services.base import DataService, DataServiceContext
@@ -95,6 +96,7 @@ class DataProcess:
         await log.start()
         limits = self._connection_limits(services)
         backup_source = BackupSource(self._env, config, log, backups)
+        erasure = ErasureWorker(self._env, config.id, log, backups.is_running)
         addresses: list[Address] = []
         shutdown = AsyncExitStack()
         metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
@@ -115,8 +117,10 @@ class DataProcess:
                 connections_max=limits[service.NAME],
                 access=access,
                 backups=backup_source,
+                erasure=erasure,
             )
             addresses += await service.serve(context)
+        erasure.start()
         registration.serve((*addresses, *backup_source.addresses()))
         self._env.spawner.spawn(self._report_metrics(log, registration, tuple(metrics.values())), "metrics")
         try:

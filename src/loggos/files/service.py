@@ -56,6 +56,7 @@ class FileService:
         self.pipelines = self.PIPELINES(context, self.sender, self.peers)
         self.reader = self.READER(context, self.sender, self.peers, self.block_store, self.SIZES)
         self.merging_appends: set[int] = set()  # the ids of the files whose appends are being merged
+        self.repacking = asyncio.Lock()  # held while files are moved out of blocks
         self.packers: dict[int, SmallFilePacker] = {}
 
     def packer(self, replication: int) -> SmallFilePacker:

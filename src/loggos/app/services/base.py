@@ -33,6 +33,7 @@ from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster
     from loggos.app.backup.source import BackupSource
+    from loggos.app.erasure.worker import ErasureWorker
     from loggos.app.lock_binding import LockBinder
     from loggos.node.remote.client import RemoteLog
 
@@ -104,6 +105,7 @@ class DataServiceContext:
     - `machine`: the process's copy of its state machine, which `log` keeps up to date.
     - `access`: signs clients in and checks their rights.
     - `backups`: serves its data to backups, and tells it when one is running, so that nothing may be deleted.
+    - `erasure`: asks it to erase keys or files.
     - `locks`: binds its work to coordination locks.
     - `metrics`: its metrics, which the node's console exports.
     - `shutdown`: callbacks that run in reverse order when the node stops, but not when the process is killed. By then the
@@ -123,6 +125,7 @@ class DataServiceContext:
     connections_max: int
     access: AccessControl
     backups: BackupSource
+    erasure: ErasureWorker
 
     async def propose(self, command: Command, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
         """Propose a command to the service's state machine, and return its outcome, or None if the outcome is unknown.

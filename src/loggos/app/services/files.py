@@ -85,6 +85,7 @@ class FilesNodeService(DataService):
     @classmethod
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         """Open the block store, start its maintenance, and return the addresses for WebHDFS and for block transfers."""
+        from loggos.files.erasure import FileEraser
         from loggos.files.maintenance import compaction, scrubber, trash
         from loggos.files.metrics import METRICS, FilesMetrics
         from loggos.files.webhdfs.server import WebHdfsServer
@@ -92,6 +93,7 @@ class FilesNodeService(DataService):
         files, reconciler = cls.create_service(context)
         reconciler.is_held = context.backups.is_running
         context.backups.blocks = files.block_store
+        context.erasure.files = FileEraser(files, reconciler.is_garbage)
         await files.block_store.open()
         listener = WebHdfsServer(files, context.connections_max)
         context.metrics.add(METRICS, lambda: FilesMetrics(files, reconciler, listener))

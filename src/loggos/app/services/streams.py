@@ -169,6 +169,7 @@ class StreamsNodeService(DataService):
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         """Open the broker's partitions, and return its addresses for Kafka clients and for replication."""
         from loggos.streams.backup import PartitionSource  # imported late: the control process does not need it
+        from loggos.streams.erasure import KeyEraser
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
         from loggos.streams.kafka.server import KafkaServer
         from loggos.streams.metrics import METRICS, BrokerMetrics
@@ -176,6 +177,7 @@ class StreamsNodeService(DataService):
         broker = cls.broker(context)
         broker.store.hold_while(context.backups.is_running)
         context.backups.partitions = PartitionSource(broker)
+        context.erasure.keys = KeyEraser(broker)
         try:
             await broker.open()
         except DamageError:

@@ -88,7 +88,8 @@ async def repack(files: FileService) -> None:
         if not files.has_joined.is_set() or not files.is_first_live_node:
             continue
         if full := {store.node for store in files.machine.blocks.stores if store.is_full and store.is_in_service}:
-            await _compact_round(files, full, failed)
+            async with files.repacking:
+                await _compact_round(files, full, failed)
         if files.env.loop.time() >= due_s:
             due_s = files.env.loop.time() + period_s
             failed.clear()
@@ -96,7 +97,8 @@ async def repack(files: FileService) -> None:
                 block.id async for block in paced(files.machine.blocks.all.walk()) if _needs_repacking(block, files.SIZES)
             }
             if to_repack:
-                await _evacuate(files, to_repack)
+                async with files.repacking:
+                    await evacuate(files, to_repack)
 
 
 async def _compact_round(files: FileService, full: set[int], failed: set[int]) -> None:
@@ -189,7 +191,8 @@ def _needs_repacking(block: Block, sizes: IoSizes) -> bool:
     return not block.lease and (is_mostly_unused if block.holders else is_shared)
 
 
-async def _evacuate(files: FileService, blocks: Collection[int]) -> None:
+async def evacuate(files: FileService, blocks: Collection[int]) -> None:
+    """Move the data of all files out of these blocks. A range that cannot be moved stays where it is."""
     runs = list[_ExtentRun]()
     size = 0
     async for leaf in paced(files.machine.tree.leaves.walk(), every=2):

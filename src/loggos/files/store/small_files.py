@@ -53,6 +53,7 @@ class SmallFilePacker:
         self._has_work = asyncio.Event()
         self._pack: WritePipeline | None = None
         self._lease = 0
+        self._retired = 0  # the lease of a pack that must take no further batch
         self._idle_since_s: float | None = None
         context.env.spawner.spawn(self._run(), "packer")
 
@@ -87,6 +88,11 @@ class SmallFilePacker:
             if is_unused or not self._is_open():
                 self._close()
 
+    def retire(self) -> None:
+        """Finalize the current block, at once or after the batch that is being written. Later files go into another one."""
+        self._retired = self._lease
+        self.close_if_idle()
+
     async def _run(self) -> None:
         while True:
             await self._has_work.wait()
@@ -103,7 +109,7 @@ class SmallFilePacker:
     def _is_open(self) -> bool:
         blocks = self._context.machine.blocks
         pack = self._pack
-        if pack is None or not pack.is_intact or pack.length >= self._sizes.pack:
+        if pack is None or not pack.is_intact or pack.length >= self._sizes.pack or self._lease == self._retired:
             return False
         block = blocks.all.get(pack.block)
         return block is not None and not block.is_sealed and all(blocks.stores[node].accepts_replicas for node in pack.holders)

@@ -322,10 +322,10 @@ class Compaction:
         if len(kept) == batch.records:
             return whole
         self._is_changed = True
-        return _rewritten(batch, kept)
+        return rewritten_batch(batch, kept)
 
 
-def _rewritten(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
+def rewritten_batch(batch: BatchHeader, kept: Sequence[BatchRecord]) -> bytes:
     """Encode a batch with only the records in `kept`, and their max timestamp.
 
     Raises CorruptRecordsError if it becomes too large.

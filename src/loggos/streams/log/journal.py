@@ -137,6 +137,19 @@ class SharedJournal:
         self.is_other_free = True
         self._needed = self._first
 
+    async def wipe_unneeded(self) -> None:
+        """Overwrite the inactive file with zeros, and what is left of earlier blocks in the active one.
+
+        Call this after `switch_file` and `free_other`, with no write in between. An empty write first records that the inactive
+        file is not needed any more.
+        """
+        assert self.is_other_free and not self._position
+        await self.write([])
+        for file, start in ((self._files[1 - self._at], 0), (self._files[self._at], self._position)):
+            size = await file.size()
+            if size > start:
+                await file.write_sync(start, [bytes(size - start)])
+
     async def write(self, entries: Sequence[JournalEntry]) -> None:
         """Write and sync the entries as one block, which must fit into the active journal file.
 

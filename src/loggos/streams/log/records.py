@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import CHECKED_RECORDS_MAX
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, BatchHeader, CorruptRecordsError, write_crc
+from loggos.protocols.kafka.codec import put_varint
+from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, PREFIX, BatchHeader, CorruptRecordsError, write_crc
 from loggos.streams.log.compression import compress, decompress
 
 _CODEC: Final = 7  # the mask of the codec in a batch's attributes
@@ -54,6 +55,28 @@ def records_of(data: Buffer, batch: BatchHeader, size_max: int, at: int = 0) -> 
             position = end
     except IndexError:
         raise CorruptRecordsError("a record is truncated") from None
+
+
+def has_headers(tombstone: BatchRecord) -> bool:
+    """Return whether anything but a header count of 0 follows the null value of a tombstone."""
+    whole = tombstone.whole
+    try:
+        _, at = _varint(whole, _varint(whole, 0)[1] + 1)  # the timestamp, after the length and the attributes
+        length, at = _varint(whole, _varint(whole, at)[1])  # the key's length, after the offset
+        _, at = _varint(whole, at + max(length, 0))
+    except IndexError:
+        raise CorruptRecordsError("a record is truncated") from None
+    return bytes(whole[at:]) != b"\0"
+
+
+def tombstone_batch(key: bytes, now_ms: int) -> bytearray:
+    """Return a batch with one tombstone for the key. Its base offset and leader epoch are not set yet."""
+    record = bytearray(3)  # the attributes, and the deltas of the timestamp and the offset
+    put_varint(record, 2 * len(key))
+    record += key + b"\1\0"  # a null value, and no headers
+    body = bytearray()
+    put_varint(body, 2 * len(record))
+    return _build_batch(BatchHeader(0, 0, 0, MAGIC, 0, 0, 0, now_ms, now_ms, -1, -1, -1, 1), body + record, 0)
 
 
 def check_records(body: Buffer, batch: BatchHeader, count: int) -> int:

@@ -27,6 +27,7 @@ from loggos.streams.log.checkpoint import CheckpointFile, PartitionCheckpoint
 from loggos.streams.log.compaction import TEMP_SUFFIX, Compaction, compactable, is_roll_due
 from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.journal import SharedJournal
+from loggos.streams.log.key_removal import KeyRemoval
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.recovery import checkpoint_of, recover, replay, restore
 from loggos.streams.log.retention import count_obsolete, start_after_retention
@@ -61,6 +62,7 @@ class PartitionStore:
         self._journal_damage: DamageError | None = None
         self._unsaved: dict[PartitionLog, None] = {}  # logs whose checkpoint is out of date
         self._saving = asyncio.Lock()
+        self.compacting = asyncio.Lock()  # held while the segments of a partition are rewritten
         self._is_closing = False
         self.on_written: Callable[[], None] = lambda: None  # called after each group of writes
 
@@ -149,7 +151,7 @@ class PartitionStore:
                 except DamageError as damage:
                     self._damages[log] = damage
                 replayed[log] = None
-        if entries and not self._damages:
+        if not self._journal.is_other_free and not self._damages:  # also without entries, as after a wipe
             self._writer.drain_journal(list(replayed))
 
     async def truncate_damaged(self) -> None:
@@ -316,15 +318,40 @@ class PartitionStore:
         """Compact the partitions of compacted topics whose dirty ratio, compaction lag or expired tombstones call for it."""
         await self._writer.roll([log for log in self._logs.values() if is_roll_due(log, now_ms)])
         for log in list(self._logs.values()):
-            segments = compactable(log, now_ms) if self._has(log) and not self._is_closing else ()
-            if not segments or self.is_held:
-                continue
-            try:
-                await self.COMPACTION(self.files, self._segments, self._writer, log, now_ms).run(segments)
-            except OutOfSpaceError as error:  # a smaller partition may still fit, and free some space
-                logger.warning("cannot compact partition %s; the next check tries again: %s", log.name, error)
+            async with self.compacting:
+                await self._compact(log, now_ms)
+
+    async def _compact(self, log: PartitionLog, now_ms: int) -> None:
+        segments = compactable(log, now_ms) if self._has(log) and not self._is_closing else ()
+        if not segments or self.is_held:
+            return
+        try:
+            await self.COMPACTION(self.files, self._segments, self._writer, log, now_ms).run(segments)
+        except OutOfSpaceError as error:  # a smaller partition may still fit, and free some space
+            logger.warning("cannot compact partition %s; the next check tries again: %s", log.name, error)
+        if self._has(log):
+            self._unsaved[log] = None
+
+    # --- erasure ----------------------------------------------------------------------------------------------------------------
+
+    async def roll(self, log: PartitionLog) -> None:
+        """Close a log's active segment, unless it is empty, the log is being truncated, or the disk is full."""
+        await self._writer.roll([log])
+
+    async def remove_key(self, log: PartitionLog, segments: Sequence[Segment], key: bytes, end: int) -> None:
+        """Rewrite closed segments without a key's values before the offset `end`. The caller must hold `compacting`.
+
+        Raises like `KeyRemoval.run`.
+        """
+        try:
+            await KeyRemoval(self.files, self._segments, self._writer, log, key, end).run(segments)
+        finally:
             if self._has(log):
                 self._unsaved[log] = None
+
+    async def wipe_journal(self) -> bool:
+        """Leave no batch in the shared journal's files. Returns False if the disk is full, or the store is closing."""
+        return await self._writer.wipe_journal()
 
     # --- checkpoints ------------------------------------------------------------------------------------------------------------
 

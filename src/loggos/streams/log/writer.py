@@ -87,6 +87,7 @@ class PartitionWriter:
         self._journaled: dict[PartitionLog, None] = {}  # logs with entries in the journal's active file
         self._claimed: dict[str, None] = {}  # by name, so that a re-added partition waits until its old files are deleted
         self._rolls: list[tuple[Sequence[PartitionLog], asyncio.Event]] = []  # requested; each event is set when it is done
+        self._wipes: list[asyncio.Future[bool]] = []  # requests to wipe the journal
         self._released = asyncio.Event()
         self._out_of_space: dict[PartitionLog, None] = {}  # logs whose accepted batches did not fit on the disk
         self.is_low = False  # free space is below the reserve, so nothing more is written
@@ -128,6 +129,8 @@ class PartitionWriter:
         self._write_ticks = 0
         if self._rolls:
             await self._roll_requested()
+        if self._wipes:
+            await self._wipe_requested()
         try:
             await self._write(dirty)
         except OutOfSpaceError as error:
@@ -257,6 +260,32 @@ class PartitionWriter:
         journaled = list(self._journaled)
         self._journaled = {}
         self.drain_journal(journaled)
+
+    async def wipe_journal(self) -> bool:
+        """Move all batches from the write-ahead journal to their segments, and overwrite its files with zeros.
+
+        This happens between two group commits. Returns False if the disk is full, or the writer is closing.
+        """
+        if self._is_closing or self.is_full:
+            return False
+        done: asyncio.Future[bool] = self._env.loop.create_future()
+        self._wipes.append(done)
+        self._woken.set()
+        return await done
+
+    async def _wipe_requested(self) -> None:
+        wipes, self._wipes = self._wipes, []
+        is_wiped = True
+        try:
+            await self._switch_journal()
+            while not self._journal.is_other_free:
+                await self._until_released()
+            await self._journal.wipe_unneeded()
+        except OutOfSpaceError:
+            is_wiped = False
+        for done in wipes:
+            if not done.done():
+                done.set_result(is_wiped)
 
     def drain_journal(self, logs: Sequence[PartitionLog]) -> None:
         """Start a task that writes these partitions' batches, so far only in the write-ahead journal, to their segment files.

@@ -1,0 +1,256 @@
+"""Runs an erasure from a node's control process: asks all nodes for each step in turn, and collects what remains."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, cast
+
+import msgspec
+
+from loggos.app.backup.state_machine import BackupsStateMachine
+from loggos.app.erasure.messages import (
+    CHANNEL,
+    ClosePacks,
+    DeleteBlocks,
+    DeleteFromTrash,
+    Erasure,
+    FindBlocks,
+    Remnant,
+    RemoveValues,
+    Repack,
+    Reply,
+    Request,
+    StepResult,
+    WriteTombstones,
+    decode,
+)
+from loggos.app.erasure.worker import ErasureWorker
+from loggos.app.services.base import NodeService, ServiceContext
+from loggos.base.errors import NotReadyError
+from loggos.base.ids import NodeId
+from loggos.base.state_machine import CommandRejectedError
+from loggos.files.state_machine import FILES, FilesStateMachine
+from loggos.node.feature_levels import level_not_active_error
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.membership.nodes import current_nodes
+from loggos.node.replica import Replica
+from loggos.protocols.kafka.topic_config import COMPACT
+from loggos.streams.machine import STREAMS, StreamsMachine
+from loggos.streams.topics.broker_settings import topic_defaults
+from loggos.streams.topics.records import Topic
+from loggos.streams.topics.rules import Topics
+from loggos.streams.topics.settings import settings_of
+
+ERASURE_LEVEL: Final = 5
+RESEND_S: Final = 1.0
+SILENT_ROUNDS_MAX: Final = 15  # requests in a row without a reply, after which a node counts as down
+STEP_ROUNDS_MAX: Final = 3_600  # an hour
+TOMBSTONE_TRIES: Final = 3  # a partition may be changing its leader
+PARTITIONS_NAMED_MAX: Final = 20
+
+
+@dataclass(slots=True)
+class _Run:
+    """One erasure: the nodes that have answered every step so far, and what it has left behind."""
+
+    nodes: list[int]
+    remains: list[Remnant] = field(default_factory=list)
+
+
+class ErasureService(NodeService, BaseLogListener):
+    """Erases keys and files on all nodes, one erasure at a time.
+
+    The methods raise CommandRejectedError or NotReadyError only if nothing was changed.
+    """
+
+    def __init__(self, context: ServiceContext, backups: BackupsStateMachine, *, has_data_process: bool) -> None:
+        self._context = context
+        self._backups = backups
+        self._has_data_process = has_data_process
+        self._is_busy = False
+        self._on_reply: dict[int, Callable[[int, StepResult | None], None]] = {}
+
+    def attach(self, replica: Replica) -> None:
+        self._replica = replica
+        replica.subscribe(CHANNEL, self)
+        if not self._has_data_process:
+            ErasureWorker(self._context.env, self._context.config.id, replica, self._backups.is_running).start()
+
+    # --- keys -------------------------------------------------------------------------------------------------------------------
+
+    async def erase_key(self, name: str, key: bytes, on_start: Callable[[], None]) -> Erasure:
+        """Erase the values and headers of a key from a compacted topic. `on_start` is called before anything is changed."""
+        async with self._begin() as run:
+            topic = self._compacted_topic(name)
+            on_start()
+            replicas = self._replicas(topic)
+            ends, held = await self._write_tombstones(run, topic, key)
+            await self._ask(run, RemoveValues(topic.id, key, ends))
+            if not await self._catch_up():
+                run.remains.append(Remnant("node", "the cluster lost its leader during the erasure"))
+            elif self._replicas(topic) != replicas:  # a node that was done may have copied from one that was not
+                run.remains.append(Remnant("partition", "the topic's replicas changed during the erasure"))
+            message = "the key itself stays in any tombstone until delete.retention.ms after the partition's next compaction"
+            run.remains.append(Remnant("tombstone", message, is_on_nodes=False))
+            return self._result(run, partitions=tuple(sorted(held)))
+
+    @property
+    def _topics(self) -> Topics:
+        return cast(StreamsMachine, self._replica.registry.machines.get(STREAMS) or StreamsMachine()).topics
+
+    def _compacted_topic(self, name: str) -> Topic:
+        topic = self._topics.named(name)
+        if topic is None:
+            raise CommandRejectedError(f"topic {name[:250]!r} does not exist: list the topics with `loggos topic ls`")
+        defaults = topic_defaults(self._topics.broker_settings, self._context.config.id)
+        if COMPACT not in settings_of((*defaults, *topic.settings)).cleanup_policy:
+            raise CommandRejectedError(f"topic {name} is not compacted: a key can be erased only if cleanup.policy has `compact`")
+        return topic
+
+    def _replicas(self, topic: Topic) -> list[set[int]]:
+        """Return the nodes of each partition that the topic has by now."""
+        current = self._topics.topics.get(topic.id)
+        rows = [self._topics.partitions.get((topic.id, number)) for number in range(current.partitions if current else 0)]
+        return [set(row.replicas) for row in rows if row is not None]
+
+    async def _write_tombstones(self, run: _Run, topic: Topic, key: bytes) -> tuple[dict[int, int], set[int]]:
+        """Return the offset before which the key is deleted in each partition, and the partitions that held a value."""
+        ends: dict[int, int] = {}
+        held: set[int] = set()
+        missing = tuple(range(topic.partitions))
+        for _ in range(TOMBSTONE_TRIES):
+            results = await self._collect(run, WriteTombstones(topic.id, key, missing), run.nodes)
+            for result in results:
+                ends |= result.ends
+                held.update(result.partitions)
+            missing = tuple([number for number in missing if number not in ends])
+            if not missing:
+                return ends, held
+            await asyncio.sleep(RESEND_S)
+        run.remains += [remnant for result in results for remnant in result.remains]
+        numbers = ", ".join(map(str, missing[:PARTITIONS_NAMED_MAX])) + (", …" if len(missing) > PARTITIONS_NAMED_MAX else "")
+        run.remains.append(Remnant("partition", f"no leader deleted the key in partition {numbers}: see `loggos topic why`"))
+        return ends, held
+
+    # --- files ------------------------------------------------------------------------------------------------------------------
+
+    async def find_in_trash(self, path: str) -> tuple[str, ...]:
+        """Return the paths that `erase_file` would delete from the trash."""
+        async with self._begin() as run:
+            return await self._list_trash(run, path)
+
+    async def _list_trash(self, run: _Run, path: str) -> tuple[str, ...]:
+        paths = await self._ask_store(run, DeleteFromTrash(path, is_dry_run=True))
+        if run.remains:
+            raise NotReadyError(run.remains[0].message)
+        return paths
+
+    async def erase_file(self, path: str, on_start: Callable[[], None]) -> Erasure:
+        """Delete a path from the trash, and erase the bytes of all deleted files. `on_start` is called before any change."""
+        async with self._begin() as run:
+            await self._list_trash(run, path)
+            on_start()
+            deleted = await self._ask_store(run, DeleteFromTrash(path, is_dry_run=False))
+            await self._ask(run, ClosePacks())
+            blocks = sorted({block for result in await self._ask(run, FindBlocks()) for block in result.blocks})
+            if blocks:
+                await self._ask_store(run, Repack(tuple(blocks)))
+            await self._ask(run, DeleteBlocks())
+            message = "the file's name and attributes stay in the replicated log until snapshots of the state replace it"
+            run.remains.append(Remnant("metadata", message, is_on_nodes=False))
+            return self._result(run, deleted=deleted, repacked_blocks=len(blocks))
+
+    async def _ask_store(self, run: _Run, step: DeleteFromTrash | Repack) -> tuple[str, ...]:
+        """Have one live data node carry out a step, and return the paths of its result."""
+        machine = cast(FilesStateMachine, self._replica.registry.machines.get(FILES) or FilesStateMachine())
+        live = [store.node for store in machine.blocks.stores if store.is_live and store.node in run.nodes]
+        if not live:
+            run.remains.append(Remnant("node", "no node serves files: start the nodes that have a [files] section"))
+            return ()
+        own = self._context.config.id
+        results = await self._ask(run, step, [own if own in live else min(live)])
+        if results and results[0].refusal:
+            raise CommandRejectedError(results[0].refusal)
+        return results[0].paths if results else ()
+
+    # --- steps ------------------------------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _begin(self) -> AsyncIterator[_Run]:
+        if not await self._catch_up():
+            raise NotReadyError("this node cannot reach a majority of the nodes")
+        if self._replica.level < ERASURE_LEVEL:
+            raise level_not_active_error("an erasure", ERASURE_LEVEL, self._replica.level)
+        if self._backups.is_running():
+            raise CommandRejectedError("a backup is running, and nodes delete nothing until it ends: try again afterwards")
+        if self._is_busy:
+            raise CommandRejectedError("another erasure is running: try again when it has ended")
+        self._is_busy = True
+        try:
+            yield _Run([info.node for info in current_nodes(self._context.config, self._context.members)])
+        finally:
+            self._is_busy = False
+
+    async def _catch_up(self) -> bool:
+        done: asyncio.Future[bool] = self._context.env.loop.create_future()
+        self._replica.read_barrier(lambda index: None if done.done() else done.set_result(index is not None))
+        return await done
+
+    def _result(self, run: _Run, **details: Any) -> Erasure:
+        for location in dict.fromkeys([row.location for row in self._backups.backups]):
+            message = f"earlier backups in {location} keep it: take a backup, and run `loggos backup prune` with --keep 1"
+            run.remains.append(Remnant("backup", message, is_on_nodes=False))
+        remains = sorted(dict.fromkeys(run.remains), key=lambda remnant: not remnant.is_on_nodes)
+        return Erasure(not any(remnant.is_on_nodes for remnant in remains), tuple(remains), **details)
+
+    async def _ask(self, run: _Run, step: Any, nodes: Collection[int] | None = None) -> list[StepResult]:
+        """Have these nodes, or all, carry out a step, and record what they have left behind."""
+        results = await self._collect(run, step, run.nodes if nodes is None else nodes)
+        run.remains += [remnant for result in results for remnant in result.remains]
+        return results
+
+    async def _collect(self, run: _Run, step: Any, nodes: Collection[int]) -> list[StepResult]:
+        """Return the results of a step. A node that gives none is recorded as remaining, and is left out of later steps."""
+        request = Request(self._context.env.entropy.below(1 << 62), step)
+        message = msgspec.msgpack.encode(request)
+        silent_rounds = dict.fromkeys(nodes, 0)  # of the nodes that are awaited
+        results: dict[int, StepResult] = {}
+        is_done = asyncio.Event()
+
+        def on_reply(node: int, result: StepResult | None) -> None:
+            if node in silent_rounds:
+                silent_rounds[node] = 0
+                if result is not None:
+                    results[node] = result
+                    del silent_rounds[node]
+            if not silent_rounds:
+                is_done.set()
+
+        self._on_reply[request.id] = on_reply
+        try:
+            for _ in range(STEP_ROUNDS_MAX):
+                for node in list(silent_rounds):
+                    silent_rounds[node] += 1
+                    if silent_rounds[node] > SILENT_ROUNDS_MAX:
+                        del silent_rounds[node]
+                    elif node == self._replica.node or self._replica.mesh.is_up(NodeId(node)):
+                        self._replica.send_to_peer(NodeId(node), CHANNEL, message)
+                if not silent_rounds:
+                    break
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(is_done.wait(), RESEND_S)
+        finally:
+            del self._on_reply[request.id]
+        for node in [node for node in nodes if node not in results]:
+            problem = "has not finished within an hour" if node in silent_rounds else "is down or does not respond"
+            run.remains.append(Remnant("node", f"node {node} {problem}, and may still hold the data"))
+            run.nodes = [each for each in run.nodes if each != node]
+        return [results[node] for node in sorted(results)]
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        reply = decode(message) if self._on_reply else None
+        if isinstance(reply, Reply) and reply.id in self._on_reply:
+            self._on_reply[reply.id](int(sender), reply.result)

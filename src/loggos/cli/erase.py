@@ -1,0 +1,119 @@
+"""`loggos erase`: erase a key of a compacted topic, or a deleted file, from the disks of all nodes."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from contextlib import redirect_stdout
+from typing import Annotated, Any, Final
+
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client
+from loggos.cli.escaping import escape_controls
+from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+
+erase_app = command_group("Erase a key or a deleted file from the disks of all nodes.")
+
+ERASURE_TIMEOUT_S: Final = 7 * 3_600.0  # the cluster gives each step an hour
+FIND_TIMEOUT_S: Final = 120.0
+KEY_BYTES_MAX: Final = 512 << 10  # as Base64, it fits into a call of the admin API
+
+
+@erase_app.command("key")
+def erase_key(
+    topic: Annotated[str, Argument(help="A topic whose cleanup.policy has `compact`")],
+    key: Annotated[str, Argument(help="The key, or - to read it from standard input, without a final newline")],
+    is_hex: Annotated[bool, Option("--hex", help="The key is written in hexadecimal")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Erase all values and headers of a key from a compacted topic.
+
+    The command names what remains, and fails if a node may still hold a value. It is safe to repeat.
+
+    Example: loggos erase key customers customer-42 --profile admin.profile
+    """
+    encoded = _read_key(key, is_hex=is_hex)
+    api = admin_client(profile, console, secrets, cluster)
+    if not yes:
+        _confirm([f"This permanently erases all values of the key ({len(encoded)} bytes) from topic {topic}."])
+    erasure = api.call("erase/key", topic=topic, key=encoded, timeout_s=ERASURE_TIMEOUT_S)
+    if erasure["partitions"]:
+        done = f"Deleted the key in partition {', '.join(map(str, erasure['partitions']))} of {topic}."
+    else:
+        done = f"Found no value of the key on the leaders of {topic}."
+    _report(erasure, [done], "a value of the key", as_json=as_json)
+
+
+@erase_app.command("file")
+def erase_file(
+    path: Annotated[str, Argument(help="The absolute path that the file or directory had, or its path in the trash")],
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Erase the bytes of a deleted file, also from the trash.
+
+    Delete the file first. The command names what remains, and fails if a node may still hold its bytes. It is safe to repeat.
+
+    Example: loggos erase file /exports/customer-42.csv --profile admin.profile
+    """
+    try:
+        path.encode()
+    except UnicodeEncodeError:
+        raise ConfigError("the path is not valid UTF-8, so no file can have had it") from None
+    api = admin_client(profile, console, secrets, cluster)
+    if not yes:
+        copies = api.call("erase/find", path=path, timeout_s=FIND_TIMEOUT_S)
+        lines = [f"This permanently deletes {copy}" for copy in copies] or [f"The trash has no copy of {path}."]
+        _confirm([*lines, "All blocks that hold bytes of deleted files will be rewritten."])
+    erasure = api.call("erase/file", path=path, timeout_s=ERASURE_TIMEOUT_S)
+    lines = [f"Deleted {copy}" for copy in erasure["deleted"]] or [f"Deleted no copy of {path} from the trash."]
+    lines.append(f"Found bytes of deleted files in {erasure['repacked_blocks']} shared block(s).")
+    _report(erasure, lines, f"bytes of a file that was deleted at {path}", as_json=as_json)
+
+
+def _read_key(argument: str, *, is_hex: bool) -> bytes:
+    """Return the key from the command line or standard input. Raises ConfigError, whose message does not contain it."""
+    limit = 2 * KEY_BYTES_MAX + 2  # in hexadecimal with a newline, and one more byte to detect a longer input
+    text = sys.stdin.buffer.read(limit).removesuffix(b"\n") if argument == "-" else os.fsencode(argument)
+    if argument == "-" and not text:
+        raise ConfigError('standard input is empty: write the key to it, or give "" as KEY to erase the empty key')
+    if len(text) > KEY_BYTES_MAX * (2 if is_hex else 1):
+        raise ConfigError(f"the key is longer than {KEY_BYTES_MAX} bytes, which is the most that can be erased")
+    try:
+        return bytes.fromhex(text.decode("ascii")) if is_hex else text
+    except ValueError:
+        raise ConfigError("the key is not hexadecimal: with --hex, write two digits for each byte, such as 00ff2a") from None
+
+
+def _confirm(lines: list[str]) -> None:
+    from loggos.cli.recover import confirm
+
+    with redirect_stdout(sys.stderr):  # standard output may be JSON
+        is_confirmed = confirm("\n".join(map(escape_controls, lines)), yes=False)
+    if not is_confirmed:
+        raise CommandError(Situation.REJECTED, "nothing was changed")
+
+
+def _report(erasure: dict[str, Any], lines: list[str], what: str, *, as_json: bool) -> None:
+    """Print the result of an erasure. Raises CommandError if it is incomplete."""
+    if erasure["is_complete"]:
+        lines.append(f"No node's data directory holds {what}.")
+    for title, is_on_nodes in (("Not erased:", True), ("What else remains:", False)):
+        messages = [f"  - {each['message']}" for each in erasure["remains"] if each["is_on_nodes"] == is_on_nodes]
+        lines += [title, *messages] if messages else []
+    print(json.dumps(erasure) if as_json else "\n".join(map(escape_controls, lines)))
+    if not erasure["is_complete"]:
+        raise CommandError(Situation.NEGATIVE_RESULT, "the erasure is incomplete: resolve what it names, and run it again")

@@ -1,0 +1,52 @@
+"""The routes of `loggos erase`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.app.erasure.messages import Erasure
+from loggos.console.api.calls import Arguments, Call, Right, Route
+
+
+class TopicKey(Arguments, frozen=True):
+    """Names a key in a topic. In JSON, the key is Base64."""
+
+    topic: str
+    key: bytes
+
+    def __repr__(self) -> str:
+        return f"TopicKey({self.topic!r})"
+
+
+class FilePath(Arguments, frozen=True):
+    """The path that a deleted file had, or its path in the trash."""
+
+    path: str
+
+
+async def erase_key(call: Call, arguments: TopicKey) -> Erasure:
+    """Erase a key's values and headers from a compacted topic. The audit lines name the topic, but not the key."""
+    topic = arguments.topic
+    erasure = await call.node.erasure.erase_key(topic, arguments.key, lambda: call.audit("begin erasing key", topic=topic))
+    call.audit("end erasing key", topic=topic, is_complete=erasure.is_complete)
+    return erasure
+
+
+async def find_in_trash(call: Call, arguments: FilePath) -> tuple[str, ...]:
+    """Return the paths that erasing a file would delete from the trash."""
+    return await call.node.erasure.find_in_trash(arguments.path)
+
+
+async def erase_file(call: Call, arguments: FilePath) -> Erasure:
+    """Erase the bytes of a deleted file."""
+    path = arguments.path
+    erasure = await call.node.erasure.erase_file(path, lambda: call.audit("begin erasing file", path=path))
+    call.audit("end erasing file", path=path, is_complete=erasure.is_complete)
+    return erasure
+
+
+ROUTES: Final = {
+    "erase/key": Route(Right.ADMIN, TopicKey, erase_key),
+    "erase/find": Route(Right.ADMIN, FilePath, find_in_trash),
+    "erase/file": Route(Right.ADMIN, FilePath, erase_file),
+}

@@ -1,0 +1,262 @@
+"""Erases the bytes of deleted files from the blocks of all nodes.
+
+Nothing records where a deleted file was. Appends, repacking and failed writes also leave copies of its bytes in blocks that it
+did not refer to. So each node reads the parts of its blocks that no file uses. Padding is zero, and any other byte is left over
+from some file. The files of such a block are moved to other blocks, and the block is deleted like any other that is not used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from array import array
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from loggos.base.polling import poll_until
+from loggos.files.blocks import extents
+from loggos.files.blocks.records import Block
+from loggos.files.commands import Delete
+from loggos.files.context import paced
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import RECONCILE_INTERVAL_MS
+from loggos.files.maintenance.compaction import evacuate
+from loggos.files.namespace import paths, traversal
+from loggos.files.namespace.records import Directory, File, Inode, value_of
+from loggos.files.service import FileService
+from loggos.files.store import block_format
+from loggos.files.store.block_store import DIRECTORY
+
+WAIT_S: Final = 30.0  # for background work that takes a few seconds
+BLOCKS_MAX: Final = 100_000  # that one node reports in one erasure
+PATHS_MAX: Final = 1_000  # copies in the trash that one erasure deletes
+SNAPSHOTS_NAMED_MAX: Final = 50
+REPACK_PASSES: Final = 3  # a file that is changed while it is moved stays where it is
+
+_Pattern = Sequence[str | re.Pattern[str]]  # matches a path, with one item for each of its components
+_TRASH: Final[_Pattern] = ("user", re.compile(".+"), ".Trash", re.compile(".+"))  # up to Current, or a checkpoint
+
+
+class Deletion(NamedTuple):
+    """What was `deleted` from the trash, and the paths `in_snapshots` that keep the file. `snapshots` counts all snapshots."""
+
+    deleted: list[str]
+    problems: list[str]
+    in_snapshots: list[str]
+    snapshots: int
+
+
+def _matches(pattern: _Pattern, names: Sequence[str]) -> bool:
+    """Return whether the pattern and the path agree as far as both go."""
+    pairs = zip(pattern, names, strict=False)
+    return all(name == item if isinstance(item, str) else item.fullmatch(name) for item, name in pairs)
+
+
+def _is_in_trash(names: Sequence[str]) -> bool:
+    return len(names) > len(_TRASH) and _matches(_TRASH, names)
+
+
+def _trash_pattern(names: Sequence[str]) -> _Pattern:
+    """Return the pattern of a path's copies in the trash, where a name that was taken has a time in milliseconds appended."""
+    return names if _is_in_trash(names) else (*_TRASH, *[re.compile(re.escape(name) + r"(?:[0-9]{13})?") for name in names])
+
+
+def _gaps(used: Sequence[int], length: int) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of each range below `length` that `used` does not cover. Its items are `offset << 32 | size`."""
+    position = 0
+    for item in sorted(used):
+        offset, size = divmod(item, 1 << 32)
+        if offset > position:
+            yield position, offset
+        position = max(position, offset + size)
+    if position < length:
+        yield position, length
+
+
+class FileEraser:
+    """Carries out the steps of erasing a file on one data node. All are safe to repeat, and return what stood in their way.
+
+    `is_garbage(block)` tells whether this node's replica of a block is going to be deleted.
+    """
+
+    def __init__(self, files: FileService, is_garbage: Callable[[int], bool]) -> None:
+        self._files = files
+        self._machine = files.machine
+        self._is_garbage = is_garbage
+
+    # --- the namespace ----------------------------------------------------------------------------------------------------------
+
+    async def find_in_trash(self, path: str) -> dict[str, Inode]:
+        """Return the copies of a path in all trash directories, or the path itself if it is in one.
+
+        Raises FilesError if the path is invalid, or exists outside the trash.
+        """
+        await self._files.wait_until_joined()
+        names = paths.split(paths.validate(path))
+        if paths.SNAPSHOTS in names:
+            raise FilesError(ErrorKind.ARGUMENT, f"{path} is in a snapshot: delete the snapshot, and name the file's own path")
+        tree = self._machine.tree
+        if not _is_in_trash(names) and tree.resolve(names).node is not None:
+            raise FilesError(ErrorKind.ARGUMENT, f"{path} exists: delete it first with `loggos fs rm`")
+        found: dict[str, Inode] = {}
+        async for copy, node in self._find("/", tree.root, _trash_pattern(names)):
+            found[copy] = node
+            if len(found) > PATHS_MAX:
+                raise FilesError(ErrorKind.ARGUMENT, f"the trash has over {PATHS_MAX} copies of {path}: delete some first")
+        return found
+
+    async def _find(self, path: str, node: Inode, pattern: _Pattern) -> AsyncIterator[tuple[str, Inode]]:
+        """Yield the path and inode of everything below `node`, which is at `path`, whose relative path matches the pattern."""
+        tree = self._machine.tree
+        if not pattern:
+            yield path, node
+        elif isinstance(node, Directory) and node.key in tree.directories:
+            item = pattern[0]
+            if isinstance(item, str):
+                children = [(item, tree.resolve([item], node.key).node)]
+            else:
+                children = [each async for each in paced(traversal.children(tree, node)) if item.fullmatch(each[0])]
+            for name, child in children:
+                if child is not None:
+                    async for found in self._find(paths.child(path, name), child, pattern[1:]):
+                        yield found
+
+    async def delete_from_trash(self, path: str) -> Deletion:
+        """Delete what `find_in_trash` finds, and look for the file in snapshots. Raises FilesError only before any change."""
+        files = self._files
+        tree = self._machine.tree
+        copies = await self.find_in_trash(path)
+        ids: set[int] = set()
+        for copy, top in copies.items() if len(self._machine.snapshots.all) else ():
+            ids |= {node.id async for _, node in paced(traversal.descendants(tree, copy, top)) if isinstance(node, File)}
+        deleted = []
+        problems = []
+        for copy in copies:
+            try:
+                if await files.sender.submit(Delete(files.superuser, copy, recursive=True)):
+                    deleted.append(copy)
+            except FilesError as error:
+                problems.append(f"{copy} cannot be deleted: {error.reason}")
+        names = paths.split(paths.validate(path))
+        if not problems and [each async for each in self._find("/", tree.root, _trash_pattern(names))]:
+            problems.append("the trash changed during the erasure, and still has a copy")
+        pending = [directory.key for directory in tree.deleted]
+        if not await poll_until(lambda: not pending or not len(tree.deleted), WAIT_S):
+            problems.append("the files of deleted directories are still being freed")
+        return Deletion(deleted, problems, await self._find_in_snapshots(names, ids), len(self._machine.snapshots.all))
+
+    async def _find_in_snapshots(self, names: Sequence[str], ids: Collection[int]) -> list[str]:
+        """Return paths in snapshots that have the path `names`, a copy of it in the trash, or a file with one of these ids."""
+        tree = self._machine.tree
+        snapshots = self._machine.snapshots
+        is_any_id_left = bool(ids) and any([file.id in ids async for file in self._all_files()])
+        found: dict[str, None] = {}
+        async for snapshot in paced(snapshots.all.walk()):
+            directory = snapshots.snapshottable.get(snapshot.folder)
+            top = tree.directories.get(snapshot.key)
+            if directory is None or top is None:
+                continue
+            above = paths.split(directory.path)
+            root = paths.join([*above, paths.SNAPSHOTS, snapshot.name])
+            count = len(found)
+            for pattern in (names, _trash_pattern(names)):
+                if _matches(pattern, above):
+                    found |= {path: None async for path, _ in self._find(root, top, pattern[len(above) :])}
+            if is_any_id_left and len(found) == count:
+                found |= {path: None async for path, node in paced(traversal.descendants(tree, root, top)) if node.id in ids}
+            if len(found) >= SNAPSHOTS_NAMED_MAX:
+                break
+        return list(found)[:SNAPSHOTS_NAMED_MAX]
+
+    async def _all_files(self) -> AsyncIterator[File]:
+        """Yield every file, also those in snapshots, as they are when the iteration starts."""
+        async for leaf in paced(self._machine.tree.leaves.walk(), every=2):
+            for entry in leaf.entries:
+                if isinstance(file := value_of(entry), File):
+                    yield file
+
+    # --- blocks -----------------------------------------------------------------------------------------------------------------
+
+    async def close_packs(self) -> list[str]:
+        """Wait for this node's moves of file data, which may be copying a deleted file, and close its packs of small files."""
+        files = self._files
+        async with files.repacking:
+            merging = set(files.merging_appends)
+        has_merged = await poll_until(lambda: not merging & files.merging_appends, WAIT_S)
+        for packer in files.packers.values():
+            packer.retire()
+        leases = self._machine.leases.all
+        own = [lease.id for lease in leases if lease.node == files.node and not lease.file]
+        if has_merged and await poll_until(lambda: not any(lease in leases for lease in own), WAIT_S):
+            return []
+        return ["it is still writing blocks that may hold deleted bytes"]
+
+    async def find_blocks(self) -> tuple[list[int], list[str]]:
+        """Return the finished blocks on this node that hold bytes which no file uses."""
+        node = self._files.node
+        blocks = [each for each in self._machine.blocks.all if not each.lease and node in (*each.holders, *each.damaged)]
+        used = {block.id: array("Q") for block in blocks}
+        async for file in self._all_files():
+            for block_id, offset, size in extents.unpack(file.extents):
+                if block_id in used:
+                    used[block_id].append(offset << 32 | size)
+        found = []
+        async for block in paced(blocks):
+            if block.id in self._files.block_store.held and await self._has_leftovers(block, used.pop(block.id)):
+                found.append(block.id)
+                if len(found) == BLOCKS_MAX:
+                    return found, [f"it has more blocks with deleted bytes than the {BLOCKS_MAX} that one erasure repacks"]
+        return found, []
+
+    async def _has_leftovers(self, block: Block, used: Sequence[int]) -> bool:
+        """Return whether the block's file has anything but zeros outside the ranges in `used`, or cannot be read there."""
+        store = self._files.block_store
+        payload = block.piece - block_format.SUM_BYTES
+        pieces = block_format.count(block.length, block.piece)
+        if await store.read(block.id, pieces * block.piece, 1, bypasses_cache=False):  # a write that was never committed
+            return True
+        for start, end in _gaps(used, pieces * payload):
+            while start < end:
+                number, offset = divmod(start, payload)
+                size = min(end - start, payload - offset)
+                if bytes(await store.read(block.id, number * block.piece + offset, size, bypasses_cache=False)) != bytes(size):
+                    return True
+                start += size
+            await asyncio.sleep(0)
+        return False
+
+    async def repack(self, blocks: Collection[int]) -> list[str]:
+        """Move all files out of these blocks, so that the blocks are dropped."""
+        left = set(blocks)
+        for _ in range(REPACK_PASSES):
+            async with self._files.repacking:
+                await evacuate(self._files, left)
+            left = {block for block in left if block in self._machine.blocks.all}
+            if not left:
+                return []
+        advice = "check that the disks have space, that enough nodes are up, and `loggos fs fsck`"
+        return [f"{len(left)} block(s) with deleted bytes cannot be repacked, such as block {min(left)}: {advice}"]
+
+    async def await_deletions(self) -> list[str]:
+        """Wait until this node has durably deleted the replicas that it does not need, and its partial copies of such blocks."""
+        disk = self._files.env.disk
+        left = await self._garbage_files()
+        for _ in range(int(WAIT_S * 1000 / RECONCILE_INTERVAL_MS)):
+            if not left:
+                await disk.sync_dir(DIRECTORY)
+                return []
+            await asyncio.sleep(RECONCILE_INTERVAL_MS / 1000)
+            left &= await self._garbage_files()
+        return [f"{len(left)} unused block(s) have not been deleted yet"] if left else []
+
+    async def _garbage_files(self) -> set[int]:
+        found = set()
+        async for name in paced(await self._files.env.disk.list(DIRECTORY)):
+            number, is_partial, _ = name.partition(".")
+            if (
+                number.isdecimal()
+                and self._is_garbage(int(number))
+                and not (is_partial and int(number) in self._machine.blocks.all)
+            ):
+                found.add(int(number))
+        return found

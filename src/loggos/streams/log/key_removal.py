@@ -1,0 +1,113 @@
+"""Finds the records of one key in a partition's files, and rewrites segments without them.
+
+Unlike compaction, this changes nothing else, and keeps every batch, if necessary without records. Producer state and transactions
+thus stay as they are, so neither an open transaction nor min.compaction.lag.ms holds it back. A *bare* tombstone has no headers.
+It holds nothing but the key, and is left to compaction.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from typing import NamedTuple
+
+from loggos.base.interfaces import Buffer
+from loggos.base.limits import COMPACTED_RECORDS, STREAMS_READ_BYTES
+from loggos.streams.log.batch import BatchHeader, batches
+from loggos.streams.log.compaction import Compaction, rewritten_batch
+from loggos.streams.log.file_cache import FileCache
+from loggos.streams.log.partition_log import PartitionLog
+from loggos.streams.log.records import BatchRecord, has_headers, records_of
+from loggos.streams.log.segment import Segment
+from loggos.streams.log.segment_manager import SegmentManager
+from loggos.streams.log.writer import PartitionWriter
+
+
+class KeySearch(NamedTuple):
+    """Where a log has records of a key, other than bare tombstones.
+
+    `segments` have one before the offset that was asked for, or will once the journal is drained. `has_later` means that there
+    is one at or after that offset.
+    """
+
+    segments: list[Segment]
+    has_later: bool
+
+
+def _holds_data(record: BatchRecord, key: bytes) -> bool:
+    return record.key == key and (not record.is_tombstone or has_headers(record))
+
+
+def _may_hold(data: Buffer, at: int, batch: BatchHeader, key: bytes) -> bool:
+    """Return False if the batch has no record of the key, as far as that is known without decoding it."""
+    return not batch.is_control and (batch.codec != 0 or key in bytes(memoryview(data)[at : at + batch.size]))
+
+
+async def search(log: PartitionLog, key: bytes, end: int) -> KeySearch:
+    """Search all stored batches for the key, also aborted ones and those below the log start offset.
+
+    Raises CorruptRecordsError if a batch cannot be decoded, and FileNotFoundError if a segment is deleted meanwhile.
+    """
+    found: dict[Segment, None] = {}
+    has_later = False
+    seen = 0
+    async for segment, data in _stored(log):
+        for at, batch in batches(data):
+            size_max = log.settings.max_decompressed_message_bytes
+            for record in records_of(data, batch, size_max, at) if _may_hold(data, at, batch, key) else ():
+                if _holds_data(record, key):
+                    if batch.base + record.offset < end and segment is not None:
+                        found[segment] = None
+                    else:
+                        has_later = True
+                seen += 1
+                if seen % COMPACTED_RECORDS == 0:
+                    await asyncio.sleep(0)
+    return KeySearch(list(found), has_later)
+
+
+async def _stored(log: PartitionLog) -> AsyncIterator[tuple[Segment | None, Buffer]]:
+    """Yield buffers of the batches that the log has at this call, each with its segment, or None if that is not chosen yet."""
+    segments = list(log.segments)
+    filed = log.filed
+    unfiled = [(segments[-1] if each.end <= log.submitted else None, each.records) for each in log.recent if each.base >= filed]
+    for segment in segments:
+        offset = segment.base
+        while (found := await log.reader.read(segment, offset, STREAMS_READ_BYTES, filed)).chunks:
+            yield segment, found.chunks[0]
+            offset = found.end
+    for each in unfiled:
+        yield each
+
+
+class KeyRemoval(Compaction):
+    """Rewrites closed segments without the records of `key` before the offset `end`, except its bare tombstones."""
+
+    def __init__(
+        self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, key: bytes, end: int
+    ) -> None:
+        super().__init__(files, segments, writer, log, 0)
+        self._key = key
+        self._end = end
+
+    async def run(self, segments: Sequence[Segment]) -> None:
+        """Replace each of the segments.
+
+        Raises CorruptRecordsError, OutOfSpaceError, or FileNotFoundError if the log changes meanwhile or a backup holds it.
+        """
+        for segment in segments:
+            if segment not in self._ends:
+                raise FileNotFoundError(segment.name.path(self._log.name))
+            await self._replace([segment])
+
+    async def _write(self, run: Sequence[Segment], compacted: Segment, written: str) -> None:
+        await super()._write(run, compacted, written)
+        self._is_changed = True  # the file may differ only by the truncated bytes at its end
+
+    async def _filter_batch(self, data: Buffer, at: int, batch: BatchHeader, *, is_boundary: bool) -> Buffer:
+        whole = memoryview(data)[at : at + batch.size]
+        if batch.base >= self._end or not _may_hold(data, at, batch, self._key):
+            return whole
+        is_erased = lambda record: batch.base + record.offset < self._end and _holds_data(record, self._key)
+        kept = [record async for record in self._records(data, at, batch) if not is_erased(record)]
+        return whole if len(kept) == batch.records else rewritten_batch(batch, kept)

@@ -1,0 +1,3 @@
+from tests.security.conftest import secured
+
+__all__ = ["secured"]
