@@ -9,6 +9,7 @@ from loggos.app.backup.maintenance import prune
 from loggos.app.backup.state_machine import BeginBackup
 from loggos.base.limits import STREAMS_JOURNAL_BYTES
 from loggos.base.state_machine import CommandRejectedError
+from loggos.streams.erasure import KeyEraser
 from loggos.streams.replicas.partition import ACKS_ALL
 from loggos.streams.topics.changes import DeleteBefore
 from loggos.streams.topics.creation import TopicSpec
@@ -17,6 +18,7 @@ from loggos.streams.transactions.rules import AddToTxn, InitProducer
 from tests.app.backup.simulated import simulated
 from tests.app.erasure.kit import files_in, holding
 from tests.files.simulation.kit import Client as FilesClient
+from tests.files.simulation.kit import shelf_of
 from tests.streams.log.test_compaction import read
 
 pytestmark = pytest.mark.slow
@@ -199,6 +201,17 @@ def test_a_node_that_is_down_is_named_and_its_truncated_records_are_erased_later
     assert records(three, 3, key) == {1: ("bob", "stays"), 2: ("alice", None)}
 
 
+def test_a_value_that_follows_the_tombstone_stays_and_is_named(one):
+    (key,) = create_topic(one, 1, (1,))
+    one.append(key, batch_of((KEY, SECRET)))
+    env = one.brokers[1].context.env
+    eraser = KeyEraser(one.brokers[1])
+    ends = one.run(eraser.write_tombstones(key[0], KEY, [0]), env).ends
+    one.append(key, batch_of((KEY, b"later")))
+    (problem,) = one.run(eraser.remove_values(key[0], KEY, ends), env)
+    assert "written again" in problem and records(one, 1, key) == {1: ("alice", None), 2: ("alice", "later")}
+
+
 def test_refusals_and_quarantined_directories(one):
     one.create_topic("plain", (1,))
     create_topic(one, 1, (1,))
@@ -280,6 +293,14 @@ def test_a_file_that_was_truncated_and_deleted_for_good_is_erased_when_its_node_
     restart(three, host)
     assert erase(three, "erase_file", "/directory/f").is_complete and not on_disks(three)
     assert content_of(three, "/kept") == b"kept " * 300
+
+
+def test_a_write_beyond_the_committed_end_of_a_pack_is_erased(one):
+    one.files("PUT", "/kept", "CREATE", b"kept")
+    (pack,) = shelf_of(one.cluster.hosts[0]).entries.values()
+    pack.write(len(pack.data), SECRET)
+    assert erase(one, "erase_file", "/failed").repacked_blocks == 1 and not on_disks(one)
+    assert content_of(one, "/kept") == b"kept"
 
 
 def test_snapshots_that_keep_a_file_are_named_and_stay_readable(one):

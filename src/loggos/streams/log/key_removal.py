@@ -108,6 +108,8 @@ class KeyRemoval(Compaction):
         whole = memoryview(data)[at : at + batch.size]
         if batch.base >= self._end or not _may_hold(data, at, batch, self._key):
             return whole
-        is_erased = lambda record: batch.base + record.offset < self._end and _holds_data(record, self._key)
-        kept = [record async for record in self._records(data, at, batch) if not is_erased(record)]
+        kept = [record async for record in self._records(data, at, batch) if not self._is_erased(batch, record)]
         return whole if len(kept) == batch.records else rewritten_batch(batch, kept)
+
+    def _is_erased(self, batch: BatchHeader, record: BatchRecord) -> bool:
+        return batch.base + record.offset < self._end and _holds_data(record, self._key)
