@@ -6,10 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from loggos.app.recovery import recover, rejoin
+from loggos.app.recovery import RecoverySummary, offline_registry, recover, rejoin
 from loggos.base.errors import ConfigError
-from loggos.base.ids import NodeId
-from loggos.node.disaster_recovery import RECOVERED_INCARNATION
+from loggos.base.ids import NodeId, Slot, Stamps
+from loggos.base.recovery_floor import RecoveryFloor
+from loggos.cli.recover import describe
+from loggos.host.environment import HostEnvironment
+from loggos.host.loop import run
+from loggos.node.batch import encode_batch, encode_run
+from loggos.node.disaster_recovery import RECOVERED_INCARNATION, write_recovered_state
+from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, NodeInfo
 from loggos.storage import identity as identities
 
 
@@ -54,3 +60,27 @@ def test_the_recovered_node_must_be_a_voter(tmp_path: Path) -> None:
     make_directory(tmp_path, has_journal=True)
     with pytest.raises(ConfigError, match="node 1, which is not among the new voters"):
         recover(tmp_path, lambda left: True, voters=[2, 3])
+
+
+def test_after_a_change_of_members_the_recovered_node_is_the_only_voter(tmp_path: Path) -> None:
+    nodes = tuple(NodeInfo(node, node, f"10.0.0.{node}:2185", True, True) for node in (2, 3, 4))
+
+    async def write_state() -> None:
+        registry = offline_registry()
+        command = encode_run(MEMBERS, NodeId(0), 0, ChangeNodes(nodes, ()).encoded())
+        registry.apply(Slot(1), encode_batch(Stamps(1, 1, 5), [command]))
+        identity = identities.Identity(cluster="c", node=NodeId(3), incarnation=RECOVERED_INCARNATION, voters=[])
+        env = HostEnvironment(tmp_path)
+        await write_recovered_state(env.disk, registry, identity, RecoveryFloor(0), nodes)
+        await env.close()
+
+    run(write_state)
+    summaries: list[RecoverySummary] = []
+
+    def confirm(summary: RecoverySummary) -> bool:
+        summaries.append(summary)
+        return True
+
+    assert recover(tmp_path, confirm)
+    assert (list(summaries[0].identity.voters), summaries[0].learners) == ([3], [2, 4])
+    assert "each of nodes 2, 4" in describe(summaries[0]) and "the only voter" in describe(summaries[0])

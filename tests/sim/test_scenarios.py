@@ -53,6 +53,10 @@ def test_members_change_under_faults() -> None:
     assert report.probes["change of members proposed"] >= 5 and report.faults["wipe"]
 
 
+def test_a_removed_node_whose_connections_died_silently_still_stops() -> None:
+    played(52, "members")
+
+
 @pytest.mark.full
 @pytest.mark.timeout(3_600)
 def test_three_hundred_seeds_change_members() -> None:

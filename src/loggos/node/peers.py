@@ -14,7 +14,7 @@ a deadline, and is restarted as soon as the peer dials in, because its SYN may h
 rarely.
 
 Members. The set of peers changes with the cluster's members. A `PeerGate` decides whom to admit, and a node that has left the
-cluster is told so on the connection that it dialled.
+cluster is notified on the connection that it dialled.
 
 This module interprets no frame except the hello and that notice.
 """
@@ -75,7 +75,7 @@ class MeshOwner(Protocol):
 
 
 class RemovedPeerError(PeerError):
-    """A peer is not a member of the cluster any more. It is told so, and stops."""
+    """A peer is not a member of the cluster any more. It is notified, and stops."""
 
 
 class PeerGate(Protocol):

@@ -22,9 +22,11 @@ from loggos.base.limits import (
     MEMBERS_PATIENCE_MS,
     MEMBERS_REQUEST_MS,
     MEMBERS_REQUESTS_MAX,
+    PEER_HELLO_RETRY_MS,
     UNPAIRED_VOTER_MS,
 )
 from loggos.base.state_machine import CommandRejectedError
+from loggos.consensus.types import Role
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.config import NodeConfig, parse_address
 from loggos.node.membership.messages import Add, Change, MemberStatus, Remove, Replace, Reply, Request, decode
@@ -52,6 +54,7 @@ class MembershipManager:
         self._requests: dict[int, asyncio.Future[Reply]] = {}
         self._number = 0  # of the latest request
         self._unpaired_since_s: float | None = None  # since when this leader has been unable to finish a pair of promotions
+        self._hello_sent_s = replica.env.clock.monotonic()
         replica.on_membership = self.follow_engine
         replica.add_handler(FrameType.MEMBERSHIP, self._on_frame)
         if replica.engine.membership.voters and not replica.engine.membership.version and roster.record is not None:
@@ -90,10 +93,22 @@ class MembershipManager:
         if replica.mesh.hello.members_slot != self._slot and self.is_stored():
             replica.mesh.update_hello(replace(replica.mesh.hello, members_slot=int(self._slot)))
         self._roster.drop_departed()
+        self._repeat_hello()
         if replica.leader != replica.node:
             self._unpaired_since_s = None
         elif self._may_change():
             self._improve()
+
+    def _repeat_hello(self) -> None:
+        """On a learner, resend the handshake message now and then.
+
+        A removed learner sends nothing else, so it would not notice that its connections are dead, and never dial again.
+        """
+        replica = self._replica
+        now_s = replica.env.clock.monotonic()
+        if replica.status.role is Role.LEARNER and now_s - self._hello_sent_s >= PEER_HELLO_RETRY_MS / 1000:
+            self._hello_sent_s = now_s
+            replica.mesh.update_hello(replica.mesh.hello)
 
     def is_stored(self) -> bool:
         """Return whether this node would still know the present members to be chosen after a crash."""

@@ -9,7 +9,7 @@ the entries that this node has applied, or behind the cluster. Every version of 
     otherwise                                     removed, or replaced by another machine
 
 A removed node may be the only one that knows its removal to be chosen. So it is admitted as a guest until a majority of the
-voters has the list on disk (safety rule 40). Then it is told, and stops. A node never concludes from its own log that it was
+voters has the list on disk (safety rule 40). Then it is notified, and stops. A node never concludes from its own log that it was
 removed, because that entry may be about an earlier node with the same id.
 """
 

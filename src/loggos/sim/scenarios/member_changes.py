@@ -44,7 +44,7 @@ from loggos.sim.scenarios.member_invariants import MembershipChecker, membership
 from loggos.sim.scenarios.recorder import LogRecorder
 
 FIRST_NODES: Final = 3
-FOUNDING_S: Final = 0.5  # the time that the founder gets to start
+FIRST_START_S: Final = 0.5  # the time that the founder gets to start
 SET_UP_S: Final = 0.05  # how often the operator looks for machines to set up or to free
 OTHER_PEER_PORT: Final = PEER_PORT + 1
 
@@ -74,7 +74,7 @@ class Machine:
     port: int = PEER_PORT
     record: MemberRecord | None = None
     incarnation: int = 0  # of its data directory when it last started
-    has_stopped: bool = False  # the cluster has told it that it is not a member
+    has_stopped: bool = False  # the cluster has notified it that it is not a member
 
     @property
     def address(self) -> str:
@@ -171,7 +171,7 @@ class ChangingCluster(SimCluster):
         else:
             first[0].node, first[0].record = 1, founder_record(1)
             self.start(first[0].host)
-            await asyncio.sleep(FOUNDING_S)
+            await asyncio.sleep(FIRST_START_S)
             for machine in first[1:]:
                 self.ask(first[0], lambda service, address=machine.address: service.add(address))  # type: ignore[misc]
         self._set_up()
@@ -189,8 +189,8 @@ class ChangingCluster(SimCluster):
         """Free the machines that have stopped as removed, and start a node on each free machine that the log lists."""
         self.env.loop.call_later(SET_UP_S, self._set_up, context=self.env.context)
         for name, machine in self.machines.items():
-            is_told = machine.has_stopped or (machine.record is not None and machine.record.is_removed)
-            if is_told and not machine.host.is_running and name not in self.spared:
+            is_notified = machine.has_stopped or (machine.record is not None and machine.record.is_removed)
+            if is_notified and not machine.host.is_running and name not in self.spared:
                 machine.host.wipe()
                 self.machines[name] = Machine(machine.host, port=machine.port)
                 self.nodes.pop(name, None)
@@ -270,9 +270,9 @@ class ChangingCluster(SimCluster):
             return False
         replicas = [self.nodes[machine.host.name].member.replica for machine in members]
         positions = {(replica.leader, replica.registry.slot) for replica in replicas if replica is not None}
-        return len(positions) == 1 and not any(self._can_be_told(each, members) for each in self.machines.values())
+        return len(positions) == 1 and not any(self._can_be_notified(each, members) for each in self.machines.values())
 
-    def _can_be_told(self, machine: Machine, members: list[Machine]) -> bool:
+    def _can_be_notified(self, machine: Machine, members: list[Machine]) -> bool:
         """Return whether a machine still runs a removed node, although that knows the address of a present member."""
         node = self.nodes.get(machine.host.name)
         if machine in members or node is None or not machine.host.is_running:
