@@ -123,7 +123,7 @@ class KeyEraser:
             raise NotReadyError("the key was written again during the erasure: stop its producer")
 
     async def _with_truncated_bytes(self, log: PartitionLog) -> list[Segment]:
-        """Return the closed segments whose files go on after their last batch. A truncation or a torn write leaves such bytes."""
+        """Return the closed segments whose files have bytes after their last batch, from a truncation or a torn write."""
         found = []
         for segment in log.segments[:-1]:
             async with self._store.files.use(segment.name.path(log.name)) as file:

@@ -10,6 +10,7 @@ from loggos.app.backup.state_machine import BeginBackup
 from loggos.base.limits import STREAMS_JOURNAL_BYTES
 from loggos.base.state_machine import CommandRejectedError
 from loggos.streams.erasure import KeyEraser
+from loggos.streams.log.batch import header, set_offset_and_epoch
 from loggos.streams.replicas.partition import ACKS_ALL
 from loggos.streams.topics.changes import DeleteBefore
 from loggos.streams.topics.creation import TopicSpec
@@ -184,8 +185,9 @@ def test_a_node_that_is_down_is_named_and_its_truncated_records_are_erased_later
     replica = three.brokers[3].partitions[key]
 
     async def append_unreplicated():
-        replica.feed = lambda: None
-        replica.produce(memoryview(batch_of((b"carol", b"never replicated"))), 1, lambda result: None)
+        batch = batch_of((b"carol", b"never replicated"))
+        set_offset_and_epoch(batch, 0, replica.log.end, replica.row.leader_epoch)
+        replica.log.append(batch, header(batch))
 
     three.run(append_unreplicated(), three.brokers[3].context.env)
     three.until(lambda: replica.log.flushed == 3)

@@ -95,7 +95,7 @@ class Request(msgspec.Struct, frozen=True, tag="erase"):
 
 
 class StepResult(msgspec.Struct, frozen=True):
-    """What a step has found or done on one node. `refusal` says why the erasure must not go on; nothing was changed then."""
+    """What a step has found or done on one node. `refusal` says why the erasure must stop; nothing was changed then."""
 
     remains: tuple[Remnant, ...] = ()
     refusal: str = ""
