@@ -6,7 +6,9 @@ import hashlib
 import time
 import tracemalloc
 
+import fsspec
 import pytest
+from fsspec.implementations.memory import MemoryFileSystem
 from msgspec.structs import replace
 
 from loggos.app.backup.maintenance import Verifier, prune
@@ -112,6 +114,43 @@ def test_a_lock_excludes_the_other_kind_until_its_holder_has_given_up(repository
         with pytest.raises(BackupError, match="no progress"):
             stalled.refresh()
     assert not repository.entries("locks")
+
+
+@pytest.mark.parametrize("folder", ["objects/moved", "objects/copy/objects"])
+def test_files_in_other_folders_neither_count_as_objects_nor_are_deleted(repository, folder):
+    add_backup(repository, NAMES[0], b"old")
+    (piece,) = add_backup(repository, NAMES[1], b"recent").pieces()
+    elsewhere = f"{folder}/{piece.sha256[:2]}"
+    repository.write(f"{elsewhere}/{piece.sha256}", b"recent")
+    repository.write(f"{elsewhere}/.{piece.sha256}.tmp", b"not ours")
+    repository.remove(object_path(piece.sha256))
+    assert not repository.unfinished_objects()
+    with pytest.raises(BackupError, match="nothing was deleted"):
+        prune(repository, 1)
+
+
+class RefusingStore(MemoryFileSystem):
+    """Fails like a cloud store without credentials, whose errors are not OSErrors."""
+
+    def __init__(self, **options):
+        super().__init__()
+        if options.get("is_unreachable"):
+            raise RuntimeError("no session")
+
+    @staticmethod
+    def _get_kwargs_from_urls(url):
+        return {"is_unreachable": "unreachable" in url}
+
+    def ls(self, path, **options):
+        raise RuntimeError("no credentials\nfor https://ann:secret@host/")
+
+
+def test_any_error_of_a_store_is_one_line_without_credentials():
+    fsspec.register_implementation("refusing", RefusingStore, clobber=True)
+    with pytest.raises(BackupError, match=r"cannot list backups in .*: no credentials for https://host/$"):
+        Repository("refusing://bucket").names()
+    with pytest.raises(ConfigError, match="no session"):
+        Repository("refusing://unreachable")
 
 
 def test_a_location_has_no_credentials():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from loggos.app.backup.maintenance import Verifier, prune
 from loggos.app.backup.messages import BackupError
@@ -200,3 +201,14 @@ def test_a_prune_waits_for_a_running_backup_and_a_full_backup_repairs_damage(one
     one.before("ReadBlock", try_to_prune)
     second = one.backup(is_full=True).manifest
     assert Verifier(one.repository).check([first.name, second.name]) == {first.name: [], second.name: []}
+
+
+def test_the_folder_of_another_cluster_with_the_same_name_is_refused(one):
+    own = one.backup().manifest
+    one.repository.write_manifest(replace(own, name="20200101T000000.000Z-00000000"))
+    one.repository.remove(f"backups/{own.name}.json")
+    with pytest.raises(BackupError, match="no record of the backups"):
+        one.backup()
+    one.backup(is_full=True)
+    one.backup()
+    assert len(one.repository.names()) == 3

@@ -32,8 +32,8 @@ LOCK_REFRESH_S: Final = 60
 LOCK_VALID_S: Final = 10 * 60  # the holder of a lock gives up if it could not refresh the lock for this long
 LOCK_STALE_S: Final = 2 * LOCK_VALID_S  # others then ignore the lock; the difference allows for clocks that disagree
 _MANIFEST: Final = re.compile(r"(\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8})\.json")
-_OBJECT: Final = re.compile(r"[0-9a-f]{64}")
-_UNFINISHED_OBJECT: Final = re.compile(r"\.[0-9a-f]{64}\.\w+")  # what an interrupted write leaves in a local folder
+_OBJECT: Final = re.compile(r"objects/([0-9a-f]{2})/\1[0-9a-f]{62}")
+_UNFINISHED_OBJECT: Final = re.compile(r"objects/([0-9a-f]{2})/\.\1[0-9a-f]{62}\.\w+")  # left by an interrupted local write
 
 LockKind = Literal["backup", "prune"]
 
@@ -54,8 +54,8 @@ class Repository:
             raise ConfigError("the URL of the backup is empty: name a folder, or a URL such as s3://bucket/loggos")
         try:
             self._fs, root = url_to_fs(url)
-        except (ImportError, ValueError, OSError) as error:
-            raise ConfigError(f"cannot use {without_credentials(url)}: {without_credentials(str(error))}") from None
+        except Exception as error:
+            raise ConfigError(f"cannot use {without_credentials(url)}: {_reason(error)}") from None
         self._root: str = root.rstrip("/")
         self._is_local = isinstance(self._fs, LocalFileSystem)
         self._directories: set[str] = set()  # those that are known to exist
@@ -92,11 +92,11 @@ class Repository:
 
     def object_sizes(self) -> dict[str, int]:
         """Return the size in bytes of every stored object, by its SHA-256."""
-        return {_base_name(path): size for path, size in self._object_files().items() if _OBJECT.fullmatch(_base_name(path))}
+        return {_base_name(path): size for path, size in self._object_files().items() if _OBJECT.fullmatch(path)}
 
     def unfinished_objects(self) -> list[str]:
         """Return the paths of the temporary files that interrupted backups have left."""
-        return [path for path in self._object_files() if _UNFINISHED_OBJECT.fullmatch(_base_name(path))]
+        return [path for path in self._object_files() if _UNFINISHED_OBJECT.fullmatch(path)]
 
     def _object_files(self) -> dict[str, int]:
         """Return the size of each file below objects/, by its path. A directory that cannot be read counts as empty.
@@ -106,7 +106,8 @@ class Repository:
         with self._explained("list", "objects"), suppress(FileNotFoundError):
             self._fs.invalidate_cache()
             found = self._fs.find(f"{self._root}/objects", detail=True)
-            return {f"objects/{path.rpartition('/objects/')[2]}": int(info["size"]) for path, info in found.items()}
+            root = self._root.lstrip("/")  # some stores list paths without their leading slash
+            return {path.lstrip("/").removeprefix(root).lstrip("/"): int(info["size"]) for path, info in found.items()}
         return {}
 
     def read_piece(self, piece: Piece) -> bytes:
@@ -161,9 +162,8 @@ class Repository:
     def _explained(self, action: str, path: str) -> Iterator[None]:
         try:
             yield
-        except OSError as error:
-            reason = without_credentials(str(error.strerror or error))
-            raise BackupError(f"cannot {action} {path} in {self.location}: {reason}") from None
+        except Exception as error:
+            raise BackupError(f"cannot {action} {path} in {self.location}: {_reason(error)}") from None
 
 
 class RepositoryLock:
@@ -220,6 +220,12 @@ class RepositoryLock:
 def object_path(sha256: str) -> str:
     """Return the path within a repository of the object with this SHA-256."""
     return f"objects/{sha256[:2]}/{sha256}"
+
+
+def _reason(error: Exception) -> str:
+    """Return an error of a store as one line without credentials. Each fsspec package raises its own kinds of errors."""
+    text = str(getattr(error, "strerror", None) or error) or type(error).__name__
+    return without_credentials(" ".join(text.split()))
 
 
 def _base_name(path: str) -> str:

@@ -110,6 +110,12 @@ class _BackupWriter:
                 f"{begun.cluster!r}: give each cluster a folder of its own"
             )
         state, blocks, history = self._copy_state()
+        # Many clusters have the default name. A prune would delete the other cluster's backups in favor of this one's.
+        if self._names and history.isdisjoint(self._names) and not self._is_full:
+            raise BackupError(
+                f"this cluster has no record of the backups in {self._repository.location}: give each cluster a folder of its "
+                "own. If they are this cluster's, or a prune may delete them, add --full once"
+            )
         base = self._base(history)
         base_partitions = {(entry.topic, entry.number): entry for entry in base.partitions} if base else {}
         base_blocks = {entry.id: entry.pieces for entry in base.blocks} if base else {}
