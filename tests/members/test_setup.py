@@ -10,7 +10,7 @@ import pytest
 from loggos.app.member_records import SecretsRecordStore
 from loggos.base.errors import ConfigError
 from loggos.cli import systemd
-from loggos.cli.bootstrap import prepare_founder, update_config
+from loggos.cli.bootstrap import StartOptions, init_from_backup, prepare_founder, update_config
 from loggos.cli.host_address import choose_host, default_interface
 from loggos.cli.join import parse_console, read_token
 from loggos.cli.node_files import INIT_PENDING, NodeFiles, default_directories, format_toml
@@ -159,3 +159,13 @@ def test_a_failure_of_systemctl_is_reported(tmp_path):
     with pytest.raises(ConfigError, match=r"`systemctl restart loggos\.service` failed: masked"):
         systemd.start_unit(str(fake))
     assert (tmp_path / "calls").read_text() == "daemon-reload\nrestart loggos.service\n"
+
+
+def test_a_restore_onto_a_node_that_did_not_start_from_that_backup_fails(files, machine, tmp_path):
+    prepare_founder(files, machine)
+    (files.data / "identity.json").write_text("{}")
+    with pytest.raises(ConfigError, match="the backup is not restored"):
+        init_from_backup(files, None, machine, StartOptions(), str(tmp_path / "backups"), "")
+    files.write("restore.done", "first")
+    with pytest.raises(ConfigError, match="the backup is not restored"):
+        init_from_backup(files, None, machine, StartOptions(), str(tmp_path / "backups"), "second")

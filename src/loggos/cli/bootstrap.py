@@ -41,6 +41,7 @@ from loggos.storage import identity
 
 FOUNDER: Final = 1  # the id of the node that `init` creates
 TOKEN_VARIABLE: Final = "LOGGOS_JOIN_TOKEN"
+_RESTORE_DONE: Final = "restore.done"  # in the configuration directory; names the backup that the node has started from
 _JOIN_COMMANDS: Final = 2  # enough for a cluster that tolerates a failure
 
 
@@ -77,7 +78,11 @@ def init_from_backup(
     if start.install:
         systemd.check_installable(files, start.units)
     if files.is_configured and (files.data / identity.PATH).exists():
-        warn(f"the backup is not restored, because {files.data} holds the data of a node")
+        restored = files.read(_RESTORE_DONE)
+        if restored is None or backup not in ("", restored):
+            hint = "omit --restore to start that node, or name an empty --data and --config-dir"
+            raise ConfigError(f"the backup is not restored, because {files.data} holds the data of a node: {hint}")
+        warn(f"nothing is restored, because this node has already started from backup {restored}")
         update_config(files, machine, cluster)
     elif files.is_configured and files.read(INIT_PENDING) is None:
         hint = f"omit --restore to let the node rejoin it, or delete {files.directory} to start another from the backup"
@@ -93,6 +98,7 @@ def init_from_backup(
             else:
                 config = prepare_founder(files, machine, cluster or manifest.cluster)
             restore.write(config)
+        files.write(_RESTORE_DONE, manifest.name)
         warn(f"restored backup {manifest.name}")
     # A fresh process has no URL with credentials among its arguments, and no thread of fsspec that would make forking unsafe.
     flags = ["--install"] * start.install + ["--json"] * start.as_json + [f"--unit-dir={start.units}"] * bool(start.units)
