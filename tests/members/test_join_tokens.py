@@ -1,11 +1,18 @@
 """Join tokens in the users state machine, and their text."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 from hypothesis import strategies as st
 
 from loggos.base.errors import ConfigError
 from loggos.base.ids import Index, Stamps
+from loggos.console.api.calls import ApiError
+from loggos.console.api.members import TokenRequest, issue_token
+from loggos.security.certificates import create_authority
 from loggos.security.join_tokens import LIFETIME_MS_MAX, TOKENS_MAX, ClaimToken, IssueToken, JoinToken, RevokeTokens, parse_token
+from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import UsersStateMachine
 from tests.base.machine_suite import CHECKS
 
@@ -74,3 +81,11 @@ def test_tables(check):
     issues = st.builds(IssueToken, names, st.just("ca"), st.integers(0, 20), st.integers(0, 2))
     commands = issues | st.builds(ClaimToken, names, names, st.just("a:1")) | st.just(RevokeTokens())
     check(UsersStateMachine, commands.map(lambda command: command.encoded()))
+
+
+def test_no_token_is_issued_while_the_ca_is_being_replaced(tmp_path):
+    secrets = SecretsDirectory(tmp_path / "secrets")
+    secrets.write_authorities([create_authority("loggos", 1_800_000_000) for _ in range(2)])
+    call = SimpleNamespace(node=SimpleNamespace(security=SimpleNamespace(tls=SimpleNamespace(secrets=secrets))))
+    with pytest.raises(ApiError, match="being replaced"):
+        asyncio.run(issue_token(call, TokenRequest()))
