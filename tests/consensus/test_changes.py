@@ -8,7 +8,7 @@ from loggos.base.errors import PeerError
 from loggos.base.ids import Incarnation, NodeId, Slot, make_ballot
 from loggos.consensus.codec import batch_of, decode_change, decode_membership, encode_change, encode_membership, encode_rejoin
 from loggos.consensus.engine import Paxos
-from loggos.consensus.types import Accept, Accepted, Entry, EntryKind, Learn, Membership, Rejoin, Voter
+from loggos.consensus.types import Accept, Accepted, Entry, EntryKind, Learn, Membership, Prepare, Rejoin, Role, Voter
 from tests.consensus.harness import FIRST_LIFE, World
 from tests.consensus.planted_changes import CountsVotesFromBeforeChange
 
@@ -48,6 +48,46 @@ def test_a_voter_without_its_data_does_not_count_for_a_removal() -> None:
     world.run(200)
     assert leader.engine.is_caught_up(wiped) and not leader.engine.change_members([leader.node, wiped], ())
     assert leader.engine.change_members([leader.node, other], ())
+
+
+def test_a_candidate_counts_its_promises_again_when_a_removal_shrinks_the_quorum() -> None:
+    world = World(voters=(1, 2, 3, 4))
+    leader = world.elect()
+    world.run(100)
+    candidate, informed, removed = [node for node in ids(1, 2, 3, 4) if node != leader.node]
+    world.cut[leader.node, candidate] = True
+    assert leader.engine.change_members([leader.node, candidate, informed], ())
+    leader.pump()
+    while world.nodes[informed].engine.quorum == 3:
+        world.cut[leader.node, removed] = leader.engine.quorum == 2  # it accepts its removal, but does not learn the outcome
+        world.deliver(world.network.pop(0))
+    world.network.clear()
+    world.crash(leader.node)
+    while world.network:
+        packet = world.network.pop(0)
+        if not isinstance(packet.message, Learn):  # the candidate learns of the removal from a Promise
+            world.deliver(packet)
+    assert world.nodes[candidate].engine.quorum == 2
+    assert world.elect().node == candidate
+
+
+def test_a_demoted_voter_with_a_higher_promise_follows_the_log_again() -> None:
+    world = World(voters=(1, 2, 3, 4))
+    leader = world.elect()
+    world.run(100)
+    demoted, *others = [node for node in world.nodes.values() if node is not leader]
+    world.isolate(demoted.node)
+    demoted.engine.step(others[0].node, FIRST_LIFE, Prepare(make_ballot(9, others[0].node), Slot(1)))
+    assert leader.engine.change_members([node.node for node in (leader, *others)], [demoted.node])
+    world.run(100)
+    demoted.engine.step(leader.node, FIRST_LIFE, Learn(tuple(leader.committed), leader.slot))
+    demoted.pump()
+    assert demoted.engine.role is Role.LEARNER
+    world.isolate(demoted.node, cut=False)
+    world.run(3_000)
+    assert world.propose(world.elect(), b"after")
+    world.run(200)
+    assert demoted.state == [b"after"]
 
 
 @pytest.mark.parametrize(("engine", "chosen"), [(Paxos, 3), (CountsVotesFromBeforeChange, 4)])

@@ -183,8 +183,8 @@ ARGUED: tuple[Argued, ...] = (
     Argued(
         "consensus/election.py",
         "Election.on_nack",
-        "if not self.is_current_voter(sender, incarnation) or message.promised <= message.ballot:",
-        "if (not self.is_current_voter(sender, incarnation)):",
+        "if not is_member or message.promised <= message.ballot:",
+        "if (not is_member):",
         "Nobody refuses a ballot without having promised a higher one.",
     ),
     Argued(

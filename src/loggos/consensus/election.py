@@ -76,6 +76,7 @@ class Election(Learner):
             self.start_pre_vote()
         elif self.node in campaign.promises:
             self.send_prepares(campaign)
+            self.promises_changed(campaign)  # a removal may have lowered the quorum since the last promise arrived
 
     def may_still_win(self, campaign: Campaign) -> bool:
         """Return whether this node's phase 1 can still complete, so that it should keep waiting and not try a higher ballot.
@@ -306,9 +307,13 @@ class Election(Learner):
         return sum(1 for promise in campaign.promises.values() if promise.is_complete) >= self.quorum
 
     def on_nack(self, sender: NodeId, incarnation: Incarnation, message: Nack) -> None:
-        """Give up leading or campaigning if a voter has promised a higher ballot."""
+        """Give up leading or campaigning if a voter or a learner has promised a higher ballot.
+
+        A learner keeps the promise that it made as a voter, and cannot follow the log until a leader has a higher ballot.
+        """
         self.see_ballot(message.promised)
-        if not self.is_current_voter(sender, incarnation) or message.promised <= message.ballot:
+        is_member = self.is_current_voter(sender, incarnation) or sender in self.membership.learners
+        if not is_member or message.promised <= message.ballot:
             return
         campaign = self.campaign
         is_preparing = campaign is not None and campaign.preparing and campaign.ballot == message.ballot
