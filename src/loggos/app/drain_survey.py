@@ -9,10 +9,12 @@ import msgspec
 from loggos.files.blocks import placement
 from loggos.files.blocks.records import AdminState, Block, DataNodes
 from loggos.node.registrations.state_machine import Drain
+from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.rebalancing import BrokerLayout
 from loggos.streams.topics.records import PartitionRow
 from loggos.streams.topics.removal import is_last_copy, may_have_data
 from loggos.streams.topics.rules import Topics
+from loggos.streams.topics.settings import settings_of
 
 LISTED_MAX: Final = 20  # partitions that are named, and blockers that are reported
 
@@ -55,7 +57,7 @@ class DrainSurvey:
         self._other_stores = [store for store in stores if store.node != node and store.mode is not AdminState.DECOMMISSION]
         self._progress = DrainProgress(node=node, is_draining=False, is_down=node not in topics.brokers)
         self._blockers: dict[str, str] = {}  # the first message for each cause
-        self._is_needed = False  # some of its data has other copies, but none on a live node
+        self._is_needed = False  # some of its data has no other live copy, or too few other replicas for min.insync.replicas
         self.refusal = ""
 
     def result(self, *, is_draining: bool) -> DrainProgress:
@@ -122,10 +124,24 @@ class DrainSurvey:
         if self._is_given_up(f"partition {name}", others, is_unreadable=is_unreadable):
             return
         self._is_needed |= self._node in row.in_sync and not any(map(topics.is_replica_live, row.isr))
+        self._is_needed |= progress.is_down and self._lowers_min_insync(row)
         progress.partitions += 1
         progress.leaderships += row.leader == self._node and topics.has_leader(row)
         if not is_unreadable:
             self._explain_partition(row, name)
+
+    def _lowers_min_insync(self, row: PartitionRow) -> bool:
+        """Return whether, without the node and without the operator's consent, fewer replicas would acknowledge a write.
+
+        A broker caps min.insync.replicas at the number of replicas that are not being added, whether they are up or not.
+        """
+        if self._drain.reduces_replication or self._node in row.adding:
+            return False
+        remaining = len(row.replicas) - len(row.adding) - 1
+        own = self._topics.topics[row.topic].settings
+        defaults = [topic_defaults(self._topics.broker_settings, node) for node in row.replicas if node != self._node]
+        wanted = max([settings_of((*each, *own)).min_insync_replicas for each in defaults], default=0)
+        return remaining < min(wanted, row.replication_factor)
 
     def _explain_partition(self, row: PartitionRow, name: str) -> None:
         topics = self._topics

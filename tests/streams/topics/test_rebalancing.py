@@ -294,9 +294,24 @@ def test_a_dead_node_is_not_removed_while_the_other_in_sync_replicas_are_down_to
     cluster = Cluster("", "", "")
     cluster.create("t", assignment=((2, 3),))
     cluster.stop(2)
-    assert cluster.progress(2).can_remove
+    assert cluster.progress(2, reduces_replication=True).can_remove
     cluster.stop(3)
-    assert not cluster.progress(2).can_remove and "start one of the nodes [2, 3]" in cluster.progress(2).blockers[0]
+    progress = cluster.progress(2, reduces_replication=True)
+    assert not progress.can_remove and "start one of the nodes [2, 3]" in progress.blockers[0]
+
+
+def test_a_dead_node_is_replaced_first_if_its_removal_would_lower_min_insync_replicas():
+    cluster = Cluster("", "", "", "")
+    cluster.create("three", assignment=((1, 2, 3),))
+    cluster.stop(2)
+    assert cluster.progress(2).can_remove
+    cluster.create("two", assignment=((1, 2),))
+    cluster.drain(2)
+    assert not cluster.progress(2).can_remove
+    cluster.plan()
+    assert cluster.row("two").adding and not cluster.progress(2).can_remove
+    cluster.settle()
+    assert len(cluster.row("two").isr) == 2 and cluster.progress(2).can_remove
 
 
 def test_a_removed_node_is_forgotten_after_an_unclean_election():
