@@ -104,6 +104,7 @@ PARALLEL_SYNCS_MAX: Final = 8  # files synced in parallel; more gained nothing o
 PEER_FRAME_BYTES_MAX: Final = 16 << 20
 PEER_QUEUE_BYTES_MAX: Final = 32 << 20  # unsent bytes per peer; beyond it messages are dropped, and consensus retransmits
 PEER_RECONNECT_MS: Final = 50
+SOLE_VOTER_WAIT_MS: Final = 10 * PEER_RECONNECT_MS  # an empty secured node waits so long for peers before it starts alone
 VOTERS_MAX: Final = 7  # further nodes that want to vote stay learners until a voter leaves
 MEMBERS_CHECK_MS: Final = 100  # how often a node checks for peers to promote or drop, and repeats a request about members
 MEMBERS_REQUEST_MS: Final = 15_000  # a request about members fails if no leader has answered by then

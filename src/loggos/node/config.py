@@ -106,7 +106,9 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """This node's id. It must be a key of `voters` or `learners`, unless `address` is set."""
     voters: dict[str, str]
     """The peer address of every voting node, by id, such as `1 = "10.0.0.1:2185"`. Give all nodes the same table. Once the
-    cluster's members have changed, only this node's own entry counts. Omit it if `address` is set."""
+    cluster's members have changed, only this node's own entry counts, unless the node has lost both its data and its record of
+    the members. If the table then lists only this node, it starts a second cluster, unless it is secured and another node
+    connects within half a second. Omit it if `address` is set."""
     data: str
     """The data directory."""
     cluster: str = msgspec.field(default="loggos", name="cell")

@@ -37,7 +37,7 @@ import msgspec
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_NODE, Ballot, Incarnation, NodeId, Slot
 from loggos.base.interfaces import Disk, Environment
-from loggos.base.limits import FIRST_START_LOG_MS, NO_LEADER_LOG_MS, PEER_HANDSHAKES_MAX
+from loggos.base.limits import FIRST_START_LOG_MS, NO_LEADER_LOG_MS, PEER_HANDSHAKES_MAX, SOLE_VOTER_WAIT_MS
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import HardState, Membership, RestoredState, Voter
 from loggos.node import replay
@@ -332,6 +332,9 @@ class ClusterMember:
         """
         if self.roster.has_cluster and list(self.roster.nodes) == [self.config.node]:
             raise ConfigError(ONLY_NODE_IS_EMPTY)
+        security = self.config.security
+        if security.is_enabled and security.secrets and not self.roster.has_cluster and self._voters == [self.config.node]:
+            await asyncio.sleep(SOLE_VOTER_WAIT_MS / 1000)  # machines may have joined this node before it lost its record
         while (identity := await self._identity_in_changed_cluster() or self._identity_from_peers()) is None:
             self._hello_received.clear()
             try:

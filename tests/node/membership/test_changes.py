@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from loggos.base.limits import UNPAIRED_VOTER_MS
 from loggos.base.state_machine import CommandRejectedError
 from loggos.consensus.types import Role
+from loggos.node.config import SecurityConfig
 from loggos.node.membership.record import NodeRemovedError
 from loggos.node.registry import StateMachineRegistry
 from tests.node.kit import until
@@ -110,6 +112,24 @@ def test_a_wiped_founder_rejoins_and_never_starts_a_second_cluster() -> None:
         await asyncio.sleep(1)
         await first.write("with its vote")
         assert first.ledger.totals["founded"] == 1
+
+    simulate(scenario)
+
+
+def test_a_secured_node_that_is_its_only_configured_voter_finds_its_grown_cluster_without_a_record() -> None:
+    async def scenario(site: Site) -> None:
+        [first] = site.configured(1)
+        assert first.config is not None
+        first.config = msgspec.structs.replace(first.config, security=SecurityConfig("enforced", "/secrets"))
+        first.start()
+        await first.write("before")
+        await site.until_voters([first, await site.join(first), await site.join(first)], [1, 2, 3])
+        first.wipe()
+        first.record = None
+        await asyncio.sleep(2)
+        first.start()
+        await until(lambda: first.runs and first.replica.leader and first.replica.status.role is not Role.LEARNER)
+        assert first.voters == [1, 2, 3] and first.ledger.totals["before"] == 1
 
     simulate(scenario)
 
