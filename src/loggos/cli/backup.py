@@ -273,6 +273,8 @@ def restore(
     if others := ", ".join(str(voter) for voter in configs[0].voter_ids if voter != configs[0].id):
         secrets = f", and a copy of {configs[0].security.secrets}" if configs[0].security.is_enabled else ""
         print(f"Start nodes {others} with empty data directories{secrets}. Do not run a restore on them.")
+        if configs[0].security.secrets:
+            print("First delete any member-*.json from their secrets directories, or they will wait for their former cluster.")
 
 
 def _local_configs(data: Path, nodes: int, is_secured: bool) -> list[NodeConfig]:

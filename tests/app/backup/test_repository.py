@@ -266,6 +266,16 @@ def test_a_node_forgets_the_members_of_its_former_cluster(tmp_path):
     assert record_store(config).read() == MemberRecord(0, 1)
 
 
+def test_a_restore_deletes_the_records_of_all_former_members_from_the_secrets_that_the_others_copy(tmp_path):
+    repository = Repository(str(tmp_path / "backups"))
+    config = node(tmp_path / "data", security=SecurityConfig("enforced", str(tmp_path / "s")))
+    stores = [record_store(replace(config, id=number)) for number in (1, 2)]
+    for number, store in enumerate(stores, 1):
+        store.write(MemberRecord(77, number))
+    restore(repository, backup_of_topic(repository, [2]), config)
+    assert [store.read() for store in stores] == [None, None]
+
+
 def test_a_restore_that_cannot_succeed_touches_nothing(tmp_path):
     repository = Repository(str(tmp_path / "backups"))
     manifest = backup_of_topic(repository, [2, 3])

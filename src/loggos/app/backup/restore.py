@@ -90,12 +90,17 @@ def _voters(config: NodeConfig) -> list[int]:
 
 
 def _leave_former_cluster(config: NodeConfig) -> None:
-    """Reset the record of the node's cluster in its secrets directory, or the node would look for its former members."""
+    """Delete all records of the former cluster from the secrets directory, which the other nodes share or copy.
+
+    A node with such a record would wait for its former members.
+    """
     records = record_store(config)
-    if records is not None and config.address:
+    if records is None:
+        return
+    for path in list(records.path.parent.glob("member-*.json")):
+        path.unlink()
+    if config.address:
         records.write(founder_record(config.id))
-    elif records is not None:
-        records.path.unlink(missing_ok=True)
 
 
 class Restore:
