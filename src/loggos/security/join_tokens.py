@@ -53,8 +53,9 @@ def parse_token(text: str) -> JoinToken:
 class IssuedToken(Record, frozen=True):
     """A token as the cluster has it. `authority` is the fingerprint of the CA that signed certificates when it was issued.
 
-    If `replaces` is not 0, the machine takes the place of that node, which joined at the slot `replaces_joined`. Once the token
-    is used, `claim` is the hash of the machine's claim, and `address` is the machine's peer address.
+    If `replaces` is not 0, the machine takes the place of that node, which joined at the slot `replaces_joined`. With
+    `accepts_loss`, it may do so although that node has the last copy of some data. Once the token is used, `claim` is the hash of
+    the machine's claim, and `address` is the machine's peer address.
     """
 
     sha256: bytes
@@ -64,6 +65,7 @@ class IssuedToken(Record, frozen=True):
     replaces_joined: int = 0
     claim: bytes = b""
     address: str = ""
+    accepts_loss: bool = False
 
     def rejection_reason(self, claim: bytes, wall_ms: int) -> str:
         """Return why the machine with this hashed claim cannot use the token at this time, or "" if it can."""
@@ -82,6 +84,7 @@ class IssueToken(Command, frozen=True, tag=20):
     lifetime_ms: int
     replaces: int = 0
     replaces_joined: int = 0
+    accepts_loss: bool = False
 
 
 class ClaimToken(Command, frozen=True, tag=21):
@@ -118,7 +121,8 @@ class JoinTokens:
                 raise CommandRejectedError(f"{TOKENS_MAX} join tokens are unused: run `loggos members token --revoke-all`")
             self.table.drop(spent.sha256)
         expires_ms = stamps.wall_ms + command.lifetime_ms
-        self.table.put(IssuedToken(command.sha256, command.authority, expires_ms, command.replaces, command.replaces_joined))
+        token = IssuedToken(command.sha256, command.authority, expires_ms, command.replaces, command.replaces_joined)
+        self.table.put(replace(token, accepts_loss=command.accepts_loss))
         return expires_ms
 
     def _claim(self, command: ClaimToken, index: Index, stamps: Stamps) -> int:

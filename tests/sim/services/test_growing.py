@@ -6,6 +6,9 @@ from collections import Counter
 import pytest
 
 from loggos.base.state_machine import CommandRejectedError
+from loggos.console.api.calls import ApiError
+from loggos.console.api.joining import JoinRequest, admit
+from loggos.security.join_tokens import LIFETIME_MS, IssueToken
 from tests.sim.services.growing import simulate, until
 
 pytestmark = pytest.mark.slow
@@ -103,6 +106,26 @@ def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
         await site.join(number=1)
         await until(lambda: replica_counts(site)[1] == 3 and stored_bytes(site)[1], "the node takes its share")
         await site.verify()
+
+    simulate(scenario)
+
+
+def test_a_token_replaces_the_node_with_a_last_copy_only_if_it_was_issued_with_consent():
+    async def join(node, sha256):
+        token = node.access.users.join_tokens.table[sha256]
+        return await admit(node, token, JoinRequest("secret", "claim", "successor:2185"))
+
+    async def scenario(site):
+        await site.configure(3)
+        first = site.first
+        await first.call(lambda node: node.security.change(IssueToken(b"plain", "ca", LIFETIME_MS, 3)))
+        await first.call(lambda node: node.security.change(IssueToken(b"consent", "ca", LIFETIME_MS, 3, accepts_loss=True)))
+        await site.create_topic("alone", 1, replicas=(3,))
+        site.machines[3].host.crash()
+        await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
+        with pytest.raises(ApiError, match=r"last copy of 1 partitions.*--accept-loss"):
+            await first.call(lambda node: join(node, b"plain"))
+        assert (await first.call(lambda node: join(node, b"consent"))).node == 3
 
     simulate(scenario)
 

@@ -15,6 +15,7 @@ from loggos.base.errors import NotReadyError
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.node.config import is_loopback, parse_address, parse_ip
 from loggos.node.config_keys import with_current_keys
+from loggos.node.membership.messages import MemberStatus
 from loggos.node.membership.record import MemberRecord
 from loggos.security.authority import Authority
 from loggos.security.credentials import hash_secret
@@ -117,12 +118,21 @@ async def join(call: Call, request: JoinRequest) -> Admission:
     node = call.node
     token = await _valid_token(call, request)
     _checked_address(node, request.address)
+    record = await admit(node, token, request)
+    call.audit("replace node" if token.replaces else "add node", node=record.node, address=request.address)
+    return Admission(node.config.cluster, record, secrets_of(node).authorities(), node.access.is_enforced, shared_sections(node))
+
+
+async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberRecord:
+    """Claim a valid token, and change the members. Raises ApiError first if the cluster does not fit the token's terms."""
     members = node.membership.members()
     if token.replaces:
         current = next((member for member in members if member.node == token.replaces), None)
         is_successor = current is not None and current.address == token.address
         if current is None or not (current.joined == token.replaces_joined or is_successor):
             raise ApiError(f"node {token.replaces} was removed or replaced since the token was issued: {ANOTHER_TOKEN}", 409)
+        if current.joined == token.replaces_joined:  # it may have gained last copies since the token was issued
+            await prepare_replacement(node, current, accepts_loss=token.accepts_loss)
     elif token.address != request.address:
         added = next((member for member in members if member.address == token.address), None)
         if added is not None:
@@ -130,11 +140,22 @@ async def join(call: Call, request: JoinRequest) -> Admission:
             raise ApiError(f"this join token has already added node {added.node} at {added.address}: {hint}", 409)
     await node.security.change(ClaimToken(token.sha256, hash_secret(request.claim.encode()), request.address))
     if token.replaces:
-        record = await node.membership.replace(token.replaces, request.address)
-    else:
-        record = await node.membership.add(request.address, wants_vote=request.wants_vote)
-    call.audit("replace node" if token.replaces else "add node", node=record.node, address=request.address)
-    return Admission(node.config.cluster, record, secrets_of(node).authorities(), node.access.is_enforced, shared_sections(node))
+        return await node.membership.replace(token.replaces, request.address)
+    return await node.membership.add(request.address, wants_vote=request.wants_vote)
+
+
+async def prepare_replacement(node: Node, member: MemberStatus, *, accepts_loss: bool) -> None:
+    """Raise ApiError unless a member is down and can be given up. End its drain, which its successor would inherit."""
+    if member.is_connected:
+        hint = f"join the other machine with `loggos members token`, then run `loggos members remove {member.node}`"
+        raise ApiError(f"node {member.node} is running, and only a node that is down can be replaced: {hint}", 409)
+    progress = await node.placement.progress(member.node)
+    if (progress.lost_partition_count or progress.lost_blocks) and not accepts_loss:
+        lost = f"{progress.lost_partition_count} partitions and {progress.lost_blocks} blocks"
+        hint = f"bring it back, or run `loggos members replace {member.node} --accept-loss`"
+        raise ApiError(f"node {member.node} has the last copy of {lost}: {hint}", 409)
+    if progress.is_draining:
+        await node.placement.cancel_drain(member.node)
 
 
 def shared_sections(node: Node) -> dict[str, dict[str, Any]]:

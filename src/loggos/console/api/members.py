@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
-from loggos.console.api.joining import secrets_of
+from loggos.console.api.joining import prepare_replacement, secrets_of
 from loggos.node.config import parse_address
 from loggos.node.membership.messages import MemberStatus
 from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
@@ -145,26 +145,13 @@ async def issue_token(call: Call, arguments: TokenRequest) -> dict[str, Any]:
     fingerprint = authorities[0].fingerprint
     replaced = arguments.replaces or MemberId(0, 0)
     if arguments.replaces is not None:
-        await _prepare_replacement(call, replaced, arguments.accept_loss)
+        await prepare_replacement(node, await _require(call, replaced), accepts_loss=arguments.accept_loss)
     token = JoinToken(fingerprint, format_secret(node.env.entropy.token(SECRET_BYTES)))
-    command = IssueToken(hash_secret(token.secret.encode()), fingerprint, arguments.lifetime_ms, replaced.node, replaced.joined)
+    sha256 = hash_secret(token.secret.encode())
+    command = IssueToken(sha256, fingerprint, arguments.lifetime_ms, replaced.node, replaced.joined, arguments.accept_loss)
     expires_ms = await node.security.change(command)
     call.audit("issue join token", replaces=replaced.node, expires_ms=expires_ms)
     return {"token": token.text, "address": node.config.console_address, "expires_ms": expires_ms}
-
-
-async def _prepare_replacement(call: Call, member: MemberId, accept_loss: bool) -> None:
-    """Raise ApiError unless the node is down and can be given up. End its drain, which its successor would inherit."""
-    placement = call.node.placement
-    if (await _require(call, member)).is_connected:
-        hint = f"join the other machine with `loggos members token`, then run `loggos members remove {member.node}`"
-        raise ApiError(f"node {member.node} is running, and only a node that is down can be replaced: {hint}", 409)
-    progress = await placement.progress(member.node)
-    if (progress.lost_partition_count or progress.lost_blocks) and not accept_loss:
-        lost = f"{progress.lost_partition_count} partitions and {progress.lost_blocks} blocks"
-        raise ApiError(f"node {member.node} has the last copy of {lost}: bring it back, or add --accept-loss", 409)
-    if progress.is_draining:
-        await placement.cancel_drain(member.node)
 
 
 async def revoke_tokens(call: Call, arguments: Arguments) -> dict[str, int]:
