@@ -225,7 +225,7 @@ def run(options: workspace.SuiteOptions) -> Report:
 
 
 def _cpu_table(plain: System, secured: System, options: workspace.SuiteOptions) -> Table:
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for name, (measure, floor, goal) in WORKLOADS.items():
         used_s: dict[int, list[float]] = {plain.pid: [], secured.pid: []}
         for number in range(1 + options.repeats):

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Annotated, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
@@ -93,8 +94,9 @@ def _operations(word: str, resource: ResourceType, is_deny: bool) -> tuple[Opera
     name = word.lower().replace("-", "_")
     if name in _SHORTHANDS:
         found = _SHORTHANDS[name].get(resource, ())
-        is_shared = lambda operation: operation is Operation.DESCRIBE_CONFIGS and resource is ResourceType.TOPIC
-        return tuple(operation for operation in found if not (is_deny and is_shared(operation)))  # the other shorthand needs it
+        if is_deny and resource is ResourceType.TOPIC:
+            return found[:1]  # not DESCRIBE_CONFIGS, which the other shorthand needs too
+        return found
     try:
         return (Operation[name.upper()],)
     except KeyError:
@@ -154,9 +156,11 @@ def revoke(
     named = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
     api = secured_admin_client(profile, console, secrets)
     existing = msgspec.convert(api.call("grants/list"), list[Grant])
-    target = lambda each: (each.subject, each.resource, each.name, each.is_prefix, each.is_deny, operations and each.operation)
-    targets = [target(each) for each in named]
-    removed = [each for each in existing if target(each) in targets]
+    if operations:
+        removed = [each for each in existing if each in named]
+    else:
+        targets = [replace(each, operation=Operation.ALL) for each in named]
+        removed = [each for each in existing if replace(each, operation=Operation.ALL, host="") in targets]
     if not removed:
         raise CommandError(Situation.NOT_FOUND, f"{who} has no such grant. List what exists with `loggos grants`")
     api.call("grants/change", remove=removed)
