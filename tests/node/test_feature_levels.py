@@ -259,6 +259,7 @@ def test_an_older_release_stops_where_the_new_rules_begin_and_loses_nothing() ->
         run_release(cell, NextRegistry, *ALL)
         await start_all(cell)
         await cell.stop(3)
+        await until(lambda: not any(node.replica.mesh.is_up(NodeId(3)) for node in cell.running()))
         await write(cell, "a")
         assert level(cell.nodes[1]) == NEWEST_LEVEL, "one is away"
         cell.start(3)
