@@ -121,7 +121,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     learners: dict[str, str] = {}
     """The peer address of every node that replicates the log without voting, by id. ZooKeeper calls these observers."""
     insecure: bool = False
-    """Allow addresses other than loopback. There is no TLS and no authentication, so set it only on a trusted network."""
+    """Allow addresses other than loopback although security is not enforced. Set it only on a trusted network."""
     place: Location = Location()
     services: dict[str, dict[str, Any]] = {}  # the section of each data service that this node runs
     http_names: tuple[str, ...] = ()

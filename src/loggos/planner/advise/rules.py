@@ -180,9 +180,7 @@ COORDINATION_RULES: Final = (
         "coordination",
         "give up",
         lambda context: context.best.total > 1,
-        constant_text(
-            "no TLS yet: nodes on several machines need a private network and --insecure; voters are fixed at the first start"
-        ),
+        constant_text("no SASL or client certificates: on a secured cluster, clients sign in by digest auth over TLS"),
     ),
     AdviceRule(
         "coordination",
@@ -277,7 +275,7 @@ OTHER_RULES: Final = (
         "streams",
         "give up",
         always,
-        constant_text("no TLS and no authentication yet: keep its ports in a network that you trust"),
+        constant_text("no Kerberos and no external identity provider: it has users of its own"),
     ),
     AdviceRule(
         "streams",
@@ -309,7 +307,7 @@ OTHER_RULES: Final = (
         ),
     ),
     AdviceRule(
-        "files", "give up", always, constant_text("no TLS and no authentication yet: keep its ports in a network that you trust")
+        "files", "give up", always, constant_text("no Kerberos and no external identity provider: it has users of its own")
     ),
     AdviceRule(
         "jobs",
