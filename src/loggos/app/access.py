@@ -72,7 +72,7 @@ class UsersListener(BaseLogListener):
 
 
 class NodeTls(NamedTuple):
-    """The TLS of one process of a node."""
+    """The secrets directory, the TLS contexts and the TLS network layer of one process of a node."""
 
     secrets: SecretsDirectory
     contexts: NodeContexts

@@ -46,7 +46,10 @@ class DrainProgress(msgspec.Struct, kw_only=True):
 
 
 class DrainSurvey:
-    """Adds up the partitions and blocks of one node under the terms of `drain`. `refusal` is why those terms are not enough."""
+    """Counts the partitions and blocks that a node must hand over to other nodes before it can leave the cluster.
+
+    `drain` is the operator's request. `refusal` says why it cannot be met, for example because data would be lost.
+    """
 
     def __init__(self, drain: Drain, topics: Topics, layout: BrokerLayout, stores: DataNodes) -> None:
         self._drain = drain
@@ -61,7 +64,10 @@ class DrainSurvey:
         self.refusal = ""
 
     def result(self, *, is_draining: bool) -> DrainProgress:
-        """Return the totals, once all partitions and blocks have been added."""
+        """Return the progress of the node's drain: what it still holds, and whether it can be removed from the cluster.
+
+        Call this after all partitions and blocks have been counted.
+        """
         progress = self._progress
         store = self._stores.get(self._node)
         accepts_blocks = is_draining and store is not None and store.mode is not AdminState.DECOMMISSION
@@ -87,7 +93,11 @@ class DrainSurvey:
             self._refuse("factor", f"{problem}: add a node first, or use --reduce-replication")
 
     def _is_given_up(self, what: str, others: int, *, is_unreadable: bool) -> bool:
-        """Return whether data cannot be handed over and its loss is accepted. Refuse the drain if it is not accepted."""
+        """Return whether data cannot be copied off the draining node, and the operator has accepted its loss.
+
+        It cannot be copied if `others`, the number of nodes that could take it, is 0, or if it `is_unreadable`. If the loss is
+        not accepted, the drain is refused with a message in which `what` names the data.
+        """
         if others and not is_unreadable:
             return False
         if self._drain.accepts_loss:
@@ -160,7 +170,7 @@ class DrainSurvey:
     # --- blocks -----------------------------------------------------------------------------------------------------------------
 
     def add_block(self, block: Block) -> None:
-        """Count a block, if the node has a replica of it that a file may need."""
+        """Count a block towards what the draining node must hand over, if that node has a replica which a file may need."""
         node = self._node
         is_last = placement.is_last_copy(block, node)
         if not (node in block.holders or is_last) or (block.is_sealed and not block.length):

@@ -36,11 +36,11 @@ class SecretsRecordStore:
         self._secrets.write(self.path.name, msgspec.json.encode(record))
 
     async def load(self) -> MemberRecord | None:
-        """The same as `read`, for the running node."""
+        """Return the node's saved cluster id and member list, or None if there are none. This is `read` as a coroutine."""
         return self.read()
 
     async def save(self, record: MemberRecord) -> None:
-        """The same as `write`, for the running node."""
+        """Save the node's cluster id and member list atomically and durably. This is `write` as a coroutine."""
         self.write(record)
 
 

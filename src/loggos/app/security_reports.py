@@ -34,7 +34,7 @@ ProcessId = tuple[int, str]  # a node, and CONTROL or DATA
 
 
 class Inquiry(msgspec.Struct, frozen=True, tag="inquiry"):
-    """Asks for a `ProcessReport`. If `authorities` is not empty, the node's control process first makes them its trusted CAs."""
+    """Asks a process for its security status. If `authorities` is not empty, the node first makes them its trusted CAs."""
 
     id: int
     wants_clients: bool = False
@@ -69,7 +69,10 @@ _DECODER: Final = msgspec.msgpack.Decoder(Inquiry | ProcessReport)
 
 
 class SecurityReports(BaseLogListener):
-    """Answers inquiries for one process, and sends its own. `process` is CONTROL or DATA."""
+    """Asks the cluster's processes for their security status, such as their trusted CAs, and answers such requests itself.
+
+    `process` says whether it runs in a node's main process (CONTROL) or in its child process for bulk data (DATA).
+    """
 
     def __init__(self, log: Log, process: str, security: ProcessSecurity, config: NodeConfig, entropy: Entropy) -> None:
         self._log = log
@@ -88,7 +91,11 @@ class SecurityReports(BaseLogListener):
         wants_clients: bool = False,
         authorities: tuple[Authority, ...] = (),
     ) -> dict[ProcessId, ProcessReport]:
-        """Return the reports that have arrived once all these processes have answered, or after `timeout_s`."""
+        """Ask `processes` for their security status, and return the reports once all have answered, or after `timeout_s`.
+
+        With `wants_clients`, the reports list plain and anonymous clients. If `authorities` is not empty, each node first makes
+        them its trusted CAs.
+        """
         inquiry = Inquiry(self._entropy.below(1 << 62), wants_clients, authorities)
         reports: dict[ProcessId, ProcessReport] = {}
         is_complete = asyncio.Event()

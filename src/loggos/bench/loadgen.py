@@ -51,7 +51,7 @@ class LoadError(Exception):
 
 
 class LoadState:
-    """The state that all clients of the load generator share: latency histogram, requests in flight, and whether to go on."""
+    """The state that all clients of the load generator share: latency histogram, requests in flight, and whether to continue."""
 
     def __init__(self) -> None:
         self.counts = [0] * histogram.BUCKETS  # replaced at the start and at the end of the measured time

@@ -134,7 +134,8 @@ def _znode_requests(operation: int, body: bytes, count: int) -> Callable[[System
 
 
 def _cpu_of(work: Callable[[System, int], object], size_bytes: int) -> Callable[[System, float], float]:
-    """Return a workload that moves `size_bytes`, scaled by the benchmark's share."""
+    """Return a benchmark function that runs `work` on a fraction of `size_bytes`, and returns the cluster's CPU seconds for it.
+    """
 
     def measure(system: System, share: float) -> float:
         before_s = system.cpu_s()

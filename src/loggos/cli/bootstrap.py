@@ -106,7 +106,7 @@ def init_from_backup(
 
 
 def _replace_process(*words: str) -> NoReturn:
-    """Continue as another `loggos` command, without a join token in the environment."""
+    """Replace this process by `loggos` with the arguments `words`, and leave any join token out of its environment."""
     environment = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
     os.execve(sys.executable, [sys.executable, "-P", "-m", "loggos", *words], environment)
 

@@ -23,7 +23,7 @@ _SECTIONS: Final = {"kafka": ("Kafka", "streams"), "webhdfs": ("WebHDFS", "files
 
 
 class Target:
-    """What the settings are made from: a profile, and a directory for the files that they refer to."""
+    """The input of `loggos client-config`: a user's profile, and a directory for the files that the printed settings refer to."""
 
     def __init__(self, profile: Profile, directory: Path) -> None:
         self.profile = profile
@@ -32,7 +32,7 @@ class Target:
         self.credentials = f"{profile.user}:{profile.secret}"
 
     def write(self, name: str, text: str) -> str:
-        """Write a file that only its owner can read, and return its path."""
+        """Write a file for a client's settings into the output directory, readable only by its owner, and return its path."""
         try:
             write_private(self.directory / name, text.encode())
         except OSError as error:
@@ -60,7 +60,10 @@ class Target:
 
 
 def _python_call(imports: str, assignment: str, **arguments: str) -> str:
-    """Return Python code that creates a client. The values of `arguments` are code."""
+    """Return Python code that creates a client: the lines `imports`, and then a call that begins with `assignment`.
+
+    `arguments` are the keyword arguments of that call, with source code as their values.
+    """
     lines = "".join(f"    {name}={value},\n" for name, value in arguments.items())
     return f"{imports}\n\n{assignment}(\n{lines})"
 

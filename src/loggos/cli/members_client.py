@@ -52,7 +52,7 @@ def find_member(members: Sequence[Member], node: int) -> Member:
 
 
 def member_id(member: Member) -> dict[str, int]:
-    """Return the arguments that name a member in a call."""
+    """Return the arguments that identify a cluster member in an admin API call: its id, and the log slot in which it joined."""
     return {"node": member["node"], "joined": member["joined"]}
 
 

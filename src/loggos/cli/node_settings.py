@@ -55,7 +55,10 @@ class MachineOptions:
 
 
 def first_settings(files: NodeFiles, cluster: str, node: int, options: MachineOptions, detect: Callable[[], str]) -> Table:
-    """Return the configuration of a secured node with streams and files. `detect` finds its host if no flag names one."""
+    """Return the initial configuration of a secured node that serves Kafka and WebHDFS, as a TOML table.
+
+    `options` are the command-line flags. `detect` is called to find the machine's address if no flag gives one.
+    """
     table: Table = {
         "cluster": cluster,
         "id": node,

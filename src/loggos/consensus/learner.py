@@ -92,14 +92,14 @@ class Learner(Acceptor):
         self.learn_by_votes()
 
     def predates_members(self, vote: Accepted) -> bool:
-        """Return whether a leader cast its own vote before it knew of the latest change of members (safety rule 39).
+        """Return whether the leader sent the Paxos vote `vote` before it knew of the latest change of members (safety rule 39).
 
-        Its phase 1 then asked the former voters, so its entries prove nothing about the slots behind the change.
+        Its phase 1 then asked the former voters, so its entries prove nothing about the log slots after the change.
         """
         return vote.chosen < self.membership.version
 
     def members_changed(self) -> None:
-        """Forget the leader's votes, which were cast among the former voters."""
+        """After the cluster's members have changed, forget which log slots the leader has voted for among the former voters."""
         self.held_by_leader = NO_SLOT
 
     def own_held_durable(self, ballot: Ballot, upto: Slot) -> None:

@@ -36,7 +36,7 @@ def page_right(path: str) -> Right:
 
 
 class Gateway:
-    """Implements the console server's `Gate`."""
+    """Authenticates and authorizes the requests to a node's web console, and dispatches the calls of the admin API."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -44,13 +44,16 @@ class Gateway:
         self.spawner = node.env.spawner
 
     def intercepts(self, request: ConsoleRequest) -> bool:
-        """Return whether the request is a call, or asks for a page that needs a user."""
+        """Return whether an HTTP request must be authorized: it calls the admin API, or asks for a page that needs a user."""
         if request.path.startswith(API_PATH):
             return True
         return self._access.is_enforced and page_right(request.path) is not Right.ANYONE
 
     async def respond(self, request: ConsoleRequest, page: Page, admitted: Callable[[], None]) -> ConsoleResponse:
-        """Return the result of the call, or the page, or an error. `admitted` is called once the client has the right."""
+        """Authorize an HTTP request, and return the result of its admin API call, the page that `page` renders, or an error.
+
+        For an API call, `admitted` is called once the client is authorized, to turn off the connection's timeout.
+        """
         try:
             if not request.path.startswith(API_PATH):
                 await self._admit(request, page_right(request.path))

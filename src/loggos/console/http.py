@@ -55,7 +55,10 @@ class Gate(Protocol):
         ...
 
     async def respond(self, request: ConsoleRequest, page: Page, admitted: Callable[[], None]) -> ConsoleResponse:
-        """Return the response, which `page` computes for a page. Calling `admitted` lifts the connection's deadline."""
+        """Authorize an HTTP request and return its response. `page` renders the response if the request is for a console page.
+
+        Calling `admitted` turns off the connection's timeout.
+        """
         ...
 
 

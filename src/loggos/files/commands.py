@@ -325,7 +325,10 @@ class MoveReplica(Command, frozen=True, tag=51):
 
 
 class SetFilling(Command, frozen=True, tag=53):
-    """Records whether the sending node is taking its share of the replicas. It needs feature level 5."""
+    """Records whether the sending data node is still copying its fair share of block replicas from the others.
+
+    All nodes must support feature level 5.
+    """
 
     is_filling: bool
 

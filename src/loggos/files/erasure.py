@@ -38,7 +38,11 @@ _TRASH: Final[_Pattern] = ("user", re.compile(".+"), ".Trash", re.compile(".+"))
 
 
 class Deletion(NamedTuple):
-    """What was `deleted` from the trash, and the paths `in_snapshots` that keep the file. `snapshots` counts all snapshots."""
+    """The result of deleting a file from the trash in order to erase it.
+
+    `deleted` are the removed paths, `in_snapshots` are the paths at which snapshots still keep the file, and `snapshots` is the
+    number of all snapshots.
+    """
 
     deleted: list[str]
     problems: list[str]
@@ -47,7 +51,7 @@ class Deletion(NamedTuple):
 
 
 def _matches(pattern: _Pattern, names: Sequence[str]) -> bool:
-    """Return whether the pattern and the path agree as far as both go."""
+    """Return whether the path components `names` match those of `pattern`, up to the length of the shorter of the two."""
     pairs = zip(pattern, names, strict=False)
     return all(name == item if isinstance(item, str) else item.fullmatch(name) for item, name in pairs)
 
@@ -122,7 +126,10 @@ class FileEraser:
                         yield found
 
     async def delete_from_trash(self, path: str) -> Deletion:
-        """Delete what `find_in_trash` finds, and look for the file in snapshots. Raises FilesError only before any change."""
+        """Delete the copies of `path` from all trash directories, and report the snapshots that still keep the file.
+
+        If it raises FilesError, nothing was changed.
+        """
         files = self._files
         tree = self._machine.tree
         copies = await self.find_in_trash(path)
@@ -146,7 +153,11 @@ class FileEraser:
         return Deletion(deleted, problems, await self._find_in_snapshots(names, ids), len(self._machine.snapshots.all))
 
     async def _find_in_snapshots(self, names: Sequence[str], ids: Collection[int]) -> list[str]:
-        """Return paths in snapshots that have the path `names`, a copy of it in the trash, or a file with one of these ids."""
+        """Return the paths at which snapshots still keep a file that is being erased.
+
+        A file matches if its path has the components `names`, if it is a copy of that path in the trash, or if its id is in
+        `ids`.
+        """
         tree = self._machine.tree
         snapshots = self._machine.snapshots
         is_any_id_left = bool(ids) and any([file.id in ids async for file in self._all_files()])
@@ -178,7 +189,10 @@ class FileEraser:
     # --- blocks -----------------------------------------------------------------------------------------------------------------
 
     async def close_packs(self) -> list[str]:
-        """Wait for this node's moves of file data, which may be copying a deleted file, and close its packs of small files."""
+        """Finalize this node's open blocks of packed small files, so that deleted data in them can be erased.
+
+        It first waits for running moves of file data, which may be copying a deleted file. Returns the problems, if any.
+        """
         files = self._files
         async with files.repacking:
             merging = set(files.merging_appends)

@@ -46,7 +46,7 @@ class HandshakeQueue:
         self._next: asyncio.Handle | None = None
 
     def add(self, step: Callable[[], None], *, is_node: bool) -> None:
-        """Call `step` in a later iteration."""
+        """Queue `step`, a step of a TLS handshake, for a later event loop iteration. With `is_node`, it goes ahead of clients."""
         (self._nodes if is_node else self._clients).append(step)
         if self._next is None or (is_node and len(self._nodes) == 1):
             self._schedule()
@@ -200,7 +200,7 @@ class SecureNetwork:
         self.unidentified: dict[TlsConnection, None] = {}  # accepted on a port for nodes and not yet verified, the oldest first
 
     def add_unidentified(self, connection: TlsConnection) -> None:
-        """Count a connection to a port for nodes against the limit of unfinished handshakes."""
+        """Track a connection to a node-to-node port until its TLS handshake ends. If there are too many, abort the oldest."""
         self.unidentified[connection] = None
         if len(self.unidentified) > NODE_HANDSHAKES_MAX:
             oldest = next(iter(self.unidentified))

@@ -47,7 +47,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._has_ended = False  # the peer has finished sending, and the application knows
 
     def attach(self) -> None:
-        """Give the application its transport."""
+        """Call `connection_made` on the application's asyncio protocol, with this connection as its transport."""
         self.is_attached = True
         self.application.connection_made(self)
 
@@ -157,7 +157,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.socket.abort()
 
     def _feed(self) -> bool:
-        """Give OpenSSL the next step of the input, and return whether there was any."""
+        """Pass the next chunk of received bytes to OpenSSL, and return whether there was any."""
         if not self._input:
             return False
         self._incoming.write(self._input[:STEP_BYTES])

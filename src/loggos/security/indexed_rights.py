@@ -10,7 +10,7 @@ SCANNED_GRANTS_MAX: Final = 8  # up to this many grants, reading all is faster t
 
 
 class IndexedRights:
-    """Answers as `Principal.allows` does, in a time that depends only on the grants whose names can match."""
+    """Checks one user's rights on resources. The grants are indexed by name, so a check reads only those that can match."""
 
     def __init__(self, principal: Principal) -> None:
         self.principal = principal

@@ -68,7 +68,11 @@ class IssuedToken(Record, frozen=True):
     accepts_loss: bool = False
 
     def rejection_reason(self, claim: bytes, wall_ms: int) -> str:
-        """Return why the machine with this hashed claim cannot use the token at this time, or "" if it can."""
+        """Return why a machine cannot use this join token at the time `wall_ms`, or "" if it can.
+
+        `claim` is the hash of a random value that identifies the machine, so that only the token's first user can present it
+        again.
+        """
         if self.claim and self.claim != claim:
             return f"the join token was already used by the machine at {self.address}: {ANOTHER_TOKEN}"
         if wall_ms >= self.expires_ms:
@@ -88,7 +92,10 @@ class IssueToken(Command, frozen=True, tag=20):
 
 
 class ClaimToken(Command, frozen=True, tag=21):
-    """Binds a join token to the machine with this hashed claim and this peer address."""
+    """The command that uses up a join token, by binding it to the joining machine at the peer address `address`.
+
+    `claim` is the hash of a random value that only this machine knows, with which it can repeat an interrupted join.
+    """
 
     sha256: bytes
     claim: bytes

@@ -30,7 +30,10 @@ _PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END 
 
 
 class ContextSet(NamedTuple):
-    """A node's contexts for its three roles. Between nodes, both sides must present a certificate of the cluster's CA."""
+    """A node's TLS contexts: for accepting clients, for accepting other nodes, and for dialling other nodes.
+
+    Between nodes, both sides must present a certificate of the cluster's CA.
+    """
 
     for_clients: ssl.SSLContext
     for_nodes: ssl.SSLContext

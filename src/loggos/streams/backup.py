@@ -97,10 +97,11 @@ class PartitionSource:
     async def read(
         self, key: PartitionKey, start: int, end: int, offset: int, until: int, size_bytes: int
     ) -> tuple[int, list[Buffer]]:
-        """Return the version of a log (see `PartitionCut`), and about `size_bytes` of its batches from `offset` up to `until`.
+        """Read about `size_bytes` of the batches of partition `key` for a backup, from `offset` up to `until`.
 
-        `start` and `end` are the range that the backup copies. The partition may have been deleted or reassigned since the backup
-        began. Raises NotReadyError if this replica cannot serve the range.
+        Returns a number that identifies the log's compaction state, and the batches. `start` and `end` are the whole range that
+        the backup copies. The partition may have been deleted or reassigned since the backup began. Raises NotReadyError if this
+        replica cannot serve the range.
         """
         log = self._broker.store.find(*key)
         if log is None:

@@ -69,7 +69,10 @@ class KeyEraser:
         return written
 
     async def _delete(self, replica: LocalReplica, key: bytes) -> tuple[int, bool]:
-        """Return the offset before which the key is deleted, once that is committed, and whether it took a tombstone."""
+        """Write a tombstone for `key` to a partition that this broker leads, if the partition holds a value of the key.
+
+        Once that is committed, return the offset before which the key is deleted, and whether a tombstone was needed.
+        """
         log = replica.log
         leadership = replica.leader_state
         async with self._store.compacting:

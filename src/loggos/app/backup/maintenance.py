@@ -90,7 +90,10 @@ def prune(repository: Repository, keep: int, *, is_dry_run: bool = False) -> Pru
 
 
 def _manifest_to_keep(repository: Repository, name: str, sizes: dict[str, int]) -> Manifest:
-    """Return a backup's manifest if all its objects are among `sizes`. Otherwise an older backup may be the last good one."""
+    """Return the manifest of a backup that a prune is to keep. `sizes` has the size of each stored object, by its SHA-256.
+
+    Raises BackupError if the backup is damaged or lacks an object, because an older backup may then be the last good one.
+    """
     advice = f"nothing was deleted. Delete backups/{name}.json, take another backup, and prune again"
     try:
         manifest = repository.manifest(name)

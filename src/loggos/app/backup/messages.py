@@ -59,7 +59,7 @@ class DataRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_f
 
 
 class ReadCuts(DataRequest, frozen=True, tag="cuts"):
-    """Asks for a `PartitionCut` of each partition that the node led when the backup began, as a MessagePack list."""
+    """Asks a node for the offset range to back up of each partition that it led when the backup began, as a MessagePack list."""
 
 
 class ReadBatches(DataRequest, frozen=True, tag="batches"):

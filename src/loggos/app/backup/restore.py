@@ -211,7 +211,10 @@ class Restore:
             self._progress("restoring", self._done_bytes, self._total_bytes)
 
     async def _write_state(self, path: Path, directory: int, config: NodeConfig) -> None:
-        """Place the data on the new nodes, raise every counter above what was ever issued, and write the first snapshot."""
+        """Assign the restored partitions and blocks to the nodes, and write the first snapshot of the restored cluster.
+
+        Ids and epochs are raised above any that the former cluster issued. `directory` is the id of the node's data directory.
+        """
         voters = _voters(config)
         floor = RecoveryFloor(time.time_ns() // 1_000_000)
         starts = {(entry.topic, entry.number): entry.start for entry in self._manifest.partitions}

@@ -40,10 +40,10 @@ OFFLINE_NAMED_MAX: Final = 10
 
 @dataclass(slots=True)
 class _StateCopy:
-    """The replicated state at the start of one backup.
+    """The copy of the replicated state that a node saves to a file at the start of one backup.
 
-    `chunks` is set once the backup's first command is applied, and yields the snapshot until another one starts. `pieces` has the
-    position and size of each part of `file` that the client reads with one call.
+    `chunks` is set once the command that begins the backup is applied, and yields a snapshot until another snapshot starts.
+    `pieces` has the position and size of each part of `file` that the backup client reads with one call.
     """
 
     name: str
@@ -119,7 +119,10 @@ class BackupsNodeService(NodeService, BaseLogListener):
             self._starting = None
 
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
-        """Start the snapshot of the backup that this command begins, and free the state copies of the backups that have ended."""
+        """After a log entry is applied, start a snapshot if its command begins a backup that was requested from this node.
+
+        Also free the saved snapshots of the backups that have ended.
+        """
         copy = self._starting
         # A second snapshot would invalidate the one that the node is taking for itself.
         if copy is not None and command == copy.command and outcome.is_done and self._replica.snapshots.creator.is_idle:
@@ -130,7 +133,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
         self.restored()
 
     def restored(self) -> None:
-        """Free the state copies of the backups whose leases have ended."""
+        """Free the snapshots that this node has saved for backups that are not running any more."""
         for name in [name for name in self._copies if name not in self.machine.running()]:
             self._close(self._copies.pop(name))
 
@@ -138,7 +141,10 @@ class BackupsNodeService(NodeService, BaseLogListener):
         self._context.env.spawner.spawn(copy.close(), "close-backup-state")
 
     def _walks(self) -> tuple[int, ...]:
-        """Return counters that change when another snapshot starts or the state is replaced, which invalidates a snapshot."""
+        """Return how often the replicated state was restored or a snapshot was started.
+
+        A change invalidates a running snapshot.
+        """
         registry = self._replica.registry
         return registry.restores, *registry.walks.values()
 

@@ -145,7 +145,10 @@ class BackupSession:
             raise SourceError(str(error)) from None
 
     def from_any(self, nodes: Iterable[int], attempt: Callable[[int], Result], what: str, advice: str) -> Result:
-        """Return the first result of `attempt(node)`, retrying for a while. Raises BackupError if every attempt fails."""
+        """Call `attempt(node)` on each of `nodes` in turn, for several rounds, and return the first successful result.
+
+        If all fail, raises BackupError with `what`, the data that could not be read, and `advice` for the operator.
+        """
         try:
             return self._first_result(list(dict.fromkeys(nodes)), attempt, RETRY_DELAYS_S)
         except SourceError as error:

@@ -40,7 +40,10 @@ logger = logging.getLogger(__name__)
 
 
 class BackupSource(BaseLogListener):
-    """Serves the partitions and blocks of one node to backups. Its services set `partitions` and `blocks` when they start."""
+    """Serves the partitions and blocks of one node to backup clients.
+
+    The Kafka broker sets `partitions` when it starts, and the file service sets `blocks`.
+    """
 
     def __init__(self, env: Environment, config: NodeConfig, log: Log, machine: BackupsStateMachine) -> None:
         self._env = env
@@ -69,7 +72,8 @@ class BackupSource(BaseLogListener):
         self.restored()
 
     def restored(self) -> None:
-        """Forget the backups that have ended, and listen on the local socket exactly while any is running."""
+        """Forget the backups that have ended, and keep the local socket that serves backup data open only while one is running.
+        """
         self._cuts = {name: self._cuts.get(name, []) for name in self._machine.running()}
         if self._cuts and self._server is None and not self._is_opening:
             self._is_opening = True
@@ -119,7 +123,7 @@ class BackupSource(BaseLogListener):
 
 
 class _Connection(asyncio.Protocol):
-    """A connection from the control process, which sends one request and closes it after the response."""
+    """A local connection over which a node's main process asks its data process for backup data. It carries one request."""
 
     def __init__(self, on_request: Callable[[AnyDataRequest, asyncio.Transport], None]) -> None:
         self._on_request = on_request

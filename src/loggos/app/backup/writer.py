@@ -129,7 +129,10 @@ class _BackupWriter:
         )
 
     def _base(self, history: set[str]) -> Manifest | None:
-        """Return the newest backup in the repository that is among the names in `history`, or None if nothing may be reused."""
+        """Return the manifest of the earlier backup whose data this backup may reuse, or None.
+
+        That is the newest backup in the repository whose name is in `history`, the cluster's own list of its backups.
+        """
         name = next((name for name in reversed(self._names) if name in history), None)
         if name is None or self._is_full:
             return None
@@ -182,7 +185,11 @@ class _BackupWriter:
     # --- partitions -------------------------------------------------------------------------------------------------------------
 
     def _copy_partition(self, cut: PartitionCut, base: PartitionEntry | None) -> PartitionEntry:
-        """Store a partition's batches. All that are read come from one replica, and from one version of its compacted log."""
+        """Copy the offset range `cut` of a partition into the repository, and return the partition's entry for the manifest.
+
+        `base` is its entry in an earlier backup, whose data is reused where possible. All batches that are read come from one
+        replica, with no compaction in between.
+        """
         versions = dict.fromkeys(cut.replicas, cut.version)
         done_bytes = self._done_bytes
 
@@ -207,7 +214,11 @@ class _BackupWriter:
     def _read_batches(
         self, node: int, cut: PartitionCut, offset: int, until: int, versions: dict[int, int]
     ) -> Iterator[BatchPiece]:
-        """Read, check and store a range of a partition. `versions` is updated if the node's log is not of the expected one."""
+        """Copy a partition's batches from `offset` up to `until` from `node` into the repository, and yield the stored pieces.
+
+        `cut` is the partition's whole range in the backup. `versions` has the expected compaction state of each node's log. If
+        this node's differs, `versions` is updated and SourceError is raised.
+        """
         while offset < until:
             request = ReadBatches(self._session.begun.name, cut.topic, cut.number, cut.start, cut.end, offset, until)
             response = self._session.read(node, request)
@@ -246,7 +257,11 @@ class _BackupWriter:
 
 
 def check_batches(data: bytes, cut: PartitionCut, offset: int, *, is_compacted: bool) -> BatchHeader:
-    """Return the header of the last batch in `data`. Raises SourceError unless they continue the leader's log at `offset`."""
+    """Check record batches that were read from a replica for a backup, and return the header of the last one.
+
+    Raises SourceError unless they continue at `offset`, and match the end offset and leader epochs that the partition's leader
+    recorded in `cut`. With `is_compacted`, offsets may be missing.
+    """
     last = None
     try:
         for at, batch in batches(data):

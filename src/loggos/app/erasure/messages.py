@@ -15,7 +15,10 @@ CHANNEL: Final = BACKUPS  # messages are addressed to a state machine, and both 
 
 
 class Remnant(msgspec.Struct, frozen=True):
-    """Something that an erasure has left behind. With `is_on_nodes`, a node's data directory may still hold the erased data."""
+    """Something that the erasure of a key or a file could not remove, with a message for the operator.
+
+    With `is_on_nodes`, a node's data directory may still hold the erased data.
+    """
 
     kind: str
     message: str
@@ -37,11 +40,11 @@ class Erasure(msgspec.Struct, frozen=True):
 
 
 class Step(msgspec.Struct, frozen=True, tag=True):
-    """The base class of what a node is asked to do. Every step is safe to repeat."""
+    """The base class of the steps that a node is asked to carry out to erase a key or a file. Every step is safe to repeat."""
 
 
 class WriteTombstones(Step, frozen=True):
-    """Delete the key in those of the partitions that the node leads."""
+    """The erasure step in which a node writes a tombstone for a record key to those of `partitions` that it leads."""
 
     topic: bytes
     key: bytes
@@ -52,7 +55,10 @@ class WriteTombstones(Step, frozen=True):
 
 
 class RemoveValues(Step, frozen=True):
-    """Remove the key's values from the node's disk. `ends` has the offset of each partition before which they are deleted."""
+    """The erasure step in which a node removes the values of a record key from its replicas of a Kafka topic.
+
+    `ends` has, for each partition, the offset before which the values are removed.
+    """
 
     topic: bytes
     key: bytes
@@ -70,21 +76,21 @@ class DeleteFromTrash(Step, frozen=True):
 
 
 class ClosePacks(Step, frozen=True):
-    """Finish writing the blocks that may hold deleted bytes."""
+    """The erasure step in which a node finalizes its open blocks of packed small files, which may hold bytes of deleted files."""
 
 
 class FindBlocks(Step, frozen=True):
-    """List the node's blocks that hold bytes which no file uses."""
+    """The erasure step in which a node lists its blocks that hold bytes which no file uses."""
 
 
 class Repack(Step, frozen=True):
-    """Move all files out of these blocks."""
+    """The erasure step in which a node moves the data of all files out of `blocks`, so that those blocks can be deleted."""
 
     blocks: tuple[int, ...]
 
 
 class DeleteBlocks(Step, frozen=True):
-    """Wait until the node has deleted the replicas that the cluster does not need."""
+    """The erasure step in which a node waits until it has deleted the block replicas that the cluster does not need any more."""
 
 
 class Request(msgspec.Struct, frozen=True, tag="erase"):
@@ -95,7 +101,10 @@ class Request(msgspec.Struct, frozen=True, tag="erase"):
 
 
 class StepResult(msgspec.Struct, frozen=True):
-    """What a step has found or done on one node. `refusal` says why the erasure must stop; nothing was changed then."""
+    """What one node has found or done in one step of erasing a key or a file.
+
+    If `refusal` is set, it says why the erasure must stop, and the node has changed nothing.
+    """
 
     remains: tuple[Remnant, ...] = ()
     refusal: str = ""
@@ -106,7 +115,7 @@ class StepResult(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True, tag="erased"):
-    """Answers a `Request`. `result` is None while the node is working on it."""
+    """A node's answer to a request for one step of an erasure. `result` is None while the node is still working on it."""
 
     id: int
     result: StepResult | None

@@ -54,7 +54,7 @@ PARTITIONS_NAMED_MAX: Final = 20
 
 @dataclass(slots=True)
 class _Run:
-    """One erasure: the nodes that have answered every step so far, and what it has left behind."""
+    """An erasure of a key or a file in progress: the nodes that have answered every step so far, and what was not erased."""
 
     nodes: list[int]
     remains: list[Remnant] = field(default_factory=list)
@@ -111,13 +111,16 @@ class ErasureService(NodeService, BaseLogListener):
         return topic
 
     def _replicas(self, topic: Topic) -> list[set[int]]:
-        """Return the nodes of each partition that the topic has by now."""
+        """Return the ids of the replica nodes of each partition of a topic, according to the current metadata."""
         current = self._topics.topics.get(topic.id)
         rows = [self._topics.partitions.get((topic.id, number)) for number in range(current.partitions if current else 0)]
         return [set(row.replicas) for row in rows if row is not None]
 
     async def _write_tombstones(self, run: _Run, topic: Topic, key: bytes) -> tuple[dict[int, int], set[int]]:
-        """Return the offset before which the key is deleted in each partition, and the partitions that held a value."""
+        """Have the partition leaders of a topic write tombstones for `key`, as a step of the erasure `run`.
+
+        Return the offset before which the key is deleted in each partition, and the partitions that held a value of it.
+        """
         ends: dict[int, int] = {}
         held: set[int] = set()
         missing = tuple(range(topic.partitions))
@@ -164,7 +167,7 @@ class ErasureService(NodeService, BaseLogListener):
             return self._result(run, deleted=deleted, repacked_blocks=len(blocks))
 
     async def _ask_store(self, run: _Run, step: DeleteFromTrash | Repack) -> tuple[str, ...]:
-        """Have one live data node carry out a step, and return the paths of its result."""
+        """Have one live data node carry out a step of the file erasure `run`, and return the file paths that it reports."""
         machine = cast(FilesStateMachine, self._replica.registry.machines.get(FILES) or FilesStateMachine())
         live = [store.node for store in machine.blocks.stores if store.is_live and store.node in run.nodes]
         if not live:
@@ -207,13 +210,16 @@ class ErasureService(NodeService, BaseLogListener):
         return Erasure(not any(remnant.is_on_nodes for remnant in remains), tuple(remains), **details)
 
     async def _ask(self, run: _Run, step: Any, nodes: Collection[int] | None = None) -> list[StepResult]:
-        """Have these nodes, or all, carry out a step, and record what they have left behind."""
+        """Have `nodes`, or all nodes, carry out one step of the erasure `run`. Record in `run` what they could not erase."""
         results = await self._collect(run, step, run.nodes if nodes is None else nodes)
         run.remains += [remnant for result in results for remnant in result.remains]
         return results
 
     async def _collect(self, run: _Run, step: Any, nodes: Collection[int]) -> list[StepResult]:
-        """Return the results of a step. A node that gives none is recorded as remaining, and is left out of later steps."""
+        """Send one step of the erasure `run` to `nodes`, and return their results.
+
+        A node that does not answer is reported as possibly still holding the data, and is left out of later steps.
+        """
         request = Request(self._context.env.entropy.below(1 << 62), step)
         message = msgspec.msgpack.encode(request)
         silent_rounds = dict.fromkeys(nodes, 0)  # of the nodes that are awaited

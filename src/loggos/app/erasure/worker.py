@@ -41,7 +41,10 @@ PROBLEMS_NAMED_MAX: Final = 50  # per step
 
 
 class ErasureWorker(BaseLogListener):
-    """Answers the requests of erasures. The node's services set `keys` and `files`, and then the process calls `start`."""
+    """Carries out, on one node, the requests to erase a record key or a deleted file from its disk.
+
+    The Kafka broker sets `keys` and the file service sets `files`, before `start` is called.
+    """
 
     def __init__(self, env: Environment, node: int, log: Log, is_backup_running: Callable[[], bool]) -> None:
         self._env = env
@@ -54,7 +57,7 @@ class ErasureWorker(BaseLogListener):
         self._results: dict[int, StepResult] = {}
 
     def start(self) -> None:
-        """Begin to answer requests."""
+        """Begin to answer the requests to erase keys and files from this node's disk."""
         self._log.subscribe(CHANNEL, self)
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
@@ -139,12 +142,14 @@ class ErasureWorker(BaseLogListener):
         return tuple(found)
 
     async def _unserved(self, directory: str, section: str) -> tuple[Remnant, ...]:
-        """Report the data of a service that this node once ran."""
+        """Return a warning if `directory` holds data that cannot be erased, because its service has no configuration `section`.
+        """
         problem = f"it has files in {directory}/, but no [{section}] section: add the section, or delete the directory"
         return self._problems("node", [problem] if await self._env.disk.list(directory) else [])
 
     async def _set_aside(self) -> list[Remnant]:
-        """Report the directories that the node has set aside, and never changes."""
+        """Return a warning for each directory of quarantined or pre-recovery data on this node, which an erasure does not touch.
+        """
         disk = self._env.disk
         found = [
             Remnant("quarantine", f"node {self._node}: {name}/ may hold records and blocks from before a recovery: delete it")

@@ -39,14 +39,18 @@ class MembershipService(NodeService):
         return await self._manager.describe()
 
     async def add(self, address: str, *, wants_vote: bool = True, node: int = 0) -> MemberRecord:
-        """Add a learner with this peer address, and return the record that its machine needs before its first start.
+        """Add a learner with this peer address, and return the cluster id and member list that it must save before it starts.
 
-        `node` is its id, or 0 for a free one. A repeat returns the same member, as long as that is a learner and not connected.
+        `node` is its id, or 0 for a free one. With `wants_vote` it may later become a voter. Repeating the call returns the same
+        member, as long as that is a learner and not connected.
         """
         return await self._manager.add(address, wants_vote=wants_vote, node=node)
 
     async def replace(self, node: int, address: str) -> MemberRecord:
-        """Give the id and the role of a member that is down to the machine at `address`, and return that machine's record."""
+        """Give the id and the role of the member `node`, which is down, to the machine at the peer address `address`.
+
+        Return the cluster id and member list that this machine must save before it starts.
+        """
         return await self._manager.replace(node, address)
 
     async def remove(self, node: int) -> None:

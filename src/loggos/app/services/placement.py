@@ -43,7 +43,7 @@ class PlacementService(NodeService):
         self._proposer: Proposer | None = None
 
     def attach(self, replica: Replica) -> None:
-        """Remember the replicated log."""
+        """Keep a reference to this node's replica of the log, through which drains of nodes are proposed."""
         self._replica = replica
 
     def draining(self) -> list[int]:

@@ -28,7 +28,7 @@ class _LevelRequest(BaseLogListener):
 
 
 class SecurityNodeService(NodeService):
-    """The users and grants of a node. `tls` is its TLS, or None."""
+    """The service that runs the state machine of users and grants on a node. `tls` is None if the node does not use TLS."""
 
     def __init__(self, context: ServiceContext, security: ProcessSecurity) -> None:
         self._context = context
@@ -54,7 +54,10 @@ class SecurityNodeService(NodeService):
         return result
 
     async def ask_connected(self) -> dict[ProcessId, ProcessReport]:
-        """Make the processes of all connected nodes catch up with the log, and return the reports of those that did in time."""
+        """Make the processes of all connected nodes catch up with the log.
+
+        Return the security status of those that did in time.
+        """
         connected = {self._replica.node, *filter(self._replica.mesh.is_up, self._replica.mesh.links)}
         return await self.reports.ask([each for each in self.processes() if each[0] in connected], PROPAGATION_TIMEOUT_S)
 

@@ -83,14 +83,9 @@ def fs_command(
 ) -> Callable[[Callable[..., None]], None]:
     """Return a decorator that makes a function a `loggos fs` command, listed in the help under the heading `panel`.
 
-<<<<<<< HEAD
-    The function's first parameter receives an FsShell, and the others are Typer arguments and options.
-    Every command gets --cluster, and with `has_json` also --json. `alias` is a hidden second name from Hadoop. A command that
+    The function's first parameter receives an FsShell, and the others are Typer arguments and options. Every command gets
+    --cluster and --profile, and with `has_json` also --json. `alias` is a hidden second name from Hadoop. A command that
     `takes_urls` can address other file systems, so it decides itself whether it needs the cluster.
-=======
-    Every command gets --cluster and --profile, and with `has_json` also --json. `alias` is a hidden second name from Hadoop. A
-    command that `takes_urls` can address other file systems, so it decides itself whether it needs the cluster.
->>>>>>> 0101f7c3 (Let the files client sign in with a profile)
     """
 
     def register(function: Callable[..., None]) -> None:

@@ -49,7 +49,10 @@ def _load(path: Path | str) -> ProfileFile:
 
 
 def _reload(path: str, user: str) -> ProfileFile:
-    """Return the user's profile from the same path as on the sending machine, or else from the file in $LOGGOS_PROFILE."""
+    """Load a client's credentials file (profile) after unpickling: from `path`, or else from the file in $LOGGOS_PROFILE.
+
+    Raises ConfigError if neither is a profile of `user`.
+    """
     for candidate in (path, os.environ.get(PROFILE_VARIABLE, "")):
         if os.path.exists(os.path.expanduser(candidate)) and (found := _load(candidate)).profile.user == user:
             return found

@@ -16,7 +16,7 @@ class Location(Arguments, frozen=True):
 
 
 class Name(Arguments, frozen=True):
-    """Names a running backup."""
+    """The arguments of an admin API call that names a running backup."""
 
     name: str
 
@@ -30,14 +30,14 @@ class Ending(Arguments, frozen=True):
 
 
 class StatePiece(Arguments, frozen=True):
-    """Names a running backup, and one piece of its copy of the replicated state."""
+    """The arguments of the admin API call that reads part `number` of the metadata snapshot of the running backup `name`."""
 
     name: str
     number: int
 
 
 class Data(Arguments, frozen=True):
-    """A request for the partitions or blocks of a running backup."""
+    """The arguments of the admin API call that reads partition or block data from a node for a running backup."""
 
     request: AnyDataRequest
 

@@ -40,7 +40,10 @@ class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Call(NamedTuple):
-    """The node that serves a call, and the caller. An open route calls `lift_deadline` once it has recognised the caller."""
+    """The context of one admin API call: the node that serves it, and the caller's identity and address.
+
+    A route that needs no user calls `lift_deadline` to turn off the connection's timeout, once it has verified the caller.
+    """
 
     node: Node
     principal: Principal
@@ -53,7 +56,10 @@ class Call(NamedTuple):
 
 
 class Route(NamedTuple):
-    """One operation. `handler(call, arguments)` returns a value for JSON, or `bytes` for a binary response."""
+    """One operation of the admin API: the right that it needs, the type of its arguments, and its handler.
+
+    `handler(call, arguments)` returns a value for JSON, or `bytes` for a binary response.
+    """
 
     right: Right
     arguments: type[Arguments]

@@ -46,7 +46,7 @@ class MemberId(Arguments, frozen=True):
 
 
 class Drain(MemberId, frozen=True):
-    """Names a node, and what the operator accepts so that it can leave."""
+    """The arguments of the admin API call that drains a node, including whether fewer replicas or data loss are accepted."""
 
     reduce_replication: bool = False
     accept_loss: bool = False

@@ -13,7 +13,7 @@ from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, Ret
 
 
 class Name(Arguments, frozen=True):
-    """Names a user."""
+    """The arguments of an admin API call that names a user."""
 
     name: str
 
@@ -26,7 +26,10 @@ class NameAndRoles(Arguments, frozen=True):
 
 
 class Rotation(Arguments, frozen=True):
-    """Names a user. With `keep_old`, its earlier secrets stay valid until `users/retire`."""
+    """The arguments of the admin API call that gives a user another secret.
+
+    With `keep_old`, the user's earlier secrets stay valid until the call `users/retire`.
+    """
 
     name: str
     keep_old: bool = False

@@ -42,7 +42,11 @@ def _path_or_below(arguments: Arguments) -> Target:
 
 
 def _created_path(arguments: Arguments) -> Target:
-    """Return the target of a create. A user may create the missing ancestors of a granted path, if they obstruct nobody."""
+    """Return the znode path on which a create request with these decoded `arguments` needs a grant.
+
+    For an empty, non-ephemeral znode with the open ACL, a grant on a descendant is enough. So a user can create the missing
+    ancestors of a granted path.
+    """
     path, data, acl, flags = arguments[:4]
     if flags & codec.FLAG_SEQUENTIAL:
         return Target(path + _ANY_SUFFIX)

@@ -89,10 +89,10 @@ class ReadError(ClientError):
 
 
 class ReadingClient(ClientConnection, Protocol):
-    """What a read handler needs from its connection.
+    """What the handlers of ZooKeeper read requests need from a client's connection.
 
-    The last two are set only on a secured node. `local_identities` replace those of the session in read-only mode.
-    `has_read_grant(path)` checks the user's grants for one operation of a multiRead; other reads were checked beforehand.
+    On a secured node, `local_identities` replace the session's ACL identities in read-only mode, and `has_read_grant(path)`
+    checks the user's grants for one operation of a multiRead. Both are None on other nodes.
     """
 
     service: CoordinationService

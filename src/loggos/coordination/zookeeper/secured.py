@@ -212,7 +212,10 @@ class SecuredConnection(ZooKeeperConnection):
         return self.state == LIVE
 
     def _complete_sign_in(self, xid: int) -> None:
-        """Propose the user's identities and those that waited for the sign-in, and then restore the watches that waited."""
+        """Finish the sign-in request `xid`: propose to add the user's ACL identities to the ZooKeeper session.
+
+        The other auth requests and the watches that the client sent before it signed in are applied too.
+        """
         self._add_identities(xid, [*self.user_identities(), *self._early_identities])
         for request in self._early_watches:
             self._queue_read(*request)
@@ -222,7 +225,10 @@ class SecuredConnection(ZooKeeperConnection):
         self._record_heartbeat()
 
     def reserve_early(self, frame: bytes) -> bool:
-        """Count a request that is kept until the sign-in. If too much is kept, close the connection and return False."""
+        """Account for an auth or set-watches request that is buffered until the client has signed in.
+
+        If the client has sent too many such requests, close the connection and return False.
+        """
         self._early_bytes += len(frame)
         count = len(self._early_identities) + len(self._early_watches)
         if self._early_bytes > JUTE_FRAME_BYTES_MAX or count >= AUTH_IDS_PER_CONNECTION_MAX:
@@ -283,7 +289,10 @@ class SecuredConnection(ZooKeeperConnection):
         return super()._handle_request(opcode, xid, frame)
 
     def _answer(self, opcode: int, xid: int, frame: bytes) -> None:
-        """Queue the reply to a request that bypasses the log. For a refused request, `frame` holds the outcome or the reason."""
+        """Queue the reply to a ZooKeeper request that this node answers without the replicated log.
+
+        If the request was refused, `frame` holds the error code and body of the reply, or the reason for a failed sign-in.
+        """
         if opcode == _DECIDED:
             self.output.add(encode_reply(xid, self.service.index, codec.INT32.unpack_from(frame)[0], frame[4:]))
         elif opcode == codec.OP_AUTH:
@@ -324,7 +333,10 @@ class SecuredHandshake(Handshake):
         super()._attach(request)
 
     def _resumes_owned_session(self, request: ConnectRequest) -> bool:
-        """Return whether the client knows the password of a user's session, so that a flood of strangers must not lock it out."""
+        """Return whether a connect request has the id and password of a signed-in user's ZooKeeper session.
+
+        Such a client is exempt from the limits on unauthenticated clients, so that a flood of those cannot lock it out.
+        """
         machine = self._service.machine
         session = machine.sessions.get(SessionId(request.session))
         return session is not None and bool(session.user) and machine.password_matches(session, request.password)

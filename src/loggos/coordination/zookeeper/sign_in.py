@@ -84,7 +84,10 @@ class UnclaimedSessions:
         return self._last_ticket
 
     def give_back(self, ticket: int | None) -> None:
-        """Stop counting a connect request. None and a ticket that has run out are ignored."""
+        """Release the `ticket` that counts a connect request against the limit on sessions that have not signed in.
+
+        None and an expired ticket are ignored.
+        """
         if ticket is not None and ticket in self._tickets:
             address, _ = self._tickets.pop(ticket)
             self._by_address[address] -= 1

@@ -13,7 +13,10 @@ from loggos.files.blocks.records import Block, DataNodes
 
 
 class SharePlan:
-    """Plans moves to `node`. `used` and `capacity` give the bytes of each node that is in service, including `node`."""
+    """Chooses the block replicas to move to the data node `node`, so that it holds a share in proportion to its disk.
+
+    `used` and `capacity` give the bytes of each node that is in service, including `node`.
+    """
 
     def __init__(self, data_nodes: DataNodes, node: int, used: Mapping[int, int], capacity: Mapping[int, int]) -> None:
         self._data_nodes = data_nodes
@@ -22,9 +25,9 @@ class SharePlan:
         self._surplus = {each: used.get(each, 0) - total * size // sum(capacity.values()) for each, size in capacity.items()}
 
     def plan_move(self, block: Block) -> int | None:
-        """Return the node from which to take a replica of this block, or None to leave it. The move keeps its rack count.
+        """Return the data node whose replica of `block` should move to the node that is being filled, or None for no move.
 
-        Later calls assume that the move was carried out.
+        The block stays on at least as many racks. Later calls assume that the move was carried out.
         """
         surplus = self._surplus
         size = block.length

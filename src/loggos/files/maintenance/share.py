@@ -19,7 +19,7 @@ from loggos.files.service import FileService
 
 
 async def take_share(files: FileService) -> None:
-    """Request moves of replicas to this node, a batch at a time, and return when the node is not filling any more."""
+    """Move block replicas from the other data nodes to this one, a batch at a time, until it holds its fair share."""
     blocks = files.machine.blocks
     while blocks.stores[files.node].is_filling:
         await asyncio.sleep((SHARE_CHECK_MS + len(blocks.all) / SHARE_BLOCKS_PER_MS) / 1000)
@@ -28,14 +28,20 @@ async def take_share(files: FileService) -> None:
 
 
 def _is_own_turn(files: FileService) -> bool:
-    """Return whether all data nodes are up, and this is the first one that is filling and has free space."""
+    """Return whether this data node may copy its fair share of block replicas from the others at present.
+
+    Nodes do so one at a time, the lowest id with free space first, and only while all data nodes are up.
+    """
     stores = [store for store in files.machine.blocks.stores if store.mode is AdminState.SERVICE]
     filling = [store.node for store in stores if store.is_filling and store.accepts_replicas]
     return all(store.is_live for store in stores) and files.node == min(filling, default=0)
 
 
 async def _request_moves(files: FileService) -> bool:
-    """Request the next batch of moves, unless moves or repairs are under way. Return whether the node has its share."""
+    """Request the next batch of block moves to this data node, unless moves or repairs are under way.
+
+    Return whether the node already holds its fair share of the replicas.
+    """
     blocks = files.machine.blocks
     stores = blocks.stores
     used: Counter[int] = Counter()

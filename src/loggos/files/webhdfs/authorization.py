@@ -25,7 +25,10 @@ _AUDITED_PARAMETERS: Final = ("node", "mode", "namespacequota", "storagespacequo
 
 
 class Authorizer:
-    """Guards the operations of one node. `simple` identifies anonymous clients, which exist until security is enforced."""
+    """Authenticates the WebHDFS requests of a secured node, and checks them against the user's grants.
+
+    `simple` is Hadoop's simple authentication, for the anonymous clients that are allowed until security is enforced.
+    """
 
     def __init__(self, files: FileService, simple: Authenticator) -> None:
         self._files = files

@@ -116,7 +116,7 @@ class WebHdfsCall:
 
     @property
     def grants(self) -> PathGrants | None:
-        """The caller's grants, or None if it needs none."""
+        """The grants of the user who sent this WebHDFS request, or None if the user needs none."""
         return self.session.grants if self.session is not None else None
 
     @property

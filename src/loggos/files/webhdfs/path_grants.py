@@ -91,13 +91,16 @@ class PathGrants:
         return any(not grant.is_deny for grant in covering) or any(not grant.is_deny for grant in self._below(path))
 
     def escaped_deny(self, source: str, target: str) -> Grant | None:
-        """Return a deny that would stop applying to something if `source` were renamed to `target`, or None."""
+        """Return a deny grant that would stop applying to some file if `source` were renamed to `target`, or None."""
         kept = {grant for grant in self._covering(target) if grant.is_prefix}
         lost = [grant for grant in self._covering(source) if grant not in kept]
         return next((grant for grant in (*lost, *self._below(source)) if grant.is_deny), None)
 
     def listing_filter(self, directory: str) -> ListingFilter:
-        """Return which entries the user may see of a directory that it may see. The rule is that of `may_see`."""
+        """Return the filter that hides those entries of `directory` which the user may not see in a listing.
+
+        An entry is visible if the user has a grant that applies to it or to a path below it, and DESCRIBE is not denied.
+        """
         allowed: set[str] = set()
         denied: set[str] = set()
         for name in _names_of(directory):

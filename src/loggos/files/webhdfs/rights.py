@@ -48,12 +48,12 @@ def _on_tree(operation: Operation) -> Rule:
 
 
 def any_user(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    """The rule for an operation that needs only a sign-in."""
+    """Report no missing right. This is the check for WebHDFS operations that every signed-in user may use."""
     return iter(())
 
 
 def administrator(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    """The rule for an operation that no grant allows."""
+    """Yield the role `admin` as a missing right. This is the check for WebHDFS operations that only administrators may use."""
     yield MissingRight(f"the role {ADMIN_ROLE}", call.path)
 
 

@@ -107,7 +107,10 @@ class ClusterBackend:
         return False
 
     def _create(self, job: str, name: str, data: bytes, *, may_add_job: bool, **options: bool) -> None:
-        """Create a child of the job's znode. Raises NoNodeError if that znode is missing, unless `may_add_job` is set."""
+        """Create the znode `name` with `data` below the znode of `job`.
+
+        Raises NoNodeError if the job's znode is missing, unless `may_add_job` allows creating it too.
+        """
         path = f"{ROOT}/{job}/{name}"
         if self._profile is None:
             self._call(self._client.create_async, path, data, makepath=may_add_job, **options)

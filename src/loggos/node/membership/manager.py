@@ -111,7 +111,7 @@ class MembershipManager:
             replica.mesh.update_hello(replica.mesh.hello)
 
     def is_stored(self) -> bool:
-        """Return whether this node would still know the present members to be chosen after a crash."""
+        """Return whether this node's disk records that the latest change of members is committed, so a crash cannot forget it."""
         return self._replica.stored_chosen >= self._slot
 
     # --- the leader -------------------------------------------------------------------------------------------------------------
@@ -147,7 +147,10 @@ class MembershipManager:
         return Planner(self._present, self._replica.engine.next_slot(), self)
 
     def _improve(self) -> None:
-        """Propose at most one change that no operator needs to ask for: a moved node's address, a promotion, or its undoing."""
+        """On the leader, propose at most one automatic change of the cluster's members.
+
+        It records a node's changed address, promotes a learner, or undoes a promotion that has left an even number of voters.
+        """
         now_s = self._replica.env.clock.monotonic()
         if not self._present.unpaired:
             self._unpaired_since_s = None
@@ -162,7 +165,7 @@ class MembershipManager:
                 return
 
     def _propose(self, planned: MembershipDetails) -> bool:
-        """Propose a list of members, together with the command that tells the services. Return whether it was proposed."""
+        """Propose the member list `planned` to the log, with a command that informs the state machines. Return whether it did."""
         replica = self._replica
         if replica.writes_stopped:
             return False
@@ -177,7 +180,10 @@ class MembershipManager:
         return replica.engine.change_members(planned.voters, planned.learners, planned.encode(), batch)
 
     def _answer(self, request: Request) -> Reply | None:
-        """Return this leader's reply to a request, or None if the request must be repeated, as after proposing its change."""
+        """On the leader, return the reply to a request to change or list the cluster's members.
+
+        Returns None if the sender must ask again, for example because the change has only just been proposed.
+        """
         if not self._may_change():
             return None
         try:
@@ -231,20 +237,28 @@ class MembershipManager:
             return self.members()
 
     async def add(self, address: str, *, wants_vote: bool = True, node: int = 0) -> MemberRecord:
-        """Add a learner with this peer address, and return the record that its machine needs before its first start.
+        """Add a learner with this peer address, and return the cluster id and member list that it must save before it starts.
 
-        `node` is its id, or 0 for a free one. A repeat returns the same member, as long as that is a learner and not connected.
-        Raises CommandRejectedError if the change is refused, and NotReadyError if its outcome is unknown.
+        `node` is its id, or 0 for a free one. With `wants_vote` it may later become a voter. Repeating the call returns the same
+        member, as long as that is a learner and not connected. Raises CommandRejectedError if the change is refused, and
+        NotReadyError if its outcome is unknown.
         """
         return self._record_for(address, await self._request(Add(address, wants_vote, node)))
 
     async def replace(self, node: int, address: str) -> MemberRecord:
-        """Give the id and the role of a member that is down to the machine at `address`. Returns and raises like `add`."""
+        """Give the id and the role of the member `node`, which is down, to the machine at the peer address `address`.
+
+        Return the cluster id and member list that this machine must save before it starts. Raises CommandRejectedError if the
+        change is refused, and NotReadyError if its outcome is unknown.
+        """
         info = await self._find(node)
         return self._record_for(address, await self._request(Replace(node, info.joined, address)))
 
     async def remove(self, node: int) -> None:
-        """Remove a member, which may be the leader or this node, without waiting for its data to move. Raises like `add`."""
+        """Remove a member from the cluster without waiting for its data to move. It may be the leader or this node.
+
+        Raises CommandRejectedError if the change is refused, and NotReadyError if its outcome is unknown.
+        """
         info = await self._find(node)
         has_left = lambda: node == self._config.id and self._roster.is_stopping
         await self._request(Remove(node, info.joined), is_done=has_left)
@@ -268,7 +282,11 @@ class MembershipManager:
     async def _request(
         self, change: Change | None, limit_ms: int = MEMBERS_REQUEST_MS, is_done: Callable[[], bool] = bool
     ) -> Reply:
-        """Repeat a request to the leader until it is answered or `is_done()` holds. Raises like `add`."""
+        """Ask the leader to change the cluster's members, or only to list them if `change` is None, and return its reply.
+
+        The request is repeated until it is answered or `is_done()` is true. Raises CommandRejectedError if it is refused, and
+        NotReadyError if there is no answer within `limit_ms`.
+        """
         if len(self._requests) >= MEMBERS_REQUESTS_MAX:
             raise OverloadedError(f"{MEMBERS_REQUESTS_MAX} requests about members are in progress on this node: try again later")
         env = self._replica.env
@@ -292,7 +310,7 @@ class MembershipManager:
         return Reply(number)
 
     async def _ask(self, request: Request) -> Reply | None:
-        """Send a request to the leader once, and return a reply to it, or None if none arrives within a short time."""
+        """Send a request to change or list the members to the leader once. Return its reply, or None if none arrives soon."""
         replica = self._replica
         replied = self._requests[request.number] = replica.env.loop.create_future()
         if replica.leader == replica.node:

@@ -64,7 +64,7 @@ class Request(msgspec.Struct, frozen=True, tag=4):
 
 
 class Reply(msgspec.Struct, frozen=True, tag=5):
-    """The leader's reply to a request about members: why it refuses, or else the members, in which the change is made."""
+    """The leader's reply to a request to change or list the members: a `refusal`, or else the members after the change."""
 
     number: int
     refusal: str = ""

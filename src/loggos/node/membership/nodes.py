@@ -33,7 +33,7 @@ class MembershipDetails(msgspec.Struct, frozen=True):
         return next((info for info in self.nodes if info.node == node), None)
 
     def encode(self) -> bytes:
-        """Return the details as MessagePack."""
+        """Return the list of members, with their addresses and roles, as MessagePack."""
         return msgspec.msgpack.encode(self)
 
 

@@ -44,7 +44,10 @@ class LeaderView(Protocol):
 
 
 class Planner:
-    """Computes the members that follow `present`, for a log entry in `slot`. Its methods return `present` if nothing changes."""
+    """Computes the cluster's next member list from the `present` one, for a log entry in `slot`.
+
+    Its methods return `present` if nothing changes.
+    """
 
     def __init__(self, present: MembershipDetails, slot: int, view: LeaderView) -> None:
         self._present = present
@@ -52,7 +55,7 @@ class Planner:
         self._view = view
 
     def _with(self, info: NodeInfo) -> MembershipDetails:
-        """Return the present members with this one added, or in place of the one with its id."""
+        """Return the present member list with the node `info` added, or in place of the member that has its id."""
         return replace(self._present, nodes=tuple(sorted([*self._others(info.node), info], key=lambda each: each.node)))
 
     def _others(self, node: int) -> tuple[NodeInfo, ...]:
@@ -123,7 +126,7 @@ class Planner:
     # --- the leader's own changes -----------------------------------------------------------------------------------------------
 
     def record_move(self) -> MembershipDetails:
-        """Return the members with the address of one node that announces another address than the log has."""
+        """Return the member list with one address updated, if a node announces another address than the log has for it."""
         for info in self._present.nodes:
             address = self._view.announced_address(NodeId(info.node))
             if address and address != info.address and self._at(address) in (None, info):
@@ -141,7 +144,10 @@ class Planner:
         return replace(self._with(replace(ready[0], is_voter=True)), unpaired=ready[0].node if needed == 2 else 0)
 
     def undo_promotion(self) -> MembershipDetails:
-        """Return the members in which the voter that was promoted as the first of two is a learner again."""
+        """Return the member list with the last promoted voter as a learner again, if the promotion meant to follow it is missing.
+
+        Learners are promoted in pairs, to keep the number of voters odd.
+        """
         info = self._present.get(self._present.unpaired)
         return self._present if info is None else replace(self._with(replace(info, is_voter=False)), unpaired=0)
 

@@ -43,7 +43,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
 
 
 def founder_record(node: int) -> MemberRecord:
-    """Return the record that allows a node with an empty data directory to found a cluster, once."""
+    """Return the membership record that `loggos init` saves for a first node. It lets the node create a cluster, once."""
     return MemberRecord(NO_CLUSTER_ID, node)
 
 
@@ -56,29 +56,29 @@ def decode_record(data: bytes, path: str) -> MemberRecord:
 
 
 class RecordStore(Protocol):
-    """The place where a node keeps the record of its cluster."""
+    """The interface for storing a node's cluster id and last known members outside its log."""
 
     async def load(self) -> MemberRecord | None:
-        """Return the record, or None if there is none. Raises ConfigError if it cannot be read."""
+        """Return the node's saved cluster id and last known members, or None. Raises ConfigError if they cannot be read."""
 
     async def save(self, record: MemberRecord) -> None:
-        """Replace the record atomically and durably. Raises a LoggosError if that fails."""
+        """Save the node's cluster id and last known members atomically and durably. Raises a LoggosError if that fails."""
 
 
 class DiskRecordStore:
-    """Keeps the record of a node that has no secrets directory in its data directory, where a wipe destroys it."""
+    """Stores a node's cluster id and last known members in its data directory. Nodes without a secrets directory use it."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
 
     async def load(self) -> MemberRecord | None:
-        """Return the record, or None if there is none."""
+        """Read the node's cluster id and last known members from its data directory, or return None if they were never saved."""
         if PATH not in await self._disk.list(""):
             return None
         return decode_record(await files.read_whole(self._disk, PATH), PATH)
 
     async def save(self, record: MemberRecord) -> None:
-        """Replace the record atomically and durably."""
+        """Write the node's cluster id and last known members to its data directory, atomically and durably."""
         await files.remove(self._disk, _TEMPORARY)
         await files.write_new(self._disk, _TEMPORARY, msgspec.json.encode(record))
         await self._disk.rename(_TEMPORARY, PATH)

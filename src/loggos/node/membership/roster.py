@@ -35,9 +35,10 @@ from loggos.storage.identity import NO_CLUSTER_ID
 
 
 class Roster:
-    """Holds the newest list of members that this node knows, admits peers by it, and keeps the node's record of it current.
+    """Holds the newest member list that this node knows, admits peers by it, and saves it to disk.
 
-    `record` is None while the members are those of the configuration's [voters]. The roster then changes nothing.
+    `record` is the saved form. It is None while the members are those in the configuration's [voters], and then this class
+    changes no connection.
     """
 
     def __init__(
@@ -66,7 +67,7 @@ class Roster:
 
     @property
     def slot(self) -> int:
-        """The log slot of the change that resulted in this list of members, or 0 if none is known."""
+        """The log slot of the latest change of members that this node knows, or 0 if it knows none."""
         return self.record.members_slot if self.record is not None else 0
 
     @property
@@ -96,7 +97,7 @@ class Roster:
         self._adopt(record)
 
     async def set_cluster(self, cluster_id: int) -> None:
-        """Record durably that this node has founded the cluster with this id, or continues in it after `loggos recover`."""
+        """Save the id of the cluster that this node has created, or that it continues in after `loggos recover`."""
         record = self.record
         if record is not None and record.cluster_id != cluster_id:
             # A recovery may have lost changes, so the list is only a hint about addresses until the log replaces it.
@@ -104,7 +105,9 @@ class Roster:
             await self._save()
 
     def forget_changes(self) -> None:
-        """Return to the configured members, because a recovery or a restore has resulted in a log without any change of them."""
+        """Reset the member list to that of the configuration, because the log has no change of members after a recovery or
+        restore.
+        """
         record = self.record
         if record is not None and record.members and not record.members_slot:
             self._adopt(replace(record, joined=0, members=tuple(configured_nodes(self._config))))
@@ -112,7 +115,7 @@ class Roster:
             self._env.spawner.spawn(self._keep_saving(), "save-members")
 
     def update(self, slot: int, nodes: Iterable[NodeInfo]) -> None:
-        """Adopt the members that were chosen in log slot `slot`, unless a newer list is known."""
+        """Adopt `nodes` as the member list that was committed in log slot `slot`, unless this node knows a newer one."""
         if slot <= self.slot:
             return
         record = self.record or MemberRecord(self._mesh.hello.cluster_id, self._config.id)
@@ -137,7 +140,10 @@ class Roster:
             listener()
 
     def with_record(self, hello: Hello) -> Hello:
-        """Return this node's handshake message with its address and joining slot, if it takes its members from the log."""
+        """Return the handshake message `hello` with this node's address and the log slot in which it joined the cluster.
+
+        It is unchanged if the node's members come from the configuration's [voters].
+        """
         record = self.record
         if record is None:
             return hello
@@ -151,7 +157,7 @@ class Roster:
                 self._saved = record
 
     async def _keep_saving(self) -> None:
-        """Save the present record, and retry after failures until that succeeds or a later call takes over."""
+        """Save the node's current member list to disk, and retry after failures until that succeeds or the list changes again."""
         record = self.record
         has_failed = False
         while self.record is record:
@@ -165,7 +171,10 @@ class Roster:
             await asyncio.sleep(DISK_FULL_RETRY_MS / 1000)
 
     def cluster_id_among(self, hellos: Iterable[Hello]) -> int:
-        """Return the cluster id that this empty node adopts from a peer that takes its members from the log, or 0 if none."""
+        """Return the cluster id that a node with an empty data directory adopts from its peers' handshake messages, or 0.
+
+        A peer counts if it is in the cluster that this node has saved or, if none is saved, if it gets its members from the log.
+        """
         known = self.record.cluster_id if self.record is not None else NO_CLUSTER_ID
         for hello in hellos:
             is_ours = known in (hello.cluster_id, hello.recovered_from) if known else bool(hello.address)
@@ -176,7 +185,7 @@ class Roster:
     # --- peers ------------------------------------------------------------------------------------------------------------------
 
     def is_member(self, hello: Hello) -> bool:
-        """Return whether the sender of a handshake message is in the list, and is not another node with the same id."""
+        """Return whether the sender of the handshake message `hello` is a known member, and not another node with the same id."""
         info = self.nodes.get(NodeId(hello.node))
         return info is not None and info.joined == hello.joined
 
@@ -190,13 +199,16 @@ class Roster:
         return not self.is_member(hello) and 0 < self.slot >= hello.joined
 
     def is_stored_by_majority(self) -> bool:
-        """Return whether a majority of the voters reports that its disk records this list of members, or a later one."""
+        """Return whether a majority of the voters has reported that it has this node's member list, or a later one, on disk."""
         hellos = [self._mesh.hello if node == self._config.node else self._mesh.hello_of(node) for node in self.voters]
         stored = [hello for hello in hellos if hello is not None and self.is_member(hello) and hello.members_slot >= self.slot]
         return 2 * len(stored) > len(hellos)
 
     def _is_unwelcome(self, hello: Hello) -> bool:
-        """Return whether a removed peer must be rejected: a successor needs its id, or the voters do not need it any more."""
+        """Return whether the sender of the handshake message `hello` was removed from the cluster and must be rejected.
+
+        That is so once another node has its id, or a majority of the voters has stored its removal.
+        """
         return self.is_removed(hello) and (hello.node in self.nodes or self.is_stored_by_majority())
 
     def admit(self, hello: Hello) -> None:
@@ -221,7 +233,9 @@ class Roster:
             raise PeerError(f"node {node} is not a member: add nodes with `loggos join`, not in the configuration")
 
     def drop_departed(self) -> None:
-        """Disconnect the peers that have left the cluster and are not needed any more, and stop dialling guests that are gone."""
+        """Disconnect the removed nodes that consensus does not need any more, and stop dialling non-members that have
+        disconnected.
+        """
         for node in list(self._mesh.links):
             hello = self._mesh.hello_of(node)
             info = self.nodes.get(node)

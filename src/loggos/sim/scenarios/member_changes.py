@@ -50,7 +50,10 @@ OTHER_PEER_PORT: Final = PEER_PORT + 1
 
 
 def _operation(rng: RandomStream, voters: list[str], others: list[str]) -> Args:
-    """Generate the arguments of an operator's action. The fractions select among the machines that qualify at its time."""
+    """Generate the random arguments of a simulated operator's action, such as adding or removing a node.
+
+    They include fractions from 0 to 1, which pick among the machines that are eligible when the action runs.
+    """
     return {
         "which": round(rng.random(), 6),
         "through": round(rng.random(), 6),
@@ -82,11 +85,11 @@ class Machine:
         return f"{self.host.address}:{self.port}"
 
     async def load(self) -> MemberRecord | None:
-        """Return the node's record of its cluster."""
+        """Return the cluster id and last known members that the simulated node has saved."""
         return self.record
 
     async def save(self, record: MemberRecord) -> None:
-        """Replace the node's record of its cluster."""
+        """Save the simulated node's cluster id and last known members, where they survive a wipe of its disk."""
         self.record = record
 
 
@@ -114,7 +117,10 @@ class ChangingCluster(SimCluster):
         return msgspec.structs.replace(config, voters={**voters, str(machine.node): machine.address})
 
     def components_of(self, host: SimHost) -> Components:
-        """Return the classes of a host's node, with its record, and with an engine that makes only survivable changes."""
+        """Return the components of the simulated node on `host`, including the store of its saved member list.
+
+        Its consensus engine refuses changes of members that would leave a majority of the voters without data.
+        """
         machine = self.machines[host.name]
         cluster = self
 
@@ -177,7 +183,7 @@ class ChangingCluster(SimCluster):
         self._set_up()
 
     def ask(self, through: Machine, request: Callable[[MembershipService], Coroutine[Any, Any, Any]]) -> None:
-        """Send an operator's request to the node on a machine, if that has started. Its outcome shows only in the log."""
+        """Run an operator's `request` to change the members on the simulated machine `through`, and ignore its result."""
 
         async def main(env: Environment) -> None:
             with suppress(CommandRejectedError, NotReadyError):
@@ -186,7 +192,7 @@ class ChangingCluster(SimCluster):
         through.host.start(main, "operator")
 
     def _set_up(self) -> None:
-        """Free the machines that have stopped as removed, and start a node on each free machine that the log lists."""
+        """Wipe the simulated machines whose node has stopped after its removal, and start the nodes that the log has added."""
         self.env.loop.call_later(SET_UP_S, self._set_up, context=self.env.context)
         for name, machine in self.machines.items():
             is_notified = machine.has_stopped or (machine.record is not None and machine.record.is_removed)
@@ -207,7 +213,7 @@ class ChangingCluster(SimCluster):
     # --- members ----------------------------------------------------------------------------------------------------------------
 
     def listed(self, membership: Membership) -> tuple[NodeInfo, ...]:
-        """Return the nodes in a membership, also in one that has never changed."""
+        """Return the nodes of a consensus membership with their addresses, which are the initial ones if it has never changed."""
         if membership.version:
             return decode_details(membership).nodes
         return tuple(NodeInfo(node, 0, f"{self.hosts[node - 1].address}:{PEER_PORT}", True, True) for node in membership.voters)
@@ -245,7 +251,10 @@ class ChangingCluster(SimCluster):
     # --- checks -----------------------------------------------------------------------------------------------------------------
 
     def classify_stops(self) -> None:
-        """Sort the errors that stopped nodes. Whether a node was right to stop as removed was checked when it did."""
+        """Classify the errors that stopped simulated nodes.
+
+        A stop after a node's removal is left out, since it was checked then.
+        """
         self.env.failures[:] = [failure for failure in self.env.failures if not isinstance(failure.error, NodeRemovedError)]
         super().classify_stops()
 
@@ -273,7 +282,7 @@ class ChangingCluster(SimCluster):
         return len(positions) == 1 and not any(self._can_be_notified(each, members) for each in self.machines.values())
 
     def _can_be_notified(self, machine: Machine, members: list[Machine]) -> bool:
-        """Return whether a machine still runs a removed node, although that knows the address of a present member."""
+        """Return whether `machine` still runs a removed node that dials one of `members`, and so will learn of its removal."""
         node = self.nodes.get(machine.host.name)
         if machine in members or node is None or not machine.host.is_running:
             return False

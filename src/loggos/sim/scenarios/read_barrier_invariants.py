@@ -48,7 +48,7 @@ class ReadBarrierChecker:
         self._requests[node, context] = self._delivered, self._heartbeat_replies
 
     def confirmed(self, requests: Iterable[tuple[NodeId, int]], quorum: int) -> None:
-        """Record the size of a quorum on the leader that answers these read barriers. Their nodes may know other voters."""
+        """Record the leader's quorum size for the linearizable reads `requests`, since the asking nodes may know other voters."""
         self._quorums.update(dict.fromkeys(requests, quorum))
 
     def granted(self, node: NodeId, reads: Iterable[tuple[int, Slot]], quorum: int) -> None:

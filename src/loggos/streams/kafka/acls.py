@@ -72,7 +72,7 @@ async def change_users(
 
 
 async def _change_grants(broker: Broker, caller: Caller, grants: Sequence[Grant], field: str) -> dict[Grant, dict[str, Any]]:
-    """Apply these grants as the `field` "add" or "remove" of ChangeGrants commands, and return the result for each."""
+    """Add or remove `grants` for a Kafka ACL request, as `field` is "add" or "remove". Return the error fields for each grant."""
     results: dict[Grant, dict[str, Any]] = {}
     for first in range(0, len(grants), KAFKA_ACLS_PER_COMMAND_MAX):
         some = tuple(grants[first : first + KAFKA_ACLS_PER_COMMAND_MAX])

@@ -126,7 +126,7 @@ RULES: Final[Mapping[str, Rule]] = {
 
 
 def authorized(api: Api) -> Api:
-    """Return the API with a handler that applies its rule first."""
+    """Return a copy of a Kafka API's definition whose handler first checks that the client is authorized for the request."""
     rule = RULES.get(api.name)
     if rule is None:
         return api._replace(handler=_refusing_handler(api.name))

@@ -22,7 +22,7 @@ class Caller:
         self._audits_left = AUDITED_DENIALS_MAX
 
     def begin_request(self) -> None:
-        """Renew the number of denials that are written to the audit log."""
+        """Reset the limit on how many denials of one Kafka request are written to the audit log."""
         self._audits_left = AUDITED_DENIALS_MAX
 
     def allows(self, operation: Operation, resource: ResourceType, name: str = CLUSTER_NAME) -> bool:

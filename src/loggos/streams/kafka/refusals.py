@@ -15,17 +15,21 @@ _NO_OFFSET: Final = {"committed_offset": -1, "metadata": ""}
 
 
 def with_fields(**fields: Any) -> Refusal:
-    """Return the refusal that consists of the error and these constant fields."""
+    """Return a function that builds the response to a refused Kafka request from the error and the constant `fields`."""
     return lambda asked, error: error | fields
 
 
 def under_name(field: str) -> Refusal:
-    """Return the refusal of an item that is a name. It repeats the name in `field`."""
+    """Return a function that builds the response entry for a refused name in a Kafka request: the error, and the name in `field`.
+    """
     return lambda name, error: {field: name, **error}
 
 
 def for_each(items: str, results: str, refusal: Refusal) -> Refusal:
-    """Return the refusal of a whole request that has the error at its top, and in a result for each item of its list `items`."""
+    """Return a function that builds the response to a refused Kafka request, with the error at the top level and per item.
+
+    `refusal` turns each item of the request's list field `items` into an entry of the response's list field `results`.
+    """
     return lambda message, error: {results: [refusal(item, error) for item in getattr(message, items) or ()], **error}
 
 
@@ -34,12 +38,12 @@ def _numbered(numbers: Iterable[int], fields: Fields, key: str = "partition_inde
 
 
 def topic(entry: Any, error: Fields) -> Fields:
-    """Refuse a topic as a whole."""
+    """Return the response entry that refuses a topic of a Kafka request: the topic's name and the fields in `error`."""
     return {"name": entry.name, **error}
 
 
 def partitions(entry: Any, error: Fields) -> Fields:
-    """Refuse each partition of a topic, in the layout that most APIs share."""
+    """Return the response entry that refuses a topic of a Kafka request, with `error` in each partition, as most APIs expect."""
     return {"name": entry.name, "partitions": _numbered([one.partition_index for one in entry.partitions], error)}
 
 

@@ -34,7 +34,10 @@ class StaleMetadataError(Exception):
 
 
 class Review:
-    """One request while its authorization rule is applied. `is_current` means that the broker has just caught up with the log."""
+    """The authorization of one Kafka request, which may answer the request, remove items from it, or change its response.
+
+    `is_current` means that the broker has just caught up with the metadata log.
+    """
 
     __slots__ = ("_amendments", "broker", "caller", "is_answered", "is_current", "request", "response")
 
@@ -48,7 +51,7 @@ class Review:
         self._amendments: list[Callable[[Mapping[str, Any]], Fields]] = []
 
     def apply(self, steps: Iterable[Step]) -> Review:
-        """Run the steps until one of them answers the request, and return this review."""
+        """Run the authorization checks `steps` on the Kafka request until one of them answers it, and return `self`."""
         self.caller.begin_request()
         for step in steps:
             step(self)
@@ -61,20 +64,20 @@ class Review:
         return None if self.caller.check(operation, resource, name) else denial(operation, resource)
 
     def answer(self, response: Response) -> None:
-        """Respond without calling the handler."""
+        """Answer the Kafka request being authorized with `response`, so that its handler is not called."""
         self.is_answered = True
         self.response = response
 
     def change_request(self, **fields: Any) -> None:
-        """Replace fields of the message that the handler receives."""
+        """Replace fields of the Kafka request being authorized, before its handler receives it."""
         message = self.request.message
         is_named_tuple = isinstance(message, tuple)
         self.request = self.request._replace(message=message._replace(**fields) if is_named_tuple else replace(message, **fields))
 
     def remove_refused(self, items: str, results: str, refuse: Callable[[Any], Fields | None]) -> bool:
-        """Remove the items for which `refuse` returns a result from the request's list `items`. Return whether there were any.
+        """Remove the denied items from the Kafka request's list field `items`, and return whether there were any.
 
-        Their results are appended to the response's list `results`.
+        `refuse(item)` returns None for an allowed item, and otherwise an error entry for the response's list field `results`.
         """
         kept = []
         refused = []
@@ -90,25 +93,32 @@ class Review:
         return bool(refused)
 
     def split(self, items: str, results: str, refuse: Callable[[Any], Fields | None]) -> None:
-        """Do what `remove_refused` does, and skip the handler if no item is left, since an empty list often means "all"."""
+        """Remove the denied items from the Kafka request's list field `items`, and skip the handler if none is left.
+
+        `refuse(item)` returns None for an allowed item, and otherwise an error entry for the response's list field `results`. The
+        handler is skipped because an empty list often means "all".
+        """
         if self.remove_refused(items, results, refuse) and not getattr(self.request.message, items):
             self.answer({})
 
     def amend(self, changed_fields: Callable[[Mapping[str, Any]], Fields]) -> None:
-        """Replace fields of the response. The function sees the response as amended by all later steps."""
+        """Register a function that, given the response to the Kafka request being authorized, returns fields to replace in it.
+
+        Such functions run in the reverse order of their registration.
+        """
         self._amendments.append(changed_fields)
 
     def amend_each(self, results: str, change: Callable[[Fields], Fields]) -> None:
-        """Replace each result in the response's list `results`."""
+        """Arrange for `change` to be applied to each entry of the list field `results` in the response to this Kafka request."""
         self.amend(lambda response: {results: [change(result) for result in response.get(results, ())]})
 
     @property
     def has_amendments(self) -> bool:
-        """Whether `amended` changes a response."""
+        """Whether authorization has to change the handler's response to this Kafka request."""
         return bool(self._amendments)
 
     def amended(self, response: Response) -> Response:
-        """Return the response that the client gets in place of this one."""
+        """Return a Kafka handler's response with the changes that authorization requires, such as errors for denied topics."""
         if response is not None:
             for changed_fields in reversed(self._amendments):
                 response = {**response, **changed_fields(response)}
@@ -125,13 +135,16 @@ def denial(operation: Operation, resource: ResourceType) -> Fields:
 
 
 def error_only(asked: Any, error: Fields) -> Fields:
-    """Return the refusal that consists of the error alone."""
+    """Return a response to a refused Kafka request that has only the fields in `error`. The request `asked` is not used."""
     return error
 
 
 @dataclass(frozen=True, slots=True)
 class Require:
-    """Refuses the whole request unless the operation is allowed on the resource that the field `name` names, or the cluster."""
+    """An authorization step that refuses a whole Kafka request unless the client may perform `operation` on a resource.
+
+    That resource is the cluster, or the one that the request's field `name` names.
+    """
 
     operation: Operation
     resource: ResourceType
@@ -190,7 +203,10 @@ class ListDescribable:
 
 @dataclass(frozen=True, slots=True)
 class ReportOperations:
-    """Reduces the authorized operations (KIP-430) in `field` of each result in the list `results` to the client's own."""
+    """An authorization step that limits the authorized operations (KIP-430) in a Kafka response to those the client may perform.
+
+    They are in the field `field` of each entry of the response's list `results`.
+    """
 
     resource: ResourceType
     results: str

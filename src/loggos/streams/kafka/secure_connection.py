@@ -134,7 +134,10 @@ class SecureConnection(KafkaConnection):
     # --- admission --------------------------------------------------------------------------------------------------------------
 
     def accepts(self, key: int) -> bool:
-        """Return whether a client that is not admitted yet may use this API. If it may do so anonymously, admit it."""
+        """Return whether a client that has not signed in may send the Kafka API `key`.
+
+        If allowed, it becomes an anonymous client.
+        """
         if key in _BEFORE_SIGN_IN:
             return True
         if self._may_be_anonymous():
@@ -144,13 +147,15 @@ class SecureConnection(KafkaConnection):
         return False
 
     def begin_sasl(self, mechanism: Mechanism, *, uses_raw_tokens: bool) -> None:
-        """Expect the messages of this SASL mechanism next: as frames of their own, or else in SaslAuthenticate requests."""
+        """Expect the messages of this SASL mechanism next: as bare frames with `uses_raw_tokens`, else in SaslAuthenticate
+        requests.
+        """
         self.mechanism = mechanism
         self._frame_bytes = _TOKEN_BYTES if uses_raw_tokens else _SIGN_IN_FRAME_BYTES
         self._parse = RawToken if uses_raw_tokens else RawRequest
 
     def admit(self, principal: Principal) -> None:
-        """Serve the client with these rights, until they change."""
+        """End the sign-in phase of a Kafka connection, and serve the client as `principal` until that user's rights change."""
         if self._transport.is_closing():
             return
         self._stop_deadline()

@@ -46,7 +46,10 @@ class SecureKafkaServer(KafkaServer):
         )
 
     def _evict_idlest(self) -> None:
-        """Close a connection to stay within the limit. A flood of clients that never sign in displaces its own oldest."""
+        """Close a connection to stay within the connection limit.
+
+        If many clients have not signed in, it is the oldest of those.
+        """
         if len(self._signing_in) > self._connections_max // SIGNING_IN_SHARE:
             oldest = next(iter(self._signing_in))
             del self._signing_in[oldest]

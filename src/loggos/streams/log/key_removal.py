@@ -24,10 +24,10 @@ from loggos.streams.log.writer import PartitionWriter
 
 
 class KeySearch(NamedTuple):
-    """Where a log has records of a key, other than bare tombstones.
+    """The result of searching a partition's log for the records of one key, apart from tombstones without headers.
 
-    `segments` have one before the offset that was asked for, or will once the journal is drained. `has_later` means that there
-    is one at or after that offset.
+    `segments` have such a record before the search's end offset, or will once the write-ahead journal is flushed to them.
+    `has_later` means that there is one at or after that offset.
     """
 
     segments: list[Segment]
@@ -67,7 +67,7 @@ async def search(log: PartitionLog, key: bytes, end: int) -> KeySearch:
 
 
 async def _stored(log: PartitionLog) -> AsyncIterator[tuple[Segment | None, Buffer]]:
-    """Yield buffers of the batches that the log has at this call, each with its segment, or None if that is not chosen yet."""
+    """Yield all record batches of a partition's log as (segment, buffer) pairs. The segment is None if none is assigned yet."""
     segments = list(log.segments)
     filed = log.filed
     unfiled = [(segments[-1] if each.end <= log.submitted else None, each.records) for each in log.recent if each.base >= filed]

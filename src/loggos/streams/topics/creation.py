@@ -64,10 +64,10 @@ def _add_partition_commands(topic: TopicId, previous_count: int, assignment: Ass
 
 
 def with_goal(commands: Sequence[Command], replication_factor: int, *, is_pinned: bool) -> list[Command]:
-    """Return the commands of `plan_topic` or `plan_partitions` in a form that also informs the rebalancer.
+    """Return commands that create a topic or add partitions, extended by what the partition rebalancer needs to know.
 
     `replication_factor` is the number of replicas to reach when the cluster has enough brokers, and `is_pinned` means that a user
-    chose the assignment. The result needs REBALANCE_LEVEL.
+    chose the assignment. All nodes must support the feature level REBALANCE_LEVEL.
     """
     found: list[Command] = []
     for each in commands:

@@ -40,7 +40,10 @@ class BrokerLayout(NamedTuple):
 
 
 class MovePlan:
-    """One round of planning. Each decision assumes that the moves in progress, and the earlier ones of this round, succeed."""
+    """Plans one round of partition reassignments, which replace missing replicas and balance the brokers.
+
+    Each decision assumes that the reassignments in progress, and the earlier ones of this round, succeed.
+    """
 
     def __init__(self, topics: Topics, layout: BrokerLayout) -> None:
         self._topics = topics
@@ -102,7 +105,10 @@ class MovePlan:
         return self._reduced(row, nodes)
 
     def _reduced(self, row: PartitionRow, nodes: Sequence[int]) -> Nodes:
-        """Return `nodes` without the leaving ones that no broker can replace, as far as that is allowed and safe."""
+        """Return `nodes`, the planned replicas of the partition `row`, without the departing nodes that no broker can replace.
+
+        Such a node is kept if dropping it is unsafe, or if its drain does not allow a lower replication factor.
+        """
         staying = [node for node in nodes if node in self._racks]
         has_every_broker = bool(staying) and len(staying) == len(self._racks)
         # Otherwise the smaller ISR could stop acks=all writes, or be a single disk.
@@ -122,7 +128,8 @@ class MovePlan:
         return crowding([self._racks[node] for node in nodes])
 
     def _better_replicas(self, row: PartitionRow) -> Nodes:
-        """Return the partition's nodes after the best exchange of one replica, or unchanged if none is an improvement."""
+        """Return the replica nodes of the partition `row`, with one replica moved if that improves rack spread or broker balance.
+        """
         load = self._load
         racks = self._racks
         best = row.replicas
@@ -148,9 +155,9 @@ class MovePlan:
 
 
 class Rebalancer:
-    """Paces the planning of moves for a controller, because each round reads all partitions.
+    """Decides when the controller plans partition reassignments. It limits their rate, because planning reads all partitions.
 
-    `layout` returns None while the cluster's members have never changed, and then nothing is moved.
+    `layout()` returns the brokers and their racks, or None if the members have never changed, and then nothing is moved.
     """
 
     def __init__(self, topics: Topics, layout: Callable[[], BrokerLayout | None]) -> None:

@@ -26,7 +26,10 @@ def may_have_data(topics: Topics, replica: Replica) -> bool:
 
 
 def drop_node(topics: Topics, node: int, *, accepts_loss: bool) -> None:
-    """Drop the settings and replicas of a removed node. Last copies stay recorded unless `accepts_loss` is true."""
+    """Remove the broker settings and the partition replicas of a node that has left the cluster.
+
+    A partition of which it had the last in-sync replica stays assigned to it, unless `accepts_loss` is true.
+    """
     if node in topics.broker_settings:
         topics.broker_settings.drop(node)
     for partition in [each for each in topics.partitions if node in each.replicas]:
@@ -38,7 +41,7 @@ def drop_node(topics: Topics, node: int, *, accepts_loss: bool) -> None:
 
 
 def _without(partition: PartitionRow, node: int) -> PartitionRow:
-    """Return the partition without its replica on `node`, and with the same replication factor as its goal."""
+    """Return the partition without its replica on `node`. It keeps its replication factor, so the replica is replaced later."""
     replicas = tuple([each for each in partition.replicas if each != node])
     isr = tuple([replica for replica in partition.isr if replica.node != node])
     adding = tuple([each for each in partition.adding if each != node])
