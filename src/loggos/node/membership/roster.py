@@ -105,9 +105,7 @@ class Roster:
             await self._save()
 
     def forget_changes(self) -> None:
-        """Reset the member list to that of the configuration, because the log has no change of members after a recovery or
-        restore.
-        """
+        """Reset the member list to the configured one, since a recovered or restored log has no change of members."""
         record = self.record
         if record is not None and record.members and not record.members_slot:
             self._adopt(replace(record, joined=0, members=tuple(configured_nodes(self._config))))
@@ -233,9 +231,7 @@ class Roster:
             raise PeerError(f"node {node} is not a member: add nodes with `loggos join`, not in the configuration")
 
     def drop_departed(self) -> None:
-        """Disconnect the removed nodes that consensus does not need any more, and stop dialling non-members that have
-        disconnected.
-        """
+        """Disconnect removed nodes that consensus does not need any more, and stop dialling disconnected non-members."""
         for node in list(self._mesh.links):
             hello = self._mesh.hello_of(node)
             info = self.nodes.get(node)

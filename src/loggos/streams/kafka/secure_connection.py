@@ -147,9 +147,7 @@ class SecureConnection(KafkaConnection):
         return False
 
     def begin_sasl(self, mechanism: Mechanism, *, uses_raw_tokens: bool) -> None:
-        """Expect the messages of this SASL mechanism next: as bare frames with `uses_raw_tokens`, else in SaslAuthenticate
-        requests.
-        """
+        """Expect SASL messages for `mechanism` next: bare frames with `uses_raw_tokens`, else SaslAuthenticate requests."""
         self.mechanism = mechanism
         self._frame_bytes = _TOKEN_BYTES if uses_raw_tokens else _SIGN_IN_FRAME_BYTES
         self._parse = RawToken if uses_raw_tokens else RawRequest
