@@ -110,7 +110,8 @@ def _confirm(lines: list[str]) -> None:
 def _report(erasure: dict[str, Any], lines: list[str], what: str, *, as_json: bool) -> None:
     """Print the result of an erasure. Raises CommandError if it is incomplete."""
     if erasure["is_complete"]:
-        lines.append(f"No node's data directory holds {what}.")
+        has_snapshots = any(each["kind"] == "snapshot" for each in erasure["remains"])
+        lines.append(f"No node's data directory holds {what}{', unless a snapshot keeps it' if has_snapshots else ''}.")
     for title, is_on_nodes in (("Not erased:", True), ("What else remains:", False)):
         messages = [f"  - {each['message']}" for each in erasure["remains"] if each["is_on_nodes"] == is_on_nodes]
         lines += [title, *messages] if messages else []

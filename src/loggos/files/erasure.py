@@ -206,7 +206,7 @@ class FileEraser:
         return ["it is still writing blocks that may hold deleted bytes"]
 
     async def find_blocks(self) -> tuple[list[int], list[str]]:
-        """Return the finished blocks on this node that hold bytes which no file uses."""
+        """Return the finished blocks on this node that hold bytes which no file uses, or that left before they were read."""
         node = self._files.node
         blocks = [each for each in self._machine.blocks.all if not each.lease and node in (*each.holders, *each.damaged)]
         used = {block.id: array("Q") for block in blocks}
@@ -216,11 +216,17 @@ class FileEraser:
                     used[block_id].append(offset << 32 | size)
         found = []
         async for block in paced(blocks):
-            if block.id in self._files.block_store.held and await self._has_leftovers(block, used.pop(block.id)):
+            is_held = block.id in self._files.block_store.held
+            if await self._has_leftovers(block, used.pop(block.id)) if is_held else self._has_moved_away(block.id):
                 found.append(block.id)
                 if len(found) == BLOCKS_MAX:
                     return found, [f"it has more blocks with deleted bytes than the {BLOCKS_MAX} that one erasure repacks"]
         return found, []
+
+    def _has_moved_away(self, block_id: int) -> bool:
+        """Return whether a block has left this node since the search began. Its next holder may not have searched it either."""
+        block = self._machine.blocks.all.get(block_id)
+        return block is not None and bool(block.holders) and self._files.node not in (*block.holders, *block.damaged)
 
     async def _has_leftovers(self, block: Block, used: Sequence[int]) -> bool:
         """Return whether the block's file has anything but zeros outside the ranges in `used`, or cannot be read there."""

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
+from msgspec.structs import replace
 
 from loggos.app.backup.maintenance import prune
 from loggos.app.backup.state_machine import BeginBackup
@@ -303,6 +306,35 @@ def test_a_write_beyond_the_committed_end_of_a_pack_is_erased(one):
     pack.write(len(pack.data), SECRET)
     assert erase(one, "erase_file", "/failed").repacked_blocks == 1 and not on_disks(one)
     assert content_of(one, "/kept") == b"kept"
+
+
+def test_a_block_that_moves_to_another_node_during_the_search_is_repacked(one):
+    one.files("PUT", "/a/b/c/kept", "CREATE", b"kept")
+    context = one.brokers[1].context
+    eraser = context.erasure.files
+    assert one.run(eraser.close_packs(), context.env) == []
+    blocks = eraser._files.machine.blocks.all
+    held = eraser._files.block_store.held
+    (block,) = blocks
+
+    def move_away():
+        blocks.put(replace(block, holders=(2,)))
+        del held[block.id]
+
+    async def find():
+        asyncio.get_running_loop().call_soon(move_away)
+        found, _ = await eraser.find_blocks()
+        blocks.put(block)
+        held[block.id] = None
+        return found
+
+    assert one.run(find(), context.env) == [block.id]
+
+
+def test_a_missing_directory_of_blocks_is_named_and_stops_no_process(one):
+    del one.cluster.hosts[0].device.directory("data").entries["blocks"]
+    (blocker,) = blockers(erase(one, "erase_file", "/gone"))
+    assert "its blocks cannot be checked" in blocker
 
 
 def test_snapshots_that_keep_a_file_are_named_and_stay_readable(one):

@@ -24,6 +24,7 @@ from loggos.app.erasure.messages import (
     WriteTombstones,
     decode,
 )
+from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment, Log
 from loggos.files.errors import FilesError
@@ -82,7 +83,10 @@ class ErasureWorker(BaseLogListener):
         elif isinstance(request.step, WriteTombstones | RemoveValues):
             result = await self._erase_key(request.step)
         else:
-            result = await self._erase_file(request.step)
+            try:
+                result = await self._erase_file(request.step)
+            except (StorageError, OutOfSpaceError, FileNotFoundError) as error:  # the block store outlives these
+                result = StepResult(self._problems("block", [f"its blocks cannot be checked: {error}"]))
         self._results[request.id] = result
         if len(self._results) > RESULTS_KEPT:
             del self._results[next(iter(self._results))]
