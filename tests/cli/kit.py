@@ -14,11 +14,12 @@ from loggos.host.processes import child_environment
 
 LOGGOS = [sys.executable, "-m", "loggos"]
 DEADLINE_S = 300
+OWN_CLUSTER = ("LOGGOS_CLUSTER", "LOGGOS_KAFKA", "LOGGOS_PROFILE")
 
 
 def environment(**more: str) -> dict[str, str]:
     """The environment for a command, without the variables that would point it at the developer's own cluster."""
-    inherited = {name: value for name, value in child_environment().items() if name not in ("LOGGOS_CLUSTER", "LOGGOS_KAFKA")}
+    inherited = {name: value for name, value in child_environment().items() if name not in OWN_CLUSTER}
     return inherited | more
 
 

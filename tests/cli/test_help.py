@@ -40,7 +40,7 @@ def test_every_command_has_help_for_each_parameter_and_an_example_that_parses() 
         for example in examples:
             words = shlex.split(example.rpartition(" | ")[2].partition(" > ")[0])
             assert words[: len(path) + 1] == ["loggos", *path]
-            command.make_context(path[-1], words[len(path) + 1 :])
+            command.make_context(path[-1], words[len(path) + 1 :]).close()
 
 
 @pytest.mark.parametrize("markup", [None, "markdown"], ids=["plain", "terminal"])

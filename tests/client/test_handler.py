@@ -12,7 +12,7 @@ from kazoo.handlers.threading import SequentialThreadingHandler
 
 from loggos.base.limits import CONNECT_TRIES_SHORT
 from loggos.client.connection.async_driver import AsyncDriver
-from loggos.client.connection.handler import FailoverHandler
+from loggos.client.connection.failover import FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
 from loggos.client.connection.session import ClientSession
 from loggos.client.locking.held import SAFE_SHARE

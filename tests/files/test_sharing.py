@@ -5,15 +5,15 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from loggos.app.drain_survey import DrainSurvey
+from loggos.app.drain_progress import DrainSurvey
 from loggos.files.blocks import placement
+from loggos.files.blocks.fill_plan import SharePlan
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.blocks.records import AdminState, Block, DataNode
-from loggos.files.blocks.sharing import SharePlan
 from loggos.node.registrations.state_machine import Drain
+from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.rebalancing import BrokerLayout
 from loggos.streams.topics.records import BrokerRow
-from loggos.streams.topics.rules import Topics
 
 
 def manager(racks, *blocks):

@@ -18,8 +18,8 @@ from loggos.jobs.ledger.entries import TaskCommitted
 from loggos.jobs.memory_estimates import size_of
 from loggos.jobs.records import REDUCE, JobSettings, JobSpec, StepPlan, TaskAttempt
 from loggos.jobs.shipping import pickle_by_value
-from loggos.jobs.steps.external_commands import CommandStep
 from loggos.jobs.steps.sorting import SortStep
+from loggos.jobs.steps.streaming_step import CommandStep
 from tests.jobs.kit import command, text
 from tests.jobs.test_hadoop_streaming import LIB, stream
 

@@ -7,7 +7,7 @@ import tomllib
 
 import pytest
 
-from loggos.app.member_records import SecretsRecordStore
+from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.errors import ConfigError
 from loggos.cli import systemd
 from loggos.cli.bootstrap import StartOptions, init_from_backup, prepare_founder, update_config

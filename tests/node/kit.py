@@ -19,12 +19,12 @@ from loggos.host.loop import run as run_loop
 from loggos.node.batch import parse_runs
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.feature_levels import NEWEST_LEVEL
-from loggos.node.member import ClusterMember, MemberComponents
-from loggos.node.registry import StateMachineRegistry
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer
 from loggos.node.replica import Replica
+from loggos.node.startup import ClusterMember, MemberComponents
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.node.storage_sizes import StorageSizes
 from loggos.sim.environment.hosts import SimEnvironment, SimHost
 from loggos.storage.journal import Journal

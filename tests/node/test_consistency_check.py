@@ -20,7 +20,7 @@ from loggos.coordination.state_machine import CoordinationStateMachine, FastPath
 from loggos.node.consistency_check import is_due
 from loggos.node.digests import DIGEST_EVERY
 from loggos.node.feature_levels import NEWEST_LEVEL
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 from tests.coordination.kit import create, frame, set_data
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, in_simulation, until
 

@@ -10,12 +10,12 @@ import pytest
 from loggos.base.limits import RECOVERY_INDEX_GAP
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.node.disaster_recovery import install_recovered_state, new_identity, read_state, write_recovered_state
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.sim.environment.disk import SimDisk
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.storage import identity as identities
 from tests.node.kit import Cell, Ledger, SimSite, in_simulation, until
-from tests.node.test_member import CountingDisk, began, founding, host_of, site_of, writes
+from tests.node.test_startup import CountingDisk, began, founding, host_of, site_of, writes
 
 
 async def recover(cell: Cell, number: int, crash_at: int = 0) -> int:

@@ -12,7 +12,7 @@ from loggos.base.errors import NotReadyError
 from loggos.base.ids import Incarnation, NodeId
 from loggos.node.batch import encode_run
 from loggos.node.feature_levels import OLDEST_LEVEL
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.node.wire import EPOCH, FrameType
 from tests.node.kit import ECHO, LEDGER, Cell, CellNode, Echo, Ledger, Watcher, connect, connect_all, in_simulation, until
 

@@ -16,11 +16,11 @@ from loggos.base.ids import Index, NodeId, Slot, Stamps
 from loggos.consensus.types import Entry
 from loggos.node.batch import decode_stamps, encode_batch, encode_run
 from loggos.node.feature_levels import NEWEST_LEVEL, NO_LEVEL, NO_LEVELS, ClusterLevels, check_level_known
-from loggos.node.registry import StateMachineRegistry
 from loggos.node.replica import Replica
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import LEDGER, Cell, CellNode, Ledger, Outcome, SimSite, ThisRegistry, connect, in_simulation, until
-from tests.node.test_member import host_of
+from tests.node.test_startup import host_of
 
 NEXT = NEWEST_LEVEL + 1
 ALL = (1, 2, 3)

@@ -12,7 +12,7 @@ from loggos.consensus.types import Role
 from loggos.node.wire import BootstrapState
 from loggos.sim.environment.hosts import SimEnvironment
 from tests.node.kit import Cell, CellNode, OlderJournal, SimSite, in_simulation, until
-from tests.node.test_member import (
+from tests.node.test_startup import (
     CountingDisk,
     all_vote,
     began,

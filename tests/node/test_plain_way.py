@@ -20,7 +20,7 @@ from loggos.coordination.zookeeper.codec import INT32, encode_buffer
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.feature_levels import NEWEST_LEVEL
-from loggos.node.registry import FastPath, StateMachineRegistry
+from loggos.node.state_machine_registry import FastPath, StateMachineRegistry
 from tests.coordination.fake_log import FakeClock, FakeEntropy, FakeSpawner
 from tests.coordination.raw_client import OPEN, RawClient, settle
 from tests.node.kit import Echo

@@ -17,7 +17,7 @@ from loggos.base.steps import run_steps_on_chunks
 from loggos.coordination.sessions import Session
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.node import replay
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 from tests.node.kit import Cell, in_simulation, until
 from tests.storage.memory_disk import MemoryDisk

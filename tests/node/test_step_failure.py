@@ -9,7 +9,7 @@ from loggos.app.build import Components
 from loggos.base.ids import Incarnation, NodeId
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import Accept
-from loggos.node.member import MemberComponents
+from loggos.node.startup import MemberComponents
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.cluster import SimCluster
 from loggos.sim.scenarios.recorder import LogRecorder

@@ -51,7 +51,7 @@ def test_a_new_leaders_clock_goes_on_from_what_it_adopted() -> None:
         leader = await cell.until_led()
         await cell.propose(leader.number, b"a=1")
         await cell.until_equal()
-        await asyncio.sleep(20)
+        await asyncio.sleep(21)
         network = site_of(cell).world.network
         others = [number for number in cell.nodes if number != leader.number]
         for number in others:  # its Accept arrives, their votes do not

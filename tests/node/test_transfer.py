@@ -13,11 +13,11 @@ from loggos.base.errors import PeerError
 from loggos.base.ids import Incarnation, NodeId
 from loggos.base.limits import SNAPSHOT_TRANSFER_STALL_MS
 from loggos.base.steps import Steps
-from loggos.node.registry import SNAPSHOT_HEAD, StateMachineRegistry
 from loggos.node.replica import Replica
 from loggos.node.snapshots.manager import SnapshotManager
 from loggos.node.snapshots.meta import decode_meta
 from loggos.node.snapshots.receiver import SnapshotReceiver
+from loggos.node.state_machine_registry import SNAPSHOT_HEAD, StateMachineRegistry
 from loggos.node.wire import CHUNK, SLOT, FrameType
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore

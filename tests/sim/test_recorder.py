@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from loggos.base.ids import Index, NodeId, Slot
 from loggos.coordination.commands import ReapItem, encode_reap
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.sim.checkers.history import Request
 from loggos.sim.scenarios.recorder import LogRecorder, recording_registry
 from tests.coordination.kit import Driver, create, create_container, delete

@@ -11,7 +11,7 @@ from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import Incarnation, NodeId, Slot
-from loggos.storage import files, identity
+from loggos.storage import file_io, identity
 from loggos.storage.identity import Identity
 from loggos.storage.journal import open_journal
 from tests.storage.memory_disk import MemoryDisk, PowerCut
@@ -132,7 +132,7 @@ def test_an_identity_without_a_founding_is_of_a_cell_that_began_before_there_wer
     async def main() -> None:
         disk = MemoryDisk()
         old = b'{"cell":"main","node":2,"incarnation":1,"voters":[1,2,3],"has_journal":true,"is_lost":false,"format":1,'
-        await files.write_new(disk, "identity.json", whole(old))
+        await file_io.write_new(disk, "identity.json", whole(old))
         found = await identity.load(disk)
         assert found is not None and found.cluster_id == identity.LEGACY_CLUSTER_ID
         await identity.write(disk, found)

@@ -10,7 +10,7 @@ import pytest
 from loggos.base.errors import DamageError, OutOfSpaceError, StorageError
 from loggos.base.ids import Slot
 from loggos.base.limits import JOURNAL_SECTOR_BYTES
-from loggos.storage import files, records
+from loggos.storage import file_io, records
 from loggos.storage.journal import DIRECTORY, open_journal
 from loggos.storage.recovery import JournalRecovery, ScanResult, segment_path
 from loggos.storage.snapshots import SnapshotStore
@@ -93,7 +93,7 @@ def test_zeros_go_exactly_where_they_should() -> None:
         disk = MemoryDisk()
         file = await disk.open("f", create=True)
         await file.write(0, [b"x" * 1000])
-        await files.fill_with_zeros(file, 300, 700)
+        await file_io.fill_with_zeros(file, 300, 700)
         assert await file.read(0, 2000) == b"x" * 300 + bytes(400) + b"x" * 300
 
     asyncio.run(main())
@@ -104,7 +104,7 @@ def test_a_new_file_for_which_there_is_no_room_is_gone_again() -> None:
         disk = CountingDisk()
         disk.free = 10
         with pytest.raises(OutOfSpaceError):
-            await files.write_new(disk, "f", b"x" * 100)
+            await file_io.write_new(disk, "f", b"x" * 100)
         assert not disk.names and disk.open_files == 0
 
     asyncio.run(main())

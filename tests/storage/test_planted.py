@@ -10,7 +10,7 @@ import pytest
 from loggos.base.errors import DamageError
 from loggos.base.ids import Ballot, Slot
 from loggos.consensus.types import HardState
-from loggos.storage import files
+from loggos.storage import file_io
 from loggos.storage.journal import Journal
 from loggos.storage.records import Header
 from loggos.storage.recovery import JournalRecovery
@@ -72,7 +72,7 @@ def test_a_planted_mistake_of_recovery_is_found(recovery_type: type[JournalRecov
 
 
 class CutsDamageInTheMiddle(JournalRecovery):
-    def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
+    def check_no_later_batch(self, number: int, path: str, data: file_io.Contents, end: int, torn_batch: int | None) -> None:
         return
 
 

@@ -15,7 +15,7 @@ from loggos.base import limits
 from loggos.base.errors import ConfigError, DamageError, StorageError
 from loggos.base.ids import Ballot, Slot
 from loggos.consensus.types import Entry, EntryKind, HardState
-from loggos.storage import files, records
+from loggos.storage import file_io, records
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
 from loggos.storage.recovery import JournalRecovery, ScanResult, segment_path
 from tests.storage.histories import SEGMENT_BYTES, Batch, History, Model
@@ -447,13 +447,13 @@ def test_a_start_takes_little_memory_for_a_long_journal() -> None:
 
 
 def test_a_large_file_of_zeros_takes_no_memory() -> None:
-    async def main() -> files.Contents:
+    async def main() -> file_io.Contents:
         disk = MemoryDisk()
         file = await disk.open("large", create=True)
         await file.write((8 << 20) + 4, [b"end"])
         tracemalloc.start()
         try:
-            contents = await files.read_sparse(disk, "large")
+            contents = await file_io.read_sparse(disk, "large")
             assert tracemalloc.get_traced_memory()[1] < 4 << 20
             return contents
         finally:
@@ -461,7 +461,7 @@ def test_a_large_file_of_zeros_takes_no_memory() -> None:
 
     contents = asyncio.run(main())
     assert len(contents) == (8 << 20) + 7 and contents[-4:] == b"\0end"
-    assert files.end_of_data(contents) == len(contents) and not files.is_zero(contents)
-    assert files.is_zero(contents[: 8 << 20]) and files.end_of_data(contents[: 8 << 20]) == 0
-    files.release_pages(contents, 8 << 20)
+    assert file_io.end_of_data(contents) == len(contents) and not file_io.is_zero(contents)
+    assert file_io.is_zero(contents[: 8 << 20]) and file_io.end_of_data(contents[: 8 << 20]) == 0
+    file_io.release_pages(contents, 8 << 20)
     assert contents[-3:] == b"end", "what lies behind is still there"

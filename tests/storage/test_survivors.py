@@ -11,7 +11,7 @@ from loggos.base.errors import ConfigError, DamageError, OutOfSpaceError, Storag
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_SYNC_BYTES
 from loggos.consensus.types import Entry, EntryKind, HardState
-from loggos.storage import files, identity, records, snapshots
+from loggos.storage import file_io, identity, records, snapshots
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
 from loggos.storage.recovery import JournalRecovery, segment_path
 from loggos.storage.snapshots import SnapshotStore, snapshot_path
@@ -85,8 +85,8 @@ def test_every_file_is_closed_again() -> None:
 
 def test_a_torn_tail_ends_at_its_last_byte_that_is_not_zero() -> None:
     for last in (b"?", b"\1", b"\xff"):
-        assert files.end_of_data(b"a" + last + bytes(9)) == 2
-    assert files.end_of_data(bytes(9)) == 0
+        assert file_io.end_of_data(b"a" + last + bytes(9)) == 2
+    assert file_io.end_of_data(bytes(9)) == 0
 
 
 def test_what_is_set_aside_is_durable_in_its_new_place_before_it_is_gone_from_the_old() -> None:

@@ -17,10 +17,10 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/app/backup/repository.py", "Repository.__init__"): "any fsspec package: what it raises is shown as one line",
     ("src/loggos/app/backup/repository.py", "Repository._explained"): "the same, for reading and writing",
     (
-        "src/loggos/balance/pool/calls.py",
+        "src/loggos/balance/pool/retries.py",
         "AsyncCall._try",
     ): "the caller's function: its error is judged, and raised if it is the last",
-    ("src/loggos/balance/pool/calls.py", "_try_in_thread"): "the same, in a thread",
+    ("src/loggos/balance/pool/retries.py", "_try_in_thread"): "the same, in a thread",
     ("src/loggos/host/tls.py", "TlsConnection._deliver_all"): "a transport: it logs a protocol's error and closes the connection",
     (
         "src/loggos/balance/pool/maintenance.py",
@@ -35,7 +35,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
         "src/loggos/client/locking/watchdog.py",
         "LockWatchdog._run_callbacks",
     ): "the user's callbacks: other locks are still looked after",
-    ("src/loggos/files/webhdfs/server.py", "WebHdfsServer._handle"): "supervision: what fails is answered with 500, and reported",
+    ("src/loggos/files/webhdfs/router.py", "WebHdfsServer._handle"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/jobs/attempt.py", "Attempt.run"): "the user's job: what it raises fails the attempt, with record and traceback",
     ("src/loggos/jobs/steps/functions.py", "_FunctionTask._call_guarded"): "the same, for a record that may be skipped",
     ("src/loggos/jobs/replay.py", "replay_task"): "the same, to show or to debug it",
@@ -85,8 +85,8 @@ PRINTS: dict[str, str] = {
 # Dialect words that a released program or stored data depends on, as (path, word).
 DIALECT: dict[tuple[str, str], str] = {
     ("src/loggos/cli/node_process.py", "mend"): "the key of a hint in node.log",
-    ("src/loggos/node/member.py", "mend"): "the same",
-    ("src/loggos/node/member.py", "mended"): "a metric of release 0.1",
+    ("src/loggos/node/startup.py", "mend"): "the same",
+    ("src/loggos/node/startup.py", "mended"): "a metric of release 0.1",
     ("src/loggos/node/metric_specs.py", "mended"): "the same",
     ("src/loggos/sim/environment/nemesis.py", "mend"): "a key in saved fault schedules",
     ("src/loggos/jobs/runner.py", "told"): "an argument of release 0.1",

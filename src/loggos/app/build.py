@@ -16,13 +16,13 @@ from loggos.app.access import secure_process
 from loggos.app.backup.service import BackupsNodeService
 from loggos.app.connection_limits import ConnectionLimits
 from loggos.app.erasure.service import ErasureService
-from loggos.app.member_records import record_store
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
+from loggos.app.saved_members_store import record_store
 from loggos.app.services.base import DataService, NodeService, ServiceContext
 from loggos.app.services.coordination import CoordinationNodeService
-from loggos.app.services.members import MembersNodeService
+from loggos.app.services.drain import PlacementService
 from loggos.app.services.membership import MembershipService
-from loggos.app.services.placement import PlacementService
+from loggos.app.services.registrations import MembersNodeService
 from loggos.app.services.registry import SERVICES
 from loggos.app.services.security import SecurityNodeService
 from loggos.base.errors import StorageError
@@ -32,10 +32,10 @@ from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
 from loggos.node.interfaces import Logger
-from loggos.node.member import ClusterMember, MemberComponents
-from loggos.node.membership.record import RecordStore
+from loggos.node.membership.saved_members import RecordStore
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.replica import Replica
+from loggos.node.startup import ClusterMember, MemberComponents
 from loggos.security.state_machine import UsersStateMachine
 
 

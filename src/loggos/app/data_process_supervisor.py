@@ -15,7 +15,7 @@ from loggos.app.data_process import KIND, arguments, data_process, import_name
 from loggos.app.lock_binding import CODEC, COORDINATION
 from loggos.app.node_metrics import DATA_PROCESS_METRICS, DataProcessMetrics
 from loggos.app.services.base import DataService, NodeService, ServiceContext
-from loggos.app.services.members import MembersNodeService
+from loggos.app.services.registrations import MembersNodeService
 from loggos.base.ids import NodeId
 from loggos.base.limits import METRICS_AGE_MS_MAX, PROCESS_STOP_MS
 from loggos.base.state_machine import TableOutcomeCodec

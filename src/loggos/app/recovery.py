@@ -42,13 +42,13 @@ from loggos.node.disaster_recovery import (
     write_recovered_state,
 )
 from loggos.node.registrations.state_machine import MEMBERS, Fence, FenceReason, MembersStateMachine
-from loggos.node.registry import StateMachine, StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachine, StateMachineRegistry
 from loggos.security.state_machine import UsersStateMachine
 from loggos.storage import identity as identities
 from loggos.storage.identity import Identity
 from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
 from loggos.streams.log.store import DIRECTORY as PARTITIONS_FOLDER
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.state_machine import StreamsMachine
 
 logger = logging.getLogger(__name__)
 

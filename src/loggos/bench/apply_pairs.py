@@ -140,7 +140,7 @@ def load_classes() -> tuple[Any, Any, Any]:
 
     They are looked up by name, because this file also runs with the code of an earlier commit, which names them differently.
     """
-    registry = importlib.import_module("loggos.node.registry")
+    registry = importlib.import_module("loggos.node.state_machine_registry")
     if hasattr(registry, "Registry"):  # release c2ea9b6 and earlier
         machine = importlib.import_module("loggos.coordination.machine")
         return machine.CoordinationMachine, registry.Registry, registry.Registry.follow

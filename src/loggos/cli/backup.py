@@ -186,8 +186,8 @@ def verify(
 
     Example: loggos backup verify /mnt/backups/loggos
     """
-    from loggos.app.backup.maintenance import Verifier
     from loggos.app.backup.repository import Repository
+    from loggos.app.backup.verify_and_prune import Verifier
 
     repository = Repository(url)
     with working() as progress:
@@ -217,11 +217,11 @@ def prune(
 
     Example: loggos backup prune /mnt/backups/loggos --keep 7
     """
-    from loggos.app.backup import maintenance
+    from loggos.app.backup import verify_and_prune
     from loggos.app.backup.repository import Repository
 
     with working():
-        pruned = maintenance.prune(Repository(url), keep, is_dry_run=dry_run)
+        pruned = verify_and_prune.prune(Repository(url), keep, is_dry_run=dry_run)
     if as_json:
         print(json.dumps(pruned._asdict()))
         return

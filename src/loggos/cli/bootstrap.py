@@ -19,7 +19,7 @@ from typing import Final, NoReturn
 
 from msgspec.structs import replace
 
-from loggos.app.member_records import SecretsRecordStore
+from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.errors import ConfigError
 from loggos.cli import systemd
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
@@ -34,7 +34,7 @@ from loggos.cli.up import ChildNode
 from loggos.client.admin_api import AdminClient
 from loggos.host.signals import exit_on_stop_signals, stop_signals
 from loggos.node.config import NodeConfig, is_loopback, read
-from loggos.node.membership.record import founder_record
+from loggos.node.membership.saved_members import founder_record
 from loggos.security.profile import load_profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.storage import identity

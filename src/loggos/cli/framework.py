@@ -31,9 +31,13 @@ PASS_THROUGH: Final = {"allow_extra_args": True, "ignore_unknown_options": True}
 _PLACEHOLDERS: Final = {"int": "N", "float": "NUMBER", "path": "PATH", "str": "TEXT"}  # by Python type
 
 
-def export_profile(path: Any) -> Any:
+def export_profile(context: typer.Context, path: Any) -> Any:
     """Put the value of --profile into $LOGGOS_PROFILE, where the clients in this process and a job's workers look for it."""
     if path:
+        if (former := os.environ.get(PROFILE_VARIABLE)) is None:  # a command may run inside a longer-lived process
+            context.call_on_close(lambda: os.environ.pop(PROFILE_VARIABLE, None))
+        else:
+            context.call_on_close(lambda: os.environ.update({PROFILE_VARIABLE: former}))
         os.environ[PROFILE_VARIABLE] = os.path.abspath(os.path.expanduser(path))
     return path
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.app.member_records import SecretsRecordStore
+from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
 from loggos.cli import systemd

@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Any
 
 from loggos.app.build import Components, Node
 from loggos.app.connection_limits import ConnectionLimits, connection_limits, descriptors_for_all
-from loggos.app.member_records import record_store
+from loggos.app.saved_members_store import record_store
 from loggos.app.services.registry import load_services
 from loggos.base.errors import ConfigError, DamageError, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS, VOTERS_MAX
 from loggos.cli.exit_codes import ExitCode
 from loggos.cli.ports import check_ports_free
-from loggos.console.gateway import Gateway
-from loggos.console.http import ConsoleServer
-from loggos.console.pages import console_pages
+from loggos.console.authorization import Gateway
+from loggos.console.http_server import ConsoleServer
+from loggos.console.routes import console_pages
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.disk import make_directory
 from loggos.host.environment import FailureHandler, HostEnvironment
@@ -35,8 +35,8 @@ from loggos.host.loop import disable_full_gc, freeze_gc, run
 from loggos.host.signals import stop_signals
 from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import has_retired_log
-from loggos.node.member import check_data_directory
 from loggos.node.origin_check import OriginCheck
+from loggos.node.startup import check_data_directory
 
 if TYPE_CHECKING:
     from loggos.host.prefork import PreforkedProcess

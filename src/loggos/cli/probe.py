@@ -176,7 +176,7 @@ def read_configuration(endpoint: tuple[str, int], timeout_s: float) -> str:
     profile = current_profile()
     if profile is None:
         return _exchange(endpoint, ZOOKEEPER, timeout_s).decode("utf-8", "replace")
-    from loggos.client.listeners import WrongSecretError, read_listeners
+    from loggos.client.listener_discovery import WrongSecretError, read_listeners
 
     try:
         return read_listeners(*endpoint, profile, timeout_s, max(timeout_s, PATIENT_TIMEOUT_S))  # a rejection is delayed

@@ -20,7 +20,7 @@ from loggos.base.limits import IDENTIFIER_BYTES_MAX
 from loggos.client.base_cluster import BaseCluster
 from loggos.client.connection.background import BackgroundTasks
 from loggos.client.connection.driver import ThreadDriver
-from loggos.client.connection.handler import FailoverHandler
+from loggos.client.connection.failover import FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
 from loggos.client.connection.server_errors import check_path_characters
 from loggos.client.connection.session import ClientSession

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from loggos.console.http import ConsoleResponse
+from loggos.console.http_server import ConsoleResponse
 
 TEXT: Final = "text/plain; charset=utf-8"
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from loggos.files.maintenance.reconciler import BlockReconciler
+from loggos.files.maintenance.block_replication import BlockReconciler
 from loggos.files.service import FileService
-from loggos.files.webhdfs.server import WebHdfsServer
+from loggos.files.webhdfs.router import WebHdfsServer
 from loggos.node.metric_specs import MetricSpec
 
 

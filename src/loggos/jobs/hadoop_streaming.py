@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 from loggos.base.users import hadoop_user
 from loggos.jobs.model import Job
 from loggos.jobs.records import JobError
-from loggos.jobs.steps.external_commands import COMPRESS, CommandStep
 from loggos.jobs.steps.key_fields import field_key_function
+from loggos.jobs.steps.streaming_step import COMPRESS, CommandStep
 from loggos.security.profile import find_profile
 
 USAGE: Final = (

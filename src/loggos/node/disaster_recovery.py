@@ -29,8 +29,8 @@ from loggos.consensus.types import Entry, EntryKind, Membership, Voter
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.membership.nodes import first_membership
 from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, MembersStateMachine, NodeInfo
-from loggos.node.registry import StateMachineRegistry
 from loggos.node.snapshots.meta import decode_meta, make_meta
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.storage import identity as identities
 from loggos.storage import journal, snapshots
 from loggos.storage.identity import CLUSTER_ID_BITS, FIRST_CLUSTER_ID, Identity

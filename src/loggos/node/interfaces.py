@@ -14,7 +14,7 @@ from loggos.base.interfaces import Environment
 from loggos.consensus.types import EntryKind, Ready, Status
 from loggos.node.metrics import Metrics
 from loggos.node.peers import PeerMesh
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 
 Logger = Callable[..., None]
 

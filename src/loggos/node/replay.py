@@ -17,7 +17,7 @@ from loggos.base.limits import TURN_MS_MAX
 from loggos.base.steps import run_steps_on_chunks
 from loggos.consensus.codec import batch_of
 from loggos.consensus.types import Entry, Ready, RestoredState
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.storage.journal import RecoveredJournal
 from loggos.storage.snapshots import SnapshotReader
 

@@ -46,8 +46,8 @@ from loggos.node.pause_aware_clock import PauseAwareClock
 from loggos.node.peers import PeerMesh
 from loggos.node.persister import PendingReady, Persister
 from loggos.node.read_barriers import BarrierQueue
-from loggos.node.registry import StateMachineRegistry
 from loggos.node.snapshots.manager import SnapshotManager
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.node.storage_sizes import StorageSizes
 from loggos.node.wire import EPOCH, HAVE_IDENTITIES, FrameType, Hello, frame
 from loggos.storage.journal import Journal

@@ -93,7 +93,7 @@ class Hello(msgspec.Struct, frozen=True):
     requests_hello: bool = msgspec.field(default=False, name="asks")  # the sender lacks the receiver's hello
     has_space: bool = msgspec.field(default=True, name="has_room")  # more than the reserve is free (disk_space.py)
     console: str = ""  # its address for the admin API, for profiles; "" if unknown
-    # Only a node that takes its members from the log (membership/roster.py) sets the following. Older releases ignore them.
+    # Only a node that takes its members from the log sets the following. Older releases ignore them.
     address: str = ""  # its own peer address
     joined: int = 0  # the log slot in which it joined
     members_slot: int = 0  # the log slot of the latest change of members that its disk records as chosen

@@ -30,7 +30,7 @@ from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import Incarnation, NodeId
 from loggos.base.interfaces import Disk
 from loggos.base.limits import SEGMENT_BYTES
-from loggos.storage import files, journal, snapshots
+from loggos.storage import file_io, journal, snapshots
 from loggos.storage.recovery import JournalRecovery
 
 PATH: Final = "identity.json"
@@ -117,7 +117,7 @@ async def _read(disk: Disk) -> Identity | None:
                     f"{directory}/ in the data directory holds the unknown file {inside[0]!r}: use another directory"
                 )
         return None
-    return _decode(await files.read_whole(disk, PATH))
+    return _decode(await file_io.read_whole(disk, PATH))
 
 
 async def _copy_in_journal(disk: Disk) -> Identity | None:
@@ -171,7 +171,7 @@ async def write(disk: Disk, identity: Identity) -> None:
     """Write the identity file atomically and durably."""
     if _TEMPORARY in await disk.list(""):
         await disk.remove(_TEMPORARY)
-    await files.write_new(disk, _TEMPORARY, encode(identity) + b"\n")
+    await file_io.write_new(disk, _TEMPORARY, encode(identity) + b"\n")
     await disk.rename(_TEMPORARY, PATH)
     await disk.sync_dir("")
 

@@ -33,7 +33,7 @@ from loggos.base.ids import Ballot, Slot
 from loggos.base.interfaces import Buffer, Disk, File
 from loggos.base.limits import DISK_FULL_RETRY_MS, FIRST_SEGMENT_BYTES, JOURNAL_SECTOR_BYTES, SEGMENT_BYTES
 from loggos.consensus.types import Entry, HardState
-from loggos.storage import files, records
+from loggos.storage import file_io, records
 from loggos.storage.recovery import NO_SLOT, JournalRecovery, ScanResult, Segment, segment_path
 
 DIRECTORY: Final = "journal"
@@ -370,7 +370,7 @@ class Journal:
             raise OutOfSpaceError(f"no space left for {path} ({size_bytes >> 10} KiB): free space on its disk")
         file = await self.disk.open(path, create=not is_left_over)
         try:
-            await files.fill_with_zeros(file, 0, size_bytes)
+            await file_io.fill_with_zeros(file, 0, size_bytes)
             await file.sync()
         except OutOfSpaceError:
             await self._remove_segment(number)
@@ -381,7 +381,7 @@ class Journal:
         return Segment(number, size_bytes)
 
     async def _remove_segment(self, number: int) -> None:
-        await files.remove(self.disk, segment_path(self.directory, number))
+        await file_io.remove(self.disk, segment_path(self.directory, number))
         await self._sync_directory()
 
     async def _sync_directory(self) -> None:
@@ -407,7 +407,7 @@ class Journal:
         record that names it as its successor.
         """
         try:
-            await files.fill_with_zeros(file, segment.size_bytes, size_bytes)
+            await file_io.fill_with_zeros(file, segment.size_bytes, size_bytes)
             await file.sync()
         except OutOfSpaceError:
             await file.close()
@@ -519,7 +519,7 @@ async def open_journal(
     It may also raise StorageError or OutOfSpaceError.
     """
     assert segment_bytes >= 8 * _SEAL_RESERVE_BYTES, segment_bytes
-    await files.make_directory(disk, DIRECTORY)
+    await file_io.make_directory(disk, DIRECTORY)
 
     recovery = recovery_type(disk, DIRECTORY, segment_bytes)
     recovery.limit_memory(covered, kept_bytes_max)

@@ -33,7 +33,7 @@ from loggos.base.ids import NO_BALLOT, Ballot, Slot
 from loggos.base.interfaces import Disk
 from loggos.base.limits import REPLAY_BATCH_BYTES
 from loggos.consensus.types import Entry, HardState
-from loggos.storage import files, records
+from loggos.storage import file_io, records
 
 _SEGMENT_NAME: Final = re.compile(r"[0-9a-f]{16}\.log")
 
@@ -133,7 +133,7 @@ class JournalRecovery:
         numbers = self._segment_numbers(await self.disk.list(self.directory))
         for number in numbers:
             path = segment_path(self.directory, number)
-            for deferred in self._read_segment(number, path, await files.read_sparse(self.disk, path)):
+            for deferred in self._read_segment(number, path, await file_io.read_sparse(self.disk, path)):
                 yield deferred
         self._check_ends(numbers)
 
@@ -167,7 +167,7 @@ class JournalRecovery:
             raise DamageError(segment_path(self.directory, 0), 0, "segments are numbered from 1")
         return numbers
 
-    def _read_segment(self, number: int, path: str, data: files.Contents) -> Generator[list[Entry], None, None]:
+    def _read_segment(self, number: int, path: str, data: file_io.Contents) -> Generator[list[Entry], None, None]:
         """Recover one segment file of the write-ahead log from its contents `data`, and check the bytes after its last write.
 
         Yields lists of the oldest committed entries whenever the entries read so far exceed the memory limit.
@@ -182,7 +182,7 @@ class JournalRecovery:
         end = yield from self._take_batches(segment, path, data)
         yield self._defer_oldest()
         if self.found.is_sealed:
-            if not files.is_zero(data, end):
+            if not file_io.is_zero(data, end):
                 raise DamageError(path, end, "bytes after the segment's seal")
             return
         self._ended = True
@@ -190,16 +190,16 @@ class JournalRecovery:
         if end == 0:
             self.found.is_sealed = was_sealed
             self._add_blank(number, data)
-            self.found.cut_bytes += files.end_of_data(data)
-        elif not files.is_zero(data, end):
-            self._torn = (number, end, files.end_of_data(data))
+            self.found.cut_bytes += file_io.end_of_data(data)
+        elif not file_io.is_zero(data, end):
+            self._torn = (number, end, file_io.end_of_data(data))
             self.found.cut_bytes += self._torn[2] - end
 
-    def _add_blank(self, number: int, data: files.Contents) -> None:
-        is_ready = len(data) >= self.segment_bytes and files.is_zero(data)
+    def _add_blank(self, number: int, data: file_io.Contents) -> None:
+        is_ready = len(data) >= self.segment_bytes and file_io.is_zero(data)
         self._blanks.append((Segment(number, len(data)), is_ready))
 
-    def _take_batches(self, segment: Segment, path: str, data: files.Contents) -> Generator[list[Entry], None, int]:
+    def _take_batches(self, segment: Segment, path: str, data: file_io.Contents) -> Generator[list[Entry], None, int]:
         """Recover the complete writes in `data`, a segment file of the write-ahead log, and return the offset where they end.
 
         Meanwhile, yields lists of the oldest committed entries whenever the entries read so far exceed the memory limit.
@@ -211,7 +211,7 @@ class JournalRecovery:
             batch = self._complete_batch(segment.number, view, start)
             if not batch:
                 break
-            if not files.is_zero(data[end:start]):
+            if not file_io.is_zero(data[end:start]):
                 raise DamageError(path, end, "bytes between two batches")
             if start == 0:
                 self.found.segments.append(segment)
@@ -221,7 +221,7 @@ class JournalRecovery:
             self.found.next_batch = batch[0].batch + 1
             self.found.end = end
             if end - released > REPLAY_BATCH_BYTES:
-                files.release_pages(data, end)
+                file_io.release_pages(data, end)
                 released = end
                 yield self._defer_oldest()
         return end
@@ -256,7 +256,7 @@ class JournalRecovery:
         """Return whether a record's body matches its checksum."""
         return crc32c(body) == header.body_crc
 
-    def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
+    def check_no_later_batch(self, number: int, path: str, data: file_io.Contents, end: int, torn_batch: int | None) -> None:
         """Raise DamageError if a valid record after offset `end` belongs to any batch other than the one numbered `torn_batch`.
 
         A crash can tear only the last batch, so a later batch proves that the data at `end` is corrupt.
@@ -369,7 +369,7 @@ class JournalRecovery:
         """Write zeros over the bytes [start, end) of segment `number`, and sync the file even if that range is empty."""
         file = await self.disk.open(segment_path(self.directory, number))
         try:
-            await files.fill_with_zeros(file, start, end)
+            await file_io.fill_with_zeros(file, start, end)
             await file.sync()
         finally:
             await file.close()

@@ -28,7 +28,7 @@ from loggos.base.errors import ConfigError, DamageError, OutOfSpaceError
 from loggos.base.ids import Slot
 from loggos.base.interfaces import Buffer, Disk, File
 from loggos.base.limits import SNAPSHOT_FRAME_BYTES_MAX, SNAPSHOT_SYNC_BYTES, SNAPSHOTS_KEPT
-from loggos.storage import files
+from loggos.storage import file_io
 
 DIRECTORY: Final = "snapshots"
 FORMAT_VERSION: Final = 1
@@ -94,7 +94,7 @@ class SnapshotWriter:
         if self._is_open:
             self._is_open = False
             await self._file.close()
-            await files.remove(self._store.disk, self._path)
+            await file_io.remove(self._store.disk, self._path)
 
     async def _write(self, kind: int, body_crc: int, body: Buffer) -> None:
         assert self._is_open, "the snapshot was committed or aborted"
@@ -156,7 +156,7 @@ async def _frames(file: File, slot: Slot) -> AsyncIterator[tuple[_Header, bytes]
     """
     size_bytes = await file.size()
     offset = number = total_bytes = crc = 0
-    head = await files.read_exactly(file, 0, HEADER_BYTES)
+    head = await file_io.read_exactly(file, 0, HEADER_BYTES)
     while True:
         header = _parse_header(head, file.path, slot, offset, number)
         start = offset + HEADER_BYTES
@@ -164,7 +164,7 @@ async def _frames(file: File, slot: Slot) -> AsyncIterator[tuple[_Header, bytes]
         if offset > size_bytes:
             raise DamageError(file.path, start, "the file ends inside a frame")
         ahead = HEADER_BYTES if header.kind == CHUNK else 0
-        data = await files.read_exactly(file, start, header.length + ahead)
+        data = await file_io.read_exactly(file, start, header.length + ahead)
         body = data[: header.length]
         head = data[header.length :]
         if crc32c(body) != header.body_crc:
@@ -221,7 +221,7 @@ class SnapshotStore:
     async def open(cls, disk: Disk, *, kept: int = SNAPSHOTS_KEPT) -> Self:
         """Open the store, and remove any temporary files that a crash left behind."""
         store = cls(disk, kept=kept)
-        await files.make_directory(disk, DIRECTORY)
+        await file_io.make_directory(disk, DIRECTORY)
         for name in await disk.list(DIRECTORY):
             if name.endswith(".tmp"):
                 await disk.remove(f"{DIRECTORY}/{name}")
@@ -303,5 +303,5 @@ class SnapshotStore:
             self._slots.remove(slot)
             self._verified.pop(slot, None)
             self.damaged.pop(slot, None)
-            await files.remove(self.disk, snapshot_path(slot))
+            await file_io.remove(self.disk, snapshot_path(slot))
         await self._sync_directory()

@@ -22,20 +22,20 @@ from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.remote.client import RemoteLog
 from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.streams.broker_racks import REPLICAS, broker_layout
 from loggos.streams.groups.coordinator import GroupCoordinator
-from loggos.streams.layout import REPLICAS, broker_layout
 from loggos.streams.log.store import PartitionStore
-from loggos.streams.machine import STREAMS, StreamsMachine
 from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.throttle import ReplicationThrottle, throttle_rates
 from loggos.streams.replicas.wire import PROTOCOL, BrokerHello
+from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.broker_settings import topic_defaults
+from loggos.streams.topics.commands import DATA, REBALANCE_LEVEL, CreateTopic
 from loggos.streams.topics.creation import Assignment, TopicSpec, plan_partitions, plan_topic, with_goal
 from loggos.streams.topics.records import TOPIC_ID_BYTES, PartitionKey, Replica, Topic
-from loggos.streams.topics.rules import DATA, REBALANCE_LEVEL, CreateTopic
 from loggos.streams.topics.settings import settings_of
 from loggos.streams.traffic import TrafficByTopic
 from loggos.streams.transactions.coordinator import TransactionCoordinator

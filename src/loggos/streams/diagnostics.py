@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.state_machine import StreamsMachine
+from loggos.streams.topics.commands import IN_MEMORY
 from loggos.streams.topics.records import PartitionRow
-from loggos.streams.topics.rules import IN_MEMORY
 
 
 def explain_group(machine: StreamsMachine, name: str) -> list[str]:

@@ -7,10 +7,10 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from loggos.base.recovery_floor import RecoveryFloor
+from loggos.streams.topics.commands import REBALANCE_LEVEL, Topics
 from loggos.streams.topics.records import RECOVERED_PRODUCERS, Counter, PartitionRow
-from loggos.streams.topics.rules import REBALANCE_LEVEL, Topics
+from loggos.streams.transactions.commands import EPOCH_LAST, Transactions
 from loggos.streams.transactions.records import ProducerIdentity, TransactionState
-from loggos.streams.transactions.rules import EPOCH_LAST, Transactions
 
 
 def recover_topics(

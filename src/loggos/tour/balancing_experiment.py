@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 from loggos.balance import HttpProbe, Pool
 from loggos.balance.middleware.header import HEADER, PROBE_PATH, parse_report, render_report
 from loggos.balance.middleware.meter import LoadMeter
-from loggos.balance.pool.calls import Verdict
 from loggos.balance.pool.http1 import HttpGetter, ResponseHead
+from loggos.balance.pool.retries import Verdict
 from loggos.balance.types import Endpoint
 
 HEAD_BYTES_MAX: Final = 4 << 10

@@ -11,7 +11,6 @@ import pytest
 from fsspec.implementations.memory import MemoryFileSystem
 from msgspec.structs import replace
 
-from loggos.app.backup.maintenance import Verifier, prune
 from loggos.app.backup.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry, Piece
 from loggos.app.backup.messages import CHUNK_LENGTH, BackupError
 from loggos.app.backup.repository import (
@@ -24,19 +23,20 @@ from loggos.app.backup.repository import (
 )
 from loggos.app.backup.restore import STAGING, Restore
 from loggos.app.backup.session import SourceError
+from loggos.app.backup.verify_and_prune import Verifier, prune
 from loggos.app.backup.writer import check_batches
-from loggos.app.member_records import record_store
 from loggos.app.recovery import offline_registry
+from loggos.app.saved_members_store import record_store
 from loggos.base.errors import ConfigError
 from loggos.base.ids import Slot, Stamps
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
 from loggos.node.config import NodeConfig, SecurityConfig
 from loggos.node.disaster_recovery import read_state
-from loggos.node.membership.record import MemberRecord
+from loggos.node.membership.saved_members import MemberRecord
 from loggos.streams.backup import PartitionCut
 from loggos.streams.log.store import PartitionStore
-from loggos.streams.machine import STREAMS
+from loggos.streams.state_machine import STREAMS
 from loggos.streams.topics.records import PartitionRow, Setting, Topic
 from tests.cli.kit import loggos
 from tests.streams.log.test_compaction import batch_of

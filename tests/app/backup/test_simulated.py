@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from loggos.app.backup.maintenance import Verifier, prune
 from loggos.app.backup.messages import BackupError
 from loggos.app.backup.repository import object_path
 from loggos.app.backup.state_machine import LEASE_MS
+from loggos.app.backup.verify_and_prune import Verifier, prune
 from loggos.base.limits import STREAMS_RETENTION_MS
 from loggos.client.admin_api import AdminError
 from loggos.node.log_listeners import BaseLogListener
 from loggos.streams.log.batch import TRANSACTIONAL, header
 from loggos.streams.topics.changes import DeleteBefore
-from loggos.streams.topics.rules import DropTopic
+from loggos.streams.topics.commands import DropTopic
+from loggos.streams.transactions.commands import AddToTxn, EndTxn, InitProducer
 from loggos.streams.transactions.records import ProducerIdentity, TransactionState
-from loggos.streams.transactions.rules import AddToTxn, EndTxn, InitProducer
 from tests.app.backup.simulated import simulated
 from tests.files.simulation.kit import shelf_of
 from tests.streams.log.test_compaction import read

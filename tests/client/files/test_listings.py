@@ -5,7 +5,7 @@ import pytest
 from fsspec.implementations.local import LocalFileSystem
 
 import loggos
-from loggos.client.files.mirror import DirectoryMirror
+from loggos.client.files.directory_sync import DirectoryMirror
 from tests.jobs.kit import apart, outcome, text, words
 
 

@@ -6,7 +6,7 @@ from loggos.base.events import LockReleased
 from loggos.files.blocks import extents
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.commands import ReplicaCopied
-from loggos.files.maintenance.reconciler import BlockReconciler
+from loggos.files.maintenance.block_replication import BlockReconciler
 from loggos.files.namespace import paths
 from loggos.files.namespace.file_ops import FileOps
 from loggos.files.namespace.leases import LeaseManager

@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 import h11
 
 from loggos.app.services.files import FilesNodeService
-from loggos.files.maintenance.reconciler import BlockReconciler
+from loggos.files.maintenance.block_replication import BlockReconciler
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.service import FileService
 from loggos.files.state_machine import FilesStateMachine

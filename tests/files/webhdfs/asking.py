@@ -6,7 +6,7 @@ from http.client import HTTPConnection
 from urllib.parse import urlencode, urlsplit
 
 from loggos.base.users import process_user
-from loggos.files.webhdfs.server import OPERATIONS
+from loggos.files.webhdfs.router import OPERATIONS
 
 SUPERUSER = process_user()
 METHODS = {op: method for method, op in OPERATIONS}

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import replace
 
-from loggos.files.webhdfs.server import redacted
+from loggos.files.webhdfs.router import redacted
 from loggos.security.delegation_tokens import DelegationToken, parse_token, token_file
 from loggos.security.state_machine import AddUser, ChangeGrants, Enforce, RemoveUser, RetireSecrets, RotateSecret
 from tests.files.simulation.kit import BLOCK

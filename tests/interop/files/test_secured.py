@@ -28,7 +28,7 @@ from loggos.client.admin_api import AdminClient, node_profile
 from loggos.client.errors import ConnectError
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.hadoop_credentials import write_hadoop_credentials
-from loggos.client.listeners import read_listeners
+from loggos.client.listener_discovery import read_listeners
 from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority
 from loggos.security.grants import Grant, Operation, ResourceType

@@ -10,11 +10,11 @@ from typing import Any
 from loggos.base.errors import ConfigError
 from loggos.base.interfaces import Environment
 from loggos.node.config import NodeConfig
-from loggos.node.member import ClusterMember, MemberComponents
 from loggos.node.membership.manager import MembershipManager
-from loggos.node.membership.record import MemberRecord, founder_record
+from loggos.node.membership.saved_members import MemberRecord, founder_record
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.replica import Replica
+from loggos.node.startup import ClusterMember, MemberComponents
 from loggos.sim.environment.hosts import SimEnvironment, SimHost
 from tests.node.kit import LEDGER, PEER_PORT, SMALL, Ledger, until
 

@@ -12,8 +12,8 @@ from loggos.base.limits import UNPAIRED_VOTER_MS
 from loggos.base.state_machine import CommandRejectedError
 from loggos.consensus.types import Role
 from loggos.node.config import SecurityConfig
-from loggos.node.membership.record import NodeRemovedError
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.membership.saved_members import NodeRemovedError
+from loggos.node.state_machine_registry import StateMachineRegistry
 from tests.node.kit import until
 from tests.node.membership.kit import Machine, Site, simulate
 

@@ -17,7 +17,7 @@ from loggos.node.disaster_recovery import (
     write_recovered_state,
 )
 from loggos.node.registrations.state_machine import MembersStateMachine
-from loggos.node.registry import StateMachineRegistry
+from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.sim.environment.disk import SimDisk
 from loggos.storage import identity as identities
 from tests.node.kit import Ledger, until

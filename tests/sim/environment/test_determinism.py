@@ -49,7 +49,7 @@ def test_every_seed_runs_equal_twice(seed: int) -> None:
 
 
 def test_a_program_starts_itself_again_with_a_fixed_hash_seed() -> None:
-    code = "import os, sys; from loggos.sim.environment.interposition import ensure_hash_seed as ensure; ensure()"
+    code = "import os, sys; from loggos.sim.environment.stdlib_patching import ensure_hash_seed as ensure; ensure()"
     code += "; print(os.environ['PYTHONHASHSEED'], sys.argv)"
     environment = {**os.environ, "PYTHONHASHSEED": "5", "PYTHONPATH": os.pathsep.join(sys.path)}
     command = [sys.executable, "-c", code, "argument"]

@@ -16,7 +16,7 @@ from typing import Any
 
 sys.path[:0] = [str(Path(__file__).parents[3] / "src")]
 
-from loggos.sim.environment.interposition import ensure_hash_seed  # noqa: E402
+from loggos.sim.environment.stdlib_patching import ensure_hash_seed  # noqa: E402
 from tests.sim.planted import ALL, BUGS, ELUSIVE  # noqa: E402
 from tests.sim.planted.hunt import Catch, base_seed, hunt  # noqa: E402
 

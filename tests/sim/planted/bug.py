@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from loggos.app.build import Components
-from loggos.node.member import MemberComponents
+from loggos.node.startup import MemberComponents
 
 # what follows from a log that is not one log any more, or that forgot something it had acknowledged
 LOST = (

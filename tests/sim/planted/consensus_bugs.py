@@ -6,7 +6,7 @@ from loggos.base.ids import Incarnation, Slot
 from loggos.consensus.election import VoterPromise
 from loggos.consensus.engine import Paxos
 from loggos.consensus.leader import Leadership
-from loggos.node.member import INITIAL_INCARNATION, ClusterMember
+from loggos.node.startup import INITIAL_INCARNATION, ClusterMember
 from tests.consensus import planted
 from tests.sim.planted.bug import LOST, STALE, Bug, member, node
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from loggos.app.build import Components
 from loggos.base.errors import DamageError, StorageError
-from loggos.node.membership.record import NodeRemovedError
+from loggos.node.membership.saved_members import NodeRemovedError
 from loggos.sim.scenarios.scenario import SCENARIOS, RunReport, Scenario, ScenarioRun, scenario_for
 from tests.sim.planted.bug import Bug
 

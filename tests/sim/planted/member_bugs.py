@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from loggos.base.ids import NodeId
 from loggos.node.membership.manager import MembershipManager
 from loggos.node.membership.nodes import MembershipDetails
+from loggos.node.membership.peer_admission import Roster
 from loggos.node.membership.planner import Planner
-from loggos.node.membership.roster import Roster
 from loggos.node.wire import Hello
 from tests.consensus import planted_changes as planted
 from tests.sim.planted.bug import Bug, member

@@ -9,12 +9,12 @@ from loggos.base.ids import Index, Slot
 from loggos.base.limits import BARRIER_TIMEOUT_MS, DISK_ANSWER_TIMEOUT_MS
 from loggos.node.persister import PendingReady, Persister
 from loggos.node.read_barriers import BarrierQueue
-from loggos.node.registry import CHUNK_HEAD, StateMachineRegistry
 from loggos.node.replica import Replica
 from loggos.node.snapshots.creator import SnapshotCreator
 from loggos.node.snapshots.manager import SnapshotManager
 from loggos.node.snapshots.meta import SnapshotMeta
 from loggos.node.snapshots.sender import SnapshotSender
+from loggos.node.state_machine_registry import CHUNK_HEAD, StateMachineRegistry
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
 from tests.sim.planted.bug import LOST, STALE, Bug, member

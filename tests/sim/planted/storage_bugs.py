@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 
 from loggos.base.errors import LoggosError
 from loggos.base.ids import Slot
-from loggos.storage import files
+from loggos.storage import file_io
 from loggos.storage.journal import Journal
 from loggos.storage.records import Header
 from loggos.storage.recovery import JournalRecovery
@@ -48,7 +48,7 @@ class TakesTornTails(JournalRecovery):
 class CutsDamage(JournalRecovery):
     """What follows the last whole batch is cut, wherever that is."""
 
-    def check_no_later_batch(self, number: int, path: str, data: files.Contents, end: int, torn_batch: int | None) -> None:
+    def check_no_later_batch(self, number: int, path: str, data: file_io.Contents, end: int, torn_batch: int | None) -> None:
         return
 
 

@@ -10,7 +10,7 @@ from loggos.app.build import Components, Node
 from loggos.app.services.streams import StreamsNodeService
 from loggos.base.errors import NotReadyError
 from loggos.node.config import NodeConfig, Ports
-from loggos.node.membership.record import MemberRecord, NodeRemovedError, founder_record
+from loggos.node.membership.saved_members import MemberRecord, NodeRemovedError, founder_record
 from loggos.node.registrations.state_machine import Location
 from loggos.protocols.kafka.errors import Code
 from loggos.sim.environment.hosts import SimEnvironment, SimHost

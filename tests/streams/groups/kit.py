@@ -10,8 +10,8 @@ from loggos.base.state_machine import Command, Outcome
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.classic import ClassicGroup
 from loggos.streams.groups.classic_messages import JoinRequest, JoinResult, MemberIdentity, SyncRequest, SyncResult
-from loggos.streams.machine import StreamsMachine
-from loggos.streams.topics.rules import DATA, CreateTopic
+from loggos.streams.state_machine import StreamsMachine
+from loggos.streams.topics.commands import DATA, CreateTopic
 from tests.base.machine_suite import Driver
 
 TOPIC = bytes(15) + b"t"

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from loggos.base.limits import CONSUMER_SESSION_MS
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.commands import OffsetCommit, PartitionOffset
 from loggos.streams.groups.consumers.assignors import ASSIGNORS, assign_range, assign_uniform
 from loggos.streams.groups.consumers.group import (
     JOIN_EPOCH,
@@ -23,9 +24,8 @@ from loggos.streams.groups.consumers.group import (
 )
 from loggos.streams.groups.consumers.patterns import PatternCache
 from loggos.streams.groups.consumers.records import TopicPartitions, group_by_topic, partition_keys
-from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
+from loggos.streams.topics.commands import CreateTopic, DropTopic
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.topics.rules import CreateTopic, DropTopic
 from tests.streams.groups.kit import TOPIC, driver, machine_of
 
 OTHER = bytes(15) + b"u"

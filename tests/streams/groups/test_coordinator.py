@@ -12,10 +12,10 @@ import pytest
 from loggos.base.limits import COMMAND_BYTES_MAX
 from loggos.base.state_machine import Outcome
 from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.commands import AssignPartitions, OffsetCommit, PartitionOffset, StartGeneration
 from loggos.streams.groups.coordinator import GroupCoordinator
 from loggos.streams.groups.records import Member
-from loggos.streams.groups.rules import AssignPartitions, OffsetCommit, PartitionOffset, StartGeneration
-from loggos.streams.kafka import classic_groups, offsets
+from loggos.streams.kafka import classic_groups, offset_commit_fetch
 from loggos.streams.kafka.apis import Request
 from tests.streams.groups.kit import TOPIC, driver, machine_of
 
@@ -71,7 +71,7 @@ def test_what_follows_a_commit_does_not_overtake_it(then: str) -> None:
         requests = {
             "leaves": lambda: broker.ask(classic_groups.leave_group, members=[]),
             "joins": lambda: broker.ask(classic_groups.join_group, group_instance_id=None, reason="", **times, **wants),
-            "asks": lambda: broker.ask(offsets.offset_fetch, topics=None, require_stable=False),
+            "asks": lambda: broker.ask(offset_commit_fetch.offset_fetch, topics=None, require_stable=False),
         }
         code, answer = await broker.answers(broker.groups.commit(COMMIT), requests[then]())
         assert code == Code.NONE

@@ -24,9 +24,9 @@ from loggos.security.credentials import Credential, hash_secret
 from loggos.security.grants import Grant
 from loggos.security.state_machine import USERS, AddUser, ChangeGrants, UsersStateMachine
 from loggos.streams.broker import Broker
+from loggos.streams.broker_racks import REPLICAS
 from loggos.streams.kafka.secure_server import SecureKafkaServer
-from loggos.streams.layout import REPLICAS
-from loggos.streams.machine import STREAMS, StreamsMachine
+from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.creation import TopicSpec
 
 SECRET = "0123456789abcdef0123456789abcdef"

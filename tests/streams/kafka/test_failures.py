@@ -15,7 +15,7 @@ from loggos.host.environment import HostEnvironment
 from loggos.streams.kafka.apis import Api, Handler, Request, Response
 from loggos.streams.kafka.connection import RawRequest
 from loggos.streams.kafka.server import KafkaServer
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.state_machine import StreamsMachine
 
 HEARTBEAT = bytes.fromhex("00000014 000c 0000 00000001 ffff 0001 67 00000001 0001 6d")
 

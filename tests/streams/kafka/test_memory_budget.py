@@ -17,7 +17,7 @@ from loggos.host.environment import HostEnvironment
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.memory_budget import MemoryBudget
 from loggos.streams.kafka.server import KafkaServer
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.state_machine import StreamsMachine
 
 SIZE = 8 << 20
 ECHO, SWELL, KEEP = 12, 13, 14  # Heartbeat gives back what it gets, LeaveGroup a megabyte, SyncGroup nothing

@@ -18,8 +18,8 @@ from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.wire import PROTOCOL, BrokerHello
+from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.topics.rules import Topics
 
 TOPIC = bytes(range(16))
 Program = Callable[[PartitionStore], Coroutine[Any, Any, Any]]

@@ -11,7 +11,7 @@ from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.batch import CorruptRecordsError
 from loggos.streams.log.store import PartitionStore
-from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, append, bases, flushed, on_disk
 

@@ -7,9 +7,9 @@ import pytest
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import QUOTA_CLIENTS_MAX
 from loggos.node.feature_levels import NEWEST_LEVEL
-from loggos.streams.machine import StreamsMachine
-from loggos.streams.quotas.rules import ChangeQuota, ClientIdentity, Entity, Quotas, QuotaType
+from loggos.streams.quotas.commands import ChangeQuota, ClientIdentity, Entity, Quotas, QuotaType
 from loggos.streams.quotas.throttle import QuotaThrottle
+from loggos.streams.state_machine import StreamsMachine
 
 ANN = ClientIdentity("ann", "app", "10.0.0.1")
 

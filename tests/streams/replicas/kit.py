@@ -12,9 +12,9 @@ from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica
 from loggos.streams.replicas.remote_replica import RemoteReplica
+from loggos.streams.topics.commands import DATA, Topics
 from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica, Topic
-from loggos.streams.topics.rules import DATA, Topics
 from tests.streams.log.lives import Noon, batch
 from tests.streams.simulation.client import batch as sent
 

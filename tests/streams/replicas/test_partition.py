@@ -10,10 +10,10 @@ from loggos.base.limits import UNSYNCED_BATCHES_MAX
 from loggos.protocols.kafka.errors import Code
 from loggos.protocols.kafka.topic_config import LOG_APPEND_TIME
 from loggos.streams.kafka.fetch import EARLIEST, LATEST, _find_offset
-from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.replicas.wire import LeaderLog
+from loggos.streams.topics.commands import DATA, ChangeIsr
 from loggos.streams.topics.records import Replica
-from loggos.streams.topics.rules import DATA, ChangeIsr
 from loggos.streams.topics.settings import REPLICATED, SYNCED, TopicSettings
 from tests.streams.log.lives import NOON_MS
 from tests.streams.replicas.kit import TOPIC, Node

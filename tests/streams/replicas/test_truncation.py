@@ -12,7 +12,7 @@ from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.batch import header, set_offset_and_epoch
 from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.partition import LocalReplica
-from loggos.streams.replicas.rules import LeaderEpoch, truncation_offset
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch, truncation_offset
 from loggos.streams.replicas.wire import LeaderLog, PartitionId, ReplicaFrame, encode_follows, encode_leader_log
 from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica

@@ -9,10 +9,10 @@ from loggos.app.services.base import DataServiceContext
 from loggos.app.services.streams import StreamsNodeService
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker, BrokerContext
-from loggos.streams.groups.rules import Groups, OffsetCommit
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.groups.commands import Groups, OffsetCommit
 from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.partition import ACKS_ALL, AppendCallback, AppendResult, LocalReplica
+from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.records import PartitionRow as Row
 from tests.streams.replicas import planted
 from tests.streams.simulation.copying import CopyRun

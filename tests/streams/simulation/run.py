@@ -13,7 +13,7 @@ from loggos.protocols.kafka.errors import Code
 from loggos.sim.checkers.history import Violation
 from loggos.sim.environment.hosts import SimHost
 from loggos.sim.environment.trace import RandomStream
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.state_machine import StreamsMachine
 from tests.sim.services.run import ServiceCluster, ServiceRun
 from tests.streams.simulation.client import PORT, Client, Read, batch, records_of
 from tests.streams.simulation.judge import Acked, History, Seen, judge

@@ -24,8 +24,8 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka.partition_admin import alter_reassignments
 from loggos.streams.replicas.partition import ACKS_ALL
 from loggos.streams.topics.changes import DeleteBefore
+from loggos.streams.topics.commands import DropTopic
 from loggos.streams.topics.creation import TopicSpec, plan_partitions
-from loggos.streams.topics.rules import DropTopic
 from tests.streams.log.test_compaction import batch_of
 from tests.streams.simulation.client import PORT
 from tests.streams.simulation.run import StreamsCluster

@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from loggos.app.drain_survey import DrainSurvey
+from loggos.app.drain_progress import DrainSurvey
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import PARTITION_MOVES_MAX, REBALANCE_PAUSE_MS
 from loggos.base.recovery_floor import RecoveryFloor
@@ -29,14 +29,14 @@ from loggos.node.registrations.state_machine import (
     RegistrationState,
     StartDrain,
 )
+from loggos.streams.broker_racks import REPLICAS, broker_layout
 from loggos.streams.disaster_recovery import recover_topics
-from loggos.streams.layout import REPLICAS, broker_layout
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.changes import ElectUnclean, MovePartition, ReassignPartition
+from loggos.streams.topics.commands import DATA, ChangeIsr, ElectLeaders
 from loggos.streams.topics.creation import TopicSpec, plan_partitions, plan_topic, with_goal
 from loggos.streams.topics.placement import place_replicas
 from loggos.streams.topics.rebalancing import MovePlan, Rebalancer
-from loggos.streams.topics.rules import DATA, ChangeIsr, ElectLeaders
 
 CONFIG = NodeConfig(id=1, voters={"1": "n1:1"}, data="")
 

@@ -13,11 +13,10 @@ from typing import Any, NamedTuple
 from loggos.base.events import LockBound, LockReleased
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command
-from loggos.streams.groups.rules import Groups, OffsetCommit, PartitionOffset
+from loggos.streams.groups.commands import Groups, OffsetCommit, PartitionOffset
+from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.records import PartitionRow, Topic
-from loggos.streams.topics.rules import Topics
-from loggos.streams.transactions.records import ProducerIdentity, TransactionState
-from loggos.streams.transactions.rules import (
+from loggos.streams.transactions.commands import (
     LOCK_HOLDER,
     LOCK_PREFIX,
     AddToTxn,
@@ -28,6 +27,7 @@ from loggos.streams.transactions.rules import (
     TxnOffsetCommit,
     unpack_identity,
 )
+from loggos.streams.transactions.records import ProducerIdentity, TransactionState
 from tests.streams.replicas.search import Broken
 
 SOURCE, COPY = bytes(16), b"\1" * 16

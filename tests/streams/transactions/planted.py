@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from loggos.base.events import Event, LockReleased
 from loggos.base.ids import Index, Stamps
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.groups.rules import PartitionOffset
+from loggos.streams.groups.commands import PartitionOffset
+from loggos.streams.transactions.commands import MarkersWritten, Transactions
 from loggos.streams.transactions.records import ProducerIdentity, TransactionRow, TransactionState
-from loggos.streams.transactions.rules import MarkersWritten, Transactions
 
 
 class LateMarkers(Transactions):

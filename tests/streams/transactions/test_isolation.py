@@ -14,9 +14,9 @@ from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, BatchHeader, header
 from loggos.streams.log.markers import MARKER_NUMBERS, Marker, marker_batch, marker_of
 from loggos.streams.log.producers import Aborted, Producers
 from loggos.streams.topics.records import PartitionKey
+from loggos.streams.transactions.commands import AbortTimedOut, AddToTxn, EndTxn, MarkersWritten
 from loggos.streams.transactions.records import ProducerIdentity, TransactionState
-from loggos.streams.transactions.rules import AbortTimedOut, AddToTxn, EndTxn, MarkersWritten
-from tests.streams.transactions.test_rules import P0, P1, Log
+from tests.streams.transactions.test_commands import P0, P1, Log
 
 PLACES: Final = (P0, P1)
 

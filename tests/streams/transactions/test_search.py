@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.streams.transactions.rules import Transactions
+from loggos.streams.transactions.commands import Transactions
 from tests.streams.replicas.search import Found, search
 from tests.streams.transactions import planted
 from tests.streams.transactions.model import CopyModel, with_transactions

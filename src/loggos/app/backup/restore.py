@@ -16,14 +16,14 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from loggos.app.backup.maintenance import Progress, Verifier, no_progress
 from loggos.app.backup.manifest import Manifest, Piece
 from loggos.app.backup.messages import BackupError, state_chunks
 from loggos.app.backup.repository import Repository
 from loggos.app.backup.state_machine import BACKUPS, BackupsStateMachine
+from loggos.app.backup.verify_and_prune import Progress, Verifier, no_progress
 from loggos.app.data_process import KIND, directory_id
-from loggos.app.member_records import record_store
 from loggos.app.recovery import end_sessions, fence_data_processes, offline_registry
+from loggos.app.saved_members_store import record_store
 from loggos.base.errors import ConfigError, InternalError, OutOfSpaceError
 from loggos.base.ids import NO_NODE, Slot
 from loggos.base.recovery_floor import RecoveryFloor
@@ -38,7 +38,7 @@ from loggos.host.loop import run
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import RECOVERED_INCARNATION, new_identity, write_recovered_state
-from loggos.node.membership.record import founder_record
+from loggos.node.membership.saved_members import founder_record
 from loggos.node.registrations.state_machine import MEMBERS, MembersStateMachine
 from loggos.security.state_machine import USERS, UsersStateMachine
 from loggos.storage import identity as identities
@@ -46,8 +46,8 @@ from loggos.storage import snapshots
 from loggos.storage.identity import Identity
 from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
 from loggos.streams.log.store import DIRECTORY as PARTITIONS_FOLDER
-from loggos.streams.machine import STREAMS, StreamsMachine
 from loggos.streams.restore import abort_open_transactions, place_partitions, topic_settings, write_segments
+from loggos.streams.state_machine import STREAMS, StreamsMachine
 
 STAGING: Final = "restoring"
 _IGNORED: Final = (STAGING, "lost+found")  # what an empty data directory may contain

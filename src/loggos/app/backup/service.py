@@ -32,7 +32,7 @@ from loggos.node.feature_levels import level_not_active_error
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.replica import Replica
 from loggos.node.wire import frame
-from loggos.streams.machine import STREAMS, StreamsMachine
+from loggos.streams.state_machine import STREAMS, StreamsMachine
 
 DATA_TIMEOUT_S: Final = 20.0  # below the timeout of the client's call, so that the client learns the reason
 OFFLINE_NAMED_MAX: Final = 10

@@ -19,12 +19,12 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from loggos import __version__
-from loggos.app.backup.maintenance import Progress, no_progress
 from loggos.app.backup.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry, Piece
 from loggos.app.backup.messages import PIECE_BYTES, VERSION, BackupError, ReadBatches, ReadBlock, state_chunks
 from loggos.app.backup.repository import Repository, RepositoryLock, object_path
 from loggos.app.backup.session import BackupSession, SourceError
 from loggos.app.backup.state_machine import BackupsStateMachine
+from loggos.app.backup.verify_and_prune import Progress, no_progress
 from loggos.base.state_machine import TableStateMachine
 from loggos.base.table import Record, Table
 from loggos.files.blocks.records import Block

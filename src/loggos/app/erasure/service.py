@@ -38,10 +38,10 @@ from loggos.node.log_listeners import BaseLogListener
 from loggos.node.membership.nodes import current_nodes
 from loggos.node.replica import Replica
 from loggos.protocols.kafka.topic_config import COMPACT
-from loggos.streams.machine import STREAMS, StreamsMachine
+from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.broker_settings import topic_defaults
+from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.records import Topic
-from loggos.streams.topics.rules import Topics
 from loggos.streams.topics.settings import settings_of
 
 ERASURE_LEVEL: Final = 5

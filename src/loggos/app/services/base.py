@@ -27,8 +27,8 @@ from loggos.node.interfaces import Logger
 from loggos.node.metrics import Metrics, MetricSet
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import Address, MembersStateMachine
-from loggos.node.registry import StateMachine
 from loggos.node.replica import Replica
+from loggos.node.state_machine_registry import StateMachine
 from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster

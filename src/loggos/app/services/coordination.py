@@ -16,7 +16,7 @@ from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.secured import SecuredServer
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.node.config import NodeConfig
-from loggos.node.membership.roster import Roster
+from loggos.node.membership.peer_admission import Roster
 from loggos.node.replica import Replica
 
 

@@ -11,10 +11,10 @@ from loggos.app import ports
 from loggos.app.services.base import DataService, DataServiceContext
 from loggos.base.interfaces import Environment
 from loggos.base.users import process_user
+from loggos.files.checkpoint_trigger import SnapshotTrigger
 from loggos.files.commands import SweepDeleted
 from loggos.files.context import BLOCKS, WEBHDFS, FilesConfig
 from loggos.files.limits import HANDLES_MAX, HTTP_CONNECTIONS_MAX
-from loggos.files.snapshot_trigger import SnapshotTrigger
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.node.config import Ports
 from loggos.node.controller import Controller
@@ -22,7 +22,7 @@ from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
 
 if TYPE_CHECKING:  # the control process does not need these modules
-    from loggos.files.maintenance.reconciler import BlockReconciler
+    from loggos.files.maintenance.block_replication import BlockReconciler
     from loggos.files.service import FileService
 
 
@@ -68,15 +68,15 @@ class FilesNodeService(DataService):
     @classmethod
     def import_modules(cls) -> None:
         """Import the WebHDFS server and the block maintenance, so that a forked child process inherits them."""
-        import loggos.files.maintenance.reconciler
+        import loggos.files.maintenance.block_replication
         import loggos.files.maintenance.scrubber
         import loggos.files.metrics
-        import loggos.files.webhdfs.server  # noqa: F401
+        import loggos.files.webhdfs.router  # noqa: F401
 
     @classmethod
     def create_service(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
         """Create the file service, and the reconciler that repairs its block replicas. Tests override this to inject bugs."""
-        from loggos.files.maintenance.reconciler import BlockReconciler
+        from loggos.files.maintenance.block_replication import BlockReconciler
         from loggos.files.service import FileService
 
         files = FileService(context, context.section.superuser or process_user())
@@ -88,7 +88,7 @@ class FilesNodeService(DataService):
         from loggos.files.erasure import FileEraser
         from loggos.files.maintenance import compaction, scrubber, trash
         from loggos.files.metrics import METRICS, FilesMetrics
-        from loggos.files.webhdfs.server import WebHdfsServer
+        from loggos.files.webhdfs.router import WebHdfsServer
 
         files, reconciler = cls.create_service(context)
         reconciler.is_held = context.backups.is_running

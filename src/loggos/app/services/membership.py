@@ -8,10 +8,10 @@ import msgspec
 
 from loggos.app.services.base import NodeService
 from loggos.base.errors import NotReadyError
-from loggos.node.member import ClusterMember
 from loggos.node.membership.manager import MembershipManager
 from loggos.node.membership.messages import MemberStatus
-from loggos.node.membership.record import MemberRecord
+from loggos.node.membership.saved_members import MemberRecord
+from loggos.node.startup import ClusterMember
 
 
 class MembershipService(NodeService):

@@ -21,12 +21,12 @@ from loggos.node.controller import Changed, Controller
 from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
 from loggos.streams import diagnostics
-from loggos.streams.layout import REPLICAS, broker_layout
+from loggos.streams.broker_racks import REPLICAS, broker_layout
 from loggos.streams.log.file_cache import files_max
-from loggos.streams.machine import STREAMS, StreamsMachine
+from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.controller import LeaderBalancer, elections
 from loggos.streams.topics.rebalancing import Rebalancer
-from loggos.streams.transactions.controller import overdue
+from loggos.streams.transactions.timeouts import overdue
 
 if TYPE_CHECKING:
     from loggos.streams.broker import Broker

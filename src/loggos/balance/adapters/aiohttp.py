@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from loggos.balance.adapters.http import MISSING, planned, verdict
 from loggos.balance.adapters.upload import StreamedBody
-from loggos.balance.pool.calls import AsyncCall, CallPlan, Verdict
 from loggos.balance.pool.errors import BudgetExhaustedError, DeadlineExceededError, PoolError
+from loggos.balance.pool.retries import AsyncCall, CallPlan, Verdict
 from loggos.base.errors import ConfigError
 
 try:

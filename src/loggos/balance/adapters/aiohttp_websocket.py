@@ -12,7 +12,7 @@ from yarl import URL
 
 from loggos.balance.adapters.aiohttp_route import connection_of, route_session
 from loggos.balance.adapters.http import verdict
-from loggos.balance.pool.calls import GOOD, Verdict
+from loggos.balance.pool.retries import GOOD, Verdict
 
 if TYPE_CHECKING:
     from loggos.balance.pool.lease import Lease

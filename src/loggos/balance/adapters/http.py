@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Final
 
 from loggos.balance.middleware.header import HEADER, parse_report
-from loggos.balance.pool.calls import CallPlan, Verdict
+from loggos.balance.pool.retries import CallPlan, Verdict
 from loggos.base.limits import HTTP_PLANS_KEPT
 
 IDEMPOTENT: Final = frozenset(("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"))  # RFC 9110, section 9.2.2

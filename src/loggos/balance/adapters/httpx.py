@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from loggos.balance.adapters.http import MISSING, planned, verdict
 from loggos.balance.adapters.upload import StreamedBody
-from loggos.balance.pool.calls import AsyncCall, CallPlan, Classifier, check_for_threads, run_in_thread
 from loggos.balance.pool.discovery import split_address
 from loggos.balance.pool.errors import BudgetExhaustedError, DeadlineExceededError, PoolError
+from loggos.balance.pool.retries import AsyncCall, CallPlan, Classifier, check_for_threads, run_in_thread
 from loggos.base.errors import ConfigError
 
 try:

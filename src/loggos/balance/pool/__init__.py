@@ -2,7 +2,7 @@
 
 pool.py                the public class
 lease.py               one request's use of one endpoint
-calls.py               retries, deadlines and hedging
+retries.py               retries, deadlines and hedging
 error_attribution.py   which exceptions count against an endpoint
 core.py                the pool's state under one lock, without I/O
 discovery.py           validation and polling of endpoint lists
@@ -13,7 +13,6 @@ errors.py              the pool's own exceptions
 
 from __future__ import annotations
 
-from loggos.balance.pool.calls import CallPlan, Verdict
 from loggos.balance.pool.core import EndpointStatus
 from loggos.balance.pool.discovery import split_address
 from loggos.balance.pool.error_attribution import blames
@@ -28,6 +27,7 @@ from loggos.balance.pool.errors import (
 from loggos.balance.pool.health_checks import Check, HttpCheck, HttpProbe, Probe, TcpCheck
 from loggos.balance.pool.lease import Lease
 from loggos.balance.pool.pool import Pool
+from loggos.balance.pool.retries import CallPlan, Verdict
 
 __all__ = [
     "BudgetExhaustedError",

@@ -24,7 +24,6 @@ from loggos.balance.guards.concurrency import ConcurrencyLimit
 from loggos.balance.guards.hedging import Hedging
 from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies import make
-from loggos.balance.pool.calls import AsyncCall, CallPlan, Classifier, run_in_thread
 from loggos.balance.pool.core import EndpointStatus, PoolCore
 from loggos.balance.pool.discovery import EndpointList, EndpointSource, parse_endpoints
 from loggos.balance.pool.error_attribution import blames
@@ -32,6 +31,7 @@ from loggos.balance.pool.errors import PoolClosedError
 from loggos.balance.pool.health_checks import Check, Probe
 from loggos.balance.pool.lease import Lease
 from loggos.balance.pool.maintenance import PoolMaintenance
+from loggos.balance.pool.retries import AsyncCall, CallPlan, Classifier, run_in_thread
 from loggos.balance.types import Endpoint, Policy
 from loggos.base.errors import ConfigError
 from loggos.base.limits import POOL_REFRESH_S

@@ -26,10 +26,10 @@ from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
-from loggos.node.member import ClusterMember
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer
+from loggos.node.startup import ClusterMember
 
 MACHINE = CoordinationStateMachine.ID
 

@@ -32,10 +32,10 @@ from loggos.node.config import NodeConfig, Ports
 from loggos.node.registrations.state_machine import Address, MembersStateMachine, Registration, RegistrationState
 from loggos.protocols.kafka.codec import put_varint, writer
 from loggos.streams.broker import Broker
+from loggos.streams.broker_racks import REPLICAS
 from loggos.streams.kafka.server import KafkaServer
-from loggos.streams.layout import REPLICAS
 from loggos.streams.log.batch import HEADER
-from loggos.streams.machine import StreamsMachine
+from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.creation import TopicSpec
 
 STAMPS = Stamps(0, 0, 4)

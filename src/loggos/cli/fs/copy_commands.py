@@ -20,9 +20,9 @@ from loggos.cli.fs.shell import FsShell, format_size, is_directory, parse_number
 from loggos.cli.fs.transfers import open_transfers
 from loggos.cli.probe import require_cluster
 from loggos.client.files.atomic_write import atomic_local_file, is_temporary
+from loggos.client.files.directory_sync import DirectoryMirror
 from loggos.client.files.errors import os_error
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
-from loggos.client.files.mirror import DirectoryMirror
 
 _PANEL: Final = "Copy"
 

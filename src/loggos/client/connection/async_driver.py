@@ -14,7 +14,7 @@ from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
 
 from loggos.client.connection.driver import Wakeup
-from loggos.client.connection.handler import PROBE_SHARE
+from loggos.client.connection.failover import PROBE_SHARE
 from loggos.client.connection.session import ClientSession, outcome_unknown
 from loggos.client.errors import ConnectError
 from loggos.client.timeouts import now_s

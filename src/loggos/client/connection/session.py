@@ -33,7 +33,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.states import KazooState, KeeperState
 
 from loggos.base.limits import CLOSE_S
-from loggos.client.connection.handler import PROBE_SHARE, FailoverHandler
+from loggos.client.connection.failover import PROBE_SHARE, FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
 from loggos.client.connection.sign_in import read_listeners_znode, rejected_error, requires_tls
 from loggos.client.errors import ConnectError, OutcomeUnknown

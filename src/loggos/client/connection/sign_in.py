@@ -12,7 +12,7 @@ from kazoo.protocol.serialization import GetData
 from kazoo.protocol.states import KeeperState
 
 from loggos.client.errors import ConnectError
-from loggos.client.listeners import LISTENERS
+from loggos.client.listener_discovery import LISTENERS
 from loggos.security.tls_errors import TLS_ALERT
 
 _PROBE_TIMEOUT_S: Final = 1.0

@@ -31,7 +31,7 @@ from loggos.client.files.limits import (
     QUICK_CONNECT_S,
     SIGN_IN_TIMEOUT_S,
 )
-from loggos.client.listeners import WrongSecretError, read_listeners
+from loggos.client.listener_discovery import WrongSecretError, read_listeners
 
 if TYPE_CHECKING:
     from loggos.security.profile import Profile

@@ -5,8 +5,8 @@
   The server cannot expire the session sooner: it received the heartbeat later than that, and a follower forwards heartbeats
   within half a tick. So after a pause or a lost connection, `check()` raises LockLost before another client can acquire the lock,
   provided that both clocks run at about the same rate.
-- One heartbeat confirms all locks of a session (connection/heartbeat.py). Each node also has a watch, which reports its deletion
-  and is set again on every new connection.
+- One heartbeat confirms all locks of a session (connection/lock_heartbeat.py). Each node also has a watch, which reports its
+  deletion and is set again on every new connection.
 - Guarded writes do not depend on time. They check the lock node in the same multi, so any ZooKeeper server rejects a stale
   holder.
 - A lost lock stays lost, even if the connection returns in time.
@@ -28,8 +28,8 @@ from kazoo.protocol.states import EventType
 
 from loggos.base.limits import FOREIGN_NODES_CHECKED_MAX
 from loggos.client.connection.driver import run_sync
-from loggos.client.connection.handler import inline_watcher
-from loggos.client.connection.heartbeat import CONFIRM_SHARE
+from loggos.client.connection.failover import inline_watcher
+from loggos.client.connection.lock_heartbeat import CONFIRM_SHARE
 from loggos.client.errors import LockLost, NotHeld, OutcomeUnknown
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.guarded import GUARD_VERSION, AsyncGuardedTransaction, GuardedTransaction

@@ -1,9 +1,9 @@
 """The lock watchdog: one thread per session that monitors held locks and removes abandoned lock nodes.
 
-It sends the heartbeats that verify the locks (connection/heartbeat.py), and declares a lock lost when no server has confirmed it
-in time, including after this process was suspended. Each lock is checked only when it is due, so thousands of locks cost little.
-A node that could not be deleted is deleted as soon as the connection allows. User callbacks such as `on_lost` run on this thread,
-one at a time, and may use the connection.
+It sends the heartbeats that verify the locks (connection/lock_heartbeat.py), and declares a lock lost when no server has
+confirmed it in time, including after this process was suspended. Each lock is checked only when it is due, so thousands of locks
+cost little. A node that could not be deleted is deleted as soon as the connection allows. User callbacks such as `on_lost` run on
+this thread, one at a time, and may use the connection.
 
 This module does not depend on what a lock protects.
 """
@@ -23,7 +23,7 @@ from kazoo.exceptions import KazooException
 from loggos.base.errors import LoggosError, OverloadedError
 from loggos.base.limits import LOCKS_ABANDONED_MAX
 from loggos.client.connection.driver import ThreadDriver, run_sync
-from loggos.client.connection.heartbeat import SessionHeartbeat
+from loggos.client.connection.lock_heartbeat import SessionHeartbeat
 from loggos.client.connection.session import UNKNOWN_OUTCOMES, ClientSession
 from loggos.client.errors import OutcomeUnknown
 from loggos.client.locking.lock_node import remove_nodes

@@ -16,7 +16,7 @@ from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.node.config import is_loopback, parse_address, parse_ip
 from loggos.node.config_keys import with_current_keys
 from loggos.node.membership.messages import MemberStatus
-from loggos.node.membership.record import MemberRecord
+from loggos.node.membership.saved_members import MemberRecord
 from loggos.security.authority import Authority
 from loggos.security.credentials import hash_secret
 from loggos.security.join_tokens import ANOTHER_TOKEN, ClaimToken, IssuedToken

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from loggos.files.webhdfs import writes
+from loggos.files.webhdfs import write_operations
 from loggos.files.webhdfs.call import WebHdfsCall
 from loggos.files.webhdfs.path_grants import PathGrants
 from loggos.security.grants import ADMIN_ROLE, Operation
@@ -86,10 +86,10 @@ def _delete(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
 
 def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     """A rename must neither make data readable that was not, nor move data out from under a deny."""
-    target = writes.rename_target(call)
+    target = write_operations.rename_target(call)
     yield from _tree(grants, DELETE, call.path)
     yield from _tree(grants, CREATE, target)
-    if "OVERWRITE" in writes.rename_options(call):
+    if "OVERWRITE" in write_operations.rename_options(call):
         yield from _path(grants, WRITE, target)
     if grants.allows_part_of_tree(READ, target):
         yield from _tree(grants, READ, call.path)
@@ -100,7 +100,7 @@ def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
 def _concat(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     yield from _path(grants, WRITE, call.path)
     is_readable = grants.allows(READ, call.path)
-    for source in writes.concat_sources(call):
+    for source in write_operations.concat_sources(call):
         yield from _path(grants, DELETE, source)
         if is_readable:
             yield from _path(grants, READ, source)

@@ -31,9 +31,9 @@ from loggos.node.batch import encode_batch, encode_run
 from loggos.node.config import NodeConfig, parse_address
 from loggos.node.membership.messages import Add, Change, MemberStatus, Remove, Replace, Reply, Request, decode
 from loggos.node.membership.nodes import MembershipDetails, configured_nodes, decode_details
+from loggos.node.membership.peer_admission import Roster
 from loggos.node.membership.planner import Planner, TemporaryRefusalError
-from loggos.node.membership.record import MemberRecord
-from loggos.node.membership.roster import Roster
+from loggos.node.membership.saved_members import MemberRecord
 from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, NodeInfo
 from loggos.node.replica import Replica
 from loggos.node.wire import FrameType, frame

@@ -16,8 +16,8 @@ from loggos.base.events import Event, decoder, signatures
 from loggos.base.ids import Index, Stamps
 from loggos.base.steps import Steps
 from loggos.node.feature_levels import OLDEST_LEVEL
-from loggos.node.registry import StateMachine
 from loggos.node.remote.codec import OutcomeCodec, Subscription
+from loggos.node.state_machine_registry import StateMachine
 
 
 class StateMirror(Protocol):

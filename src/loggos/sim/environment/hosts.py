@@ -21,9 +21,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 from loggos.base.interfaces import Clock, Disk, Entropy, Environment, Network, ProcessLauncher, Program, ProtocolFactory, Spawner
 from loggos.sim.environment.disk import DiskDevice, SimDisk
 from loggos.sim.environment.incarnation import HostClock, ProcessIncarnation, current_incarnation, environment_context
-from loggos.sim.environment.interposition import Interposition
 from loggos.sim.environment.loop import START_S, SimLoop
 from loggos.sim.environment.network import SimNetwork, SimServer
+from loggos.sim.environment.stdlib_patching import Interposition
 from loggos.sim.environment.trace import RandomStream, Trace
 
 EPOCH_MS: Final = 1_700_000_000_000

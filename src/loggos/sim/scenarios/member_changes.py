@@ -32,7 +32,7 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.consensus.types import Membership, RestoredState, Role, Voter
 from loggos.node.config import NodeConfig, parse_address
 from loggos.node.membership.nodes import decode_details
-from loggos.node.membership.record import MemberRecord, NodeRemovedError, founder_record
+from loggos.node.membership.saved_members import MemberRecord, NodeRemovedError, founder_record
 from loggos.node.registrations.state_machine import NodeInfo
 from loggos.sim.checkers.history import Violation
 from loggos.sim.environment.hosts import SimEnvironment, SimHost

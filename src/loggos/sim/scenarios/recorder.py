@@ -17,7 +17,7 @@ from loggos.coordination import commands
 from loggos.coordination.commands import Outcome
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, REQUEST_HEAD, Reader
-from loggos.node.registry import FastPath, StateMachineRegistry
+from loggos.node.state_machine_registry import FastPath, StateMachineRegistry
 from loggos.sim.checkers.history import ATTACH, OK, REAP, Applied, Request, Violation
 
 DIFFERENCES_MAX = 20

@@ -4,8 +4,8 @@ A group processes one event (a request or a timeout) at a time, and has at most 
 that arrive meanwhile wait for `on_proposal_done`.
 
 - A group does no I/O. It is given the monotonic time in milliseconds, and responds through each event's callback.
-- The replicated state machine is authoritative (rules.py). If it shows a change that this coordinator did not make, the group is
-  reloaded from it.
+- The replicated state machine is authoritative (commands.py). If it shows a change that this coordinator did not make, the group
+  is reloaded from it.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from typing import Final
 
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code
+from loggos.streams.groups.commands import Groups
 from loggos.streams.groups.records import Group
-from loggos.streams.groups.rules import Groups
 
 NEVER_MS: Final = 1 << 62
 

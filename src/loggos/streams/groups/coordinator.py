@@ -21,11 +21,11 @@ from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.coordinator_lookup import coordinator_for
 from loggos.streams.groups.base_group import BaseGroup
 from loggos.streams.groups.classic import ClassicGroup, ClassicGroupState
+from loggos.streams.groups.commands import OffsetCommit
+from loggos.streams.groups.commit_batcher import OffsetCommitBatcher
 from loggos.streams.groups.consumers.group import ConsumerGroup, ConsumerHeartbeat, HeartbeatResult
 from loggos.streams.groups.consumers.patterns import PatternCache
-from loggos.streams.groups.offset_commits import OffsetCommitBatcher
 from loggos.streams.groups.records import GroupType, Member
-from loggos.streams.groups.rules import OffsetCommit
 from loggos.streams.topics.records import TopicId
 
 if TYPE_CHECKING:

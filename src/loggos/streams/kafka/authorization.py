@@ -1,7 +1,7 @@
 """The rights that each Kafka API requires, in one table (safety rule 36).
 
-Operations, resources and error codes are those of Apache Kafka's KafkaApis and ControllerApis. review.py explains the steps of a
-rule. An API that has no entry is refused to everyone.
+Operations, resources and error codes are those of Apache Kafka's KafkaApis and ControllerApis. authorization_rules.py explains
+the steps of a rule. An API that has no entry is refused to everyone.
 """
 
 from __future__ import annotations
@@ -15,9 +15,7 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka import authorization_steps as steps
 from loggos.streams.kafka import refusals
 from loggos.streams.kafka.apis import Api, DeferredResponse, Handler, Request, Response
-from loggos.streams.kafka.callers import Caller
-from loggos.streams.kafka.refusals import for_each, under_name, with_fields
-from loggos.streams.kafka.review import (
+from loggos.streams.kafka.authorization_rules import (
     ListDescribable,
     ReportOperations,
     Require,
@@ -27,6 +25,8 @@ from loggos.streams.kafka.review import (
     Step,
     error_only,
 )
+from loggos.streams.kafka.callers import Caller
+from loggos.streams.kafka.refusals import for_each, under_name, with_fields
 
 Rule = tuple[Step, ...]
 TOPIC: Final = ResourceType.TOPIC

@@ -11,12 +11,20 @@ from loggos.protocols.kafka.errors import Code
 from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
 from loggos.security.lock_rights import may_use_lock
 from loggos.streams.kafka import refusals
+from loggos.streams.kafka.authorization_rules import (
+    Fields,
+    Require,
+    RequireEach,
+    Review,
+    StaleMetadataError,
+    allowed_bits,
+    denial,
+)
 from loggos.streams.kafka.classic_groups import MANY_KEYS_FROM
 from loggos.streams.kafka.configs import ConfigResource
 from loggos.streams.kafka.lookup import TOPIC_IDS_FROM
 from loggos.streams.kafka.metadata import NULL_NAMES_FROM
-from loggos.streams.kafka.review import Fields, Require, RequireEach, Review, StaleMetadataError, allowed_bits, denial
-from loggos.streams.transactions.rules import LOCK_PREFIX
+from loggos.streams.transactions.commands import LOCK_PREFIX
 
 TOPIC: Final = ResourceType.TOPIC
 GROUP: Final = ResourceType.GROUP

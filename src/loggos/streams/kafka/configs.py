@@ -19,8 +19,8 @@ from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.config_entries import broker_configs, cluster_default_configs, static_configs, topic_configs
 from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_SETTINGS, check_broker_settings
 from loggos.streams.topics.changes import ChangeBrokerSettings, ChangeSettings
+from loggos.streams.topics.commands import topic_name_error
 from loggos.streams.topics.records import Setting, Topic
-from loggos.streams.topics.rules import topic_name_error
 from loggos.streams.topics.settings import TOPIC_SETTINGS, InvalidSettingError, SettingDefinition, check_topic_settings
 
 # (current settings, requested changes, definitions) → the resulting settings

@@ -17,7 +17,7 @@ from loggos.streams.kafka.lookup import MISSING, TOPIC_IDS_FROM, find_replica
 from loggos.streams.log.batch import HEADER_BYTES, CorruptRecordsError
 from loggos.streams.log.segment_reader import ReadResult
 from loggos.streams.replicas.partition import LocalReplica
-from loggos.streams.replicas.rules import LeaderEpoch, epoch_at
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch, epoch_at
 from loggos.streams.traffic import TopicTraffic
 
 logger = logging.getLogger(__name__)

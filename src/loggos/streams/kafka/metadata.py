@@ -14,9 +14,9 @@ from loggos.protocols.kafka.schema import UUID_BYTES
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.addresses import BrokerEndpoint, broker_endpoints
 from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.topics.commands import topic_name_error
 from loggos.streams.topics.creation import TopicSpec
 from loggos.streams.topics.records import PartitionRow, Topic
-from loggos.streams.topics.rules import topic_name_error
 
 _NO_ID: Final = bytes(UUID_BYTES)
 _NOT_REQUESTED: Final = -(1 << 31)

@@ -14,7 +14,7 @@ from loggos.protocols.kafka.topic_config import DELETE
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.replicas.partition import LocalReplica as Replica
-from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.changes import DeleteBefore, ElectPreferred, ElectUnclean, ReassignPartition
 from loggos.streams.topics.records import PartitionRow
 

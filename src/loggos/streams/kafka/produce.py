@@ -9,13 +9,13 @@ from weakref import WeakKeyDictionary
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, DeferredResponse, Request
-from loggos.streams.kafka.first_batches import FirstBatches
 from loggos.streams.kafka.lookup import TOPIC_IDS_FROM, find_replica
 from loggos.streams.kafka.produce_codec import PartitionData, read_request, write_response
-from loggos.streams.kafka.validation import Validator
+from loggos.streams.kafka.sampled_validation import Validator
+from loggos.streams.kafka.unknown_producers import FirstBatches
 from loggos.streams.log.batch import CODECS, BatchHeader, CorruptRecordsError, header
 from loggos.streams.replicas.partition import AppendCallback, AppendResult, LocalReplica
-from loggos.streams.transactions.admission import is_transactional
+from loggos.streams.transactions.verification import is_transactional
 
 ACKS = (-1, 0, 1)
 ABORTABLE_FROM = 11  # the first version whose clients know TRANSACTION_ABORTABLE

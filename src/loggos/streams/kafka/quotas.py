@@ -11,7 +11,7 @@ from loggos.node.config import parse_ip
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
-from loggos.streams.quotas.rules import DEFAULT_ENTITY, ChangeQuota, Entity, EntityType, Quota, QuotaType
+from loggos.streams.quotas.commands import DEFAULT_ENTITY, ChangeQuota, Entity, EntityType, Quota, QuotaType
 
 _WHOLE: Final = (QuotaType.PRODUCED, QuotaType.CONSUMED, QuotaType.CONNECTIONS)  # these must be whole numbers
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from loggos.streams.kafka.review import Fields, Refusal
+from loggos.streams.kafka.authorization_rules import Fields, Refusal
 
 _NO_OFFSET: Final = {"committed_offset": -1, "metadata": ""}
 

@@ -11,7 +11,7 @@ from typing import Final
 from loggos.base.interfaces import Clock
 from loggos.streams.kafka.apis import Response
 from loggos.streams.kafka.connection import RawRequest
-from loggos.streams.quotas.rules import ClientIdentity, Quotas, QuotaType
+from loggos.streams.quotas.commands import ClientIdentity, Quotas, QuotaType
 from loggos.streams.quotas.throttle import QuotaThrottle
 
 MUTATIONS: Final = "changes"  # a response key that is not sent: the number of partitions created or deleted

@@ -11,9 +11,9 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.config_entries import topic_configs
 from loggos.streams.kafka.throttling import MUTATIONS
+from loggos.streams.topics.commands import DropTopic
 from loggos.streams.topics.creation import TopicSpec
 from loggos.streams.topics.records import Topic
-from loggos.streams.topics.rules import DropTopic
 
 
 async def create_topics(broker: Broker, request: Request) -> Response:

@@ -8,7 +8,7 @@ from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.limits import OFFSET_METADATA_BYTES_MAX, TRANSACTION_MS_MAX
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
-from loggos.streams.groups.rules import OffsetCommit, PartitionOffset
+from loggos.streams.groups.commands import OffsetCommit, PartitionOffset
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.topics.records import PartitionKey
 from loggos.streams.transactions.records import ConnectionId, ProducerIdentity

@@ -2,7 +2,7 @@
 
 The first record of an uncompressed batch is always decoded. All records are decoded if the topic asks for full validation, is
 compacted and so needs keys, or limits the age of timestamps (timestamps.py). Other batches are decoded within a CPU budget
-(kafka/validation.py). The work is bounded, because a batch of 1 MB may decompress to a thousand times that.
+(kafka/sampled_validation.py). The work is bounded, because a batch of 1 MB may decompress to a thousand times that.
 
 Source: ProduceRequest.validateRecords and LogValidator of Apache Kafka 4.
 """

@@ -21,7 +21,7 @@ from loggos.base.errors import OutOfSpaceError
 from loggos.base.interfaces import Disk
 from loggos.streams.log.aborted import Spilled
 from loggos.streams.log.segment import CompactionPass, SegmentName, SegmentSummary, WriteTimes
-from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 
 FORMAT: Final = 1
 SPILLED_FORMAT: Final = 2  # once a partition has `spilled`: release 0.1 then ignores the checkpoint, and reads all segments

@@ -25,7 +25,7 @@ from loggos.streams.log.producers import Producers
 from loggos.streams.log.records import records_of
 from loggos.streams.log.segment import CompactionPass, Segment, SegmentName
 from loggos.streams.log.segment_reader import ReadResult, SegmentReader
-from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.settings import REPLICATED, TopicSettings
 
 DEFAULTS: Final = TopicSettings()

@@ -9,8 +9,8 @@
   that is open, or whose marker is above the high watermark. Aborted transactions are listed for consumers, which skip their
   records.
 - The state of an idle producer expires. The first batch of an unknown producer is accepted with any sequence number, and so is
-  its first batch after a marker. kafka/first_batches.py rejects such a batch if an earlier one may be missing. A transaction of a
-  new producer must start at 0, unless the caller has made that same check.
+  its first batch after a marker. kafka/unknown_producers.py rejects such a batch if an earlier one may be missing. A transaction
+  of a new producer must start at 0, unless the caller has made that same check.
 
 Source: ProducerAppendInfo of Apache Kafka 4.
 """

@@ -16,9 +16,9 @@ from loggos.base.limits import STREAMS_READ_BYTES
 from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, check_crc
 from loggos.streams.log.checkpoint import PartitionCheckpoint
 from loggos.streams.log.file_cache import FileCache
-from loggos.streams.log.journal import JournalEntry
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.segment import Segment, SegmentName, SegmentSummary
+from loggos.streams.log.shared_journal import JournalEntry
 
 _ENDLESS = 1 << 63
 

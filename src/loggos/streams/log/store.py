@@ -26,13 +26,13 @@ from loggos.streams.log.aborted_file import ABORTED, load, spill
 from loggos.streams.log.checkpoint import CheckpointFile, PartitionCheckpoint
 from loggos.streams.log.compaction import TEMP_SUFFIX, Compaction, compactable, is_roll_due
 from loggos.streams.log.file_cache import FileCache
-from loggos.streams.log.journal import SharedJournal
 from loggos.streams.log.key_removal import KeyRemoval
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.recovery import checkpoint_of, recover, replay, restore
 from loggos.streams.log.retention import count_obsolete, start_after_retention
 from loggos.streams.log.segment import INDEX, LOG, Segment, SegmentName, live_segments, parse_file_name
 from loggos.streams.log.segment_manager import SegmentManager
+from loggos.streams.log.shared_journal import SharedJournal
 from loggos.streams.log.writer import PartitionWriter
 
 logger = logging.getLogger(__name__)

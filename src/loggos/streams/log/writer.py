@@ -27,10 +27,10 @@ from loggos.base.limits import (
     STREAMS_WRITE_PARTITIONS,
 )
 from loggos.streams.log.file_cache import CachedFile, FileCache
-from loggos.streams.log.journal import JournalEntry, SharedJournal, entry_size
 from loggos.streams.log.partition_log import CachedBatch, PartitionLog
 from loggos.streams.log.segment import Segment
 from loggos.streams.log.segment_manager import SegmentManager
+from loggos.streams.log.shared_journal import JournalEntry, SharedJournal, entry_size
 
 logger = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import ceil
 
 from loggos.base.limits import QUOTA_BURST_S, QUOTA_CLIENTS_MAX, QUOTA_WAIT_MS_MAX
-from loggos.streams.quotas.rules import ClientIdentity, Entity, Quotas, QuotaType
+from loggos.streams.quotas.commands import ClientIdentity, Entity, Quotas, QuotaType
 
 
 class _Usage:

@@ -1,16 +1,16 @@
 """The leader's state for one partition in one leader epoch: follower positions, the high watermark and ISR changes.
 
-It does no I/O, and applies the rules in rules.py. A replica is identified by its node and its data directory, so an
-acknowledgement from a lost disk does not count for its replacement.
+It does no I/O, and applies the rules in watermark_and_truncation.py. A replica is identified by its node and its data directory,
+so an acknowledgement from a lost disk does not count for its replacement.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Container
 
-from loggos.streams.replicas.rules import may_join, watermark
+from loggos.streams.replicas.watermark_and_truncation import may_join, watermark
+from loggos.streams.topics.commands import ChangeIsr, Topics
 from loggos.streams.topics.records import PartitionRow, Replica
-from loggos.streams.topics.rules import ChangeIsr, Topics
 
 
 class LeaderState:

@@ -30,12 +30,12 @@ from loggos.streams.replicas.lag import LagDetector
 from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.remote_replica import RemoteReplica
-from loggos.streams.replicas.rules import truncation_offset
+from loggos.streams.replicas.watermark_and_truncation import truncation_offset
 from loggos.streams.replicas.wire import LeaderLog, PartitionId
 from loggos.streams.topics.changes import STALLS_LEVEL, ReportStalls
+from loggos.streams.topics.commands import ReportLogEnd, Topics
 from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.records import Replica, Stall
-from loggos.streams.topics.rules import ReportLogEnd, Topics
 from loggos.streams.topics.settings import PRODUCER
 from loggos.streams.traffic import TopicTraffic
 

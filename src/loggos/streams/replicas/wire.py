@@ -26,7 +26,7 @@ import msgspec
 
 from loggos.base.errors import PeerError
 from loggos.base.interfaces import Buffer
-from loggos.streams.replicas.rules import LeaderEpoch
+from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.records import PartitionKey
 
 PROTOCOL: Final = 1

@@ -1,7 +1,7 @@
 """The state machine's commands that change existing topics: partitions, settings, reassignments and requested elections.
 
-rules.py has the tables and the other commands. Each command names the state that its sender saw. If that has changed since, the
-command is rejected, and the sender may retry. This module does no I/O.
+commands.py has the tables and the other commands. Each command names the state that its sender saw. If that has changed since,
+the command is rejected, and the sender may retry. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
+from loggos.streams.topics.commands import IN_MEMORY, REBALANCE_LEVEL, Topics
 from loggos.streams.topics.records import BrokerSettings, PartitionRow, Setting, Stall, Topic, TopicId
-from loggos.streams.topics.rules import IN_MEMORY, REBALANCE_LEVEL, Topics
 
 STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be proposed
 

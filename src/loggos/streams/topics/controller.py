@@ -12,8 +12,8 @@ from loggos.base.ids import NODE_ID_MAX
 from loggos.base.limits import ELECTIONS_PER_COMMAND_MAX, LEADERS_REVIEW_MS
 from loggos.base.state_machine import Command
 from loggos.streams.topics.changes import ElectPreferred
+from loggos.streams.topics.commands import ElectLeaders, Topics
 from loggos.streams.topics.records import PartitionKey, PartitionRow
-from loggos.streams.topics.rules import ElectLeaders, Topics
 
 
 def elections(topics: Topics, changed: Sequence[Collection[Any]]) -> list[Command]:

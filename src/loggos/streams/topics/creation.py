@@ -12,9 +12,9 @@ from loggos.base.limits import PARTITIONS_PER_COMMAND_MAX, PARTITIONS_PER_TOPIC_
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.topics.changes import AddPartitions, AddPartitionsWithGoal
+from loggos.streams.topics.commands import CreateTopic, CreateTopicWithGoal, Topics, topic_name_error
 from loggos.streams.topics.placement import count_replicas, place_replicas
 from loggos.streams.topics.records import Topic, TopicId
-from loggos.streams.topics.rules import CreateTopic, CreateTopicWithGoal, Topics, topic_name_error
 from loggos.streams.topics.settings import InvalidSettingError, check_topic_settings
 
 Assignment = tuple[tuple[int, ...], ...]  # the nodes of each partition, the preferred leader first

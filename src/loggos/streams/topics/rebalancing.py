@@ -21,9 +21,9 @@ from typing import NamedTuple
 from loggos.base.limits import PARTITION_MOVES_MAX, REBALANCE_PARTITIONS_PER_MS, REBALANCE_PAUSE_MS
 from loggos.base.state_machine import Command
 from loggos.streams.topics.changes import MovePartition
+from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.placement import crowding
 from loggos.streams.topics.records import PartitionRow
-from loggos.streams.topics.rules import Topics
 
 Nodes = tuple[int, ...]
 

@@ -11,15 +11,11 @@ from loggos.base.ids import Index
 from loggos.base.limits import PRODUCER_IDLE_MS, TRANSACTION_END_WAIT_MS
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.groups.rules import OffsetCommit
+from loggos.streams.groups.commands import OffsetCommit
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.producer_recovery import rebuild_producers
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.transactions.admission import TransactionVerifier
-from loggos.streams.transactions.marker_writer import MarkerWriter
-from loggos.streams.transactions.producer_ids import ProducerIds
-from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
-from loggos.streams.transactions.rules import (
+from loggos.streams.transactions.commands import (
     ABORTED_FIRST,
     LOCK_HOLDER,
     LOCK_PREFIX,
@@ -31,6 +27,10 @@ from loggos.streams.transactions.rules import (
     TxnOffsetCommit,
     unpack_identity,
 )
+from loggos.streams.transactions.marker_writer import MarkerWriter
+from loggos.streams.transactions.producer_ids import ProducerIds
+from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
+from loggos.streams.transactions.verification import TransactionVerifier
 
 if TYPE_CHECKING:
     from loggos.streams.broker import Broker

@@ -21,8 +21,8 @@ from loggos.streams.log.markers import MARKER_NUMBERS, Marker, marker_batch
 from loggos.streams.log.producers import ProducerState
 from loggos.streams.replicas.partition import ACKS_INTERNAL, AppendResult, LocalReplica
 from loggos.streams.topics.records import PartitionKey, TopicId
+from loggos.streams.transactions.commands import MarkersWritten, Transactions
 from loggos.streams.transactions.records import TransactionPartition, TransactionRow, TransactionState
-from loggos.streams.transactions.rules import MarkersWritten, Transactions
 
 MarkerKey = tuple[TopicId, int, int, int]  # topic, partition, producer, transaction number
 

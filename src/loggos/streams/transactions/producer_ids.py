@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from loggos.base.errors import NotReadyError
 from loggos.base.state_machine import Command, Outcome
-from loggos.streams.topics.rules import PRODUCER_ID_BLOCK, ReserveProducerIds
+from loggos.streams.topics.commands import PRODUCER_ID_BLOCK, ReserveProducerIds
 
 
 class ProducerIds:

@@ -21,13 +21,13 @@ from loggos.protocols.kafka.errors import Code
 from loggos.security.grants import Operation, ResourceType
 from loggos.security.indexed_rights import IndexedRights
 from loggos.streams.groups.base_group import NEVER_MS, BaseGroup
+from loggos.streams.groups.commands import Groups
 from loggos.streams.groups.consumers.assignors import ASSIGNORS
+from loggos.streams.groups.consumers.commands import BumpGroupEpoch, ReconcileMember, ResumeStaticMember, SuspendStaticMember
 from loggos.streams.groups.consumers.patterns import PatternCache
 from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions, group_by_topic, partition_keys
-from loggos.streams.groups.consumers.rules import BumpGroupEpoch, ReconcileMember, ResumeStaticMember, SuspendStaticMember
-from loggos.streams.groups.rules import Groups
+from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.records import PartitionKey
-from loggos.streams.topics.rules import Topics
 
 JOIN_EPOCH: Final = 0  # special values of a heartbeat's member epoch
 LEAVE_EPOCH: Final = -1

@@ -13,8 +13,8 @@ from collections.abc import Callable, Collection, Iterator
 
 from loggos.base.limits import PATTERN_CHARACTERS_MAX, PATTERN_MEMORY_BYTES, PATTERN_NAMES
 from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.records import TopicId
-from loggos.streams.topics.rules import Topics
 
 
 def compile_pattern(pattern: str) -> Callable[[str], bool]:

@@ -1,0 +1,120 @@
+"""Signs in the console's clients, checks their rights, and runs the calls of the admin API.
+
+Pages are open until security is enforced. The admin API always needs a user, unless the configuration has
+`security.anonymous_admin`, because it can read and destroy data that ACLs and file permissions protect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from loggos.app.build import Node
+from loggos.app.proposals import OutcomeUnknownError
+from loggos.base.errors import ConfigError, NotReadyError, OverloadedError
+from loggos.base.state_machine import CommandRejectedError
+from loggos.console.api.calls import ApiError, Call, Right
+from loggos.console.http_server import ConsoleRequest, ConsoleResponse, Page
+from loggos.security.access import SignInError
+from loggos.security.basic_auth import parse_basic
+from loggos.security.grants import CLUSTER_NAME, Operation, Principal, ResourceType
+
+API_PATH: Final = "/api/v1/"
+JSON: Final = "application/json"
+_OPEN_COMMANDS: Final = ("ruok", "isro", "is_read_only", "srvr", "server_stats")
+_OPEN_PAGES: Final = {"/health", "/live", *(f"/commands/{name}" for name in _OPEN_COMMANDS)}
+_MONITOR_PAGES: Final = {"/", "/metrics", "/status", "/commands/mntr", "/commands/monitor"}
+
+
+def page_right(path: str) -> Right:
+    """Return who may read a page. A page that is not listed here may show paths or sessions, so it is for administrators."""
+    if path in _OPEN_PAGES or path.startswith("/health/"):
+        return Right.ANYONE
+    return Right.MONITOR if path in _MONITOR_PAGES or path.startswith("/why/") else Right.ADMIN
+
+
+class Gateway:
+    """Authenticates and authorizes the requests to a node's web console, and dispatches the calls of the admin API."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._access = node.access
+        self.spawner = node.env.spawner
+
+    def intercepts(self, request: ConsoleRequest) -> bool:
+        """Return whether an HTTP request must be authorized: it calls the admin API, or asks for a page that needs a user."""
+        if request.path.startswith(API_PATH):
+            return True
+        return self._access.is_enforced and page_right(request.path) is not Right.ANYONE
+
+    async def respond(self, request: ConsoleRequest, page: Page, admitted: Callable[[], None]) -> ConsoleResponse:
+        """Authorize an HTTP request, and return the result of its admin API call, the page that `page` renders, or an error.
+
+        For an API call, `admitted` is called once the client is authorized, to turn off the connection's timeout.
+        """
+        try:
+            if not request.path.startswith(API_PATH):
+                await self._admit(request, page_right(request.path))
+                return page(request)
+            return await self._call(request, admitted)
+        except ApiError as error:
+            return _error(error, error.status)
+        except SignInError as error:
+            return _error(error, 401)
+        except (CommandRejectedError, ConfigError) as error:
+            return _error(error, 409)
+        except OutcomeUnknownError as error:
+            return _error(error, 504)
+        except (NotReadyError, OverloadedError) as error:
+            return _error(error, 503)
+
+    async def _call(self, request: ConsoleRequest, admitted: Callable[[], None]) -> ConsoleResponse:
+        from loggos.console.api.routes import ROUTES  # imported late, to keep the node's start fast
+
+        name = request.path.removeprefix(API_PATH)
+        route = ROUTES.get(name)
+        if route is None:
+            raise ApiError(f"this node has no route {name[:80]!r}: use the same Loggos version for the command and the node", 404)
+        # A web page cannot send this content type to another site without that site's consent.
+        if request.method != "POST" or request.content_type.partition(";")[0].strip().lower() != JSON:
+            raise ApiError(f"a call is a POST with the content type {JSON}", 405 if request.method != "POST" else 415)
+        if self._access.is_enabled and not request.client.is_encrypted and self._node.config.security.secrets:
+            raise ApiError("the admin API of a secured node requires TLS: use https://", 403)
+        if self._node.member.replica is None and route.right is not Right.ANYONE:
+            raise NotReadyError("this node is still starting: try again, or use another node")
+        principal = await self._admit(request, route.right)
+        if route.right is not Right.ANYONE:
+            admitted()
+        try:
+            arguments = msgspec.json.decode(request.body or b"{}", type=route.arguments)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise ApiError(f"invalid arguments for {name}: {error}") from None
+        result = await route.handler(Call(self._node, principal, request.client, admitted), arguments)
+        if isinstance(result, bytes):
+            return ConsoleResponse("application/octet-stream", result)
+        return ConsoleResponse(JSON, msgspec.json.encode(result))
+
+    async def _admit(self, request: ConsoleRequest, right: Right) -> Principal:
+        """Return the client's identity. Raises SignInError or ApiError if it lacks the right."""
+        access = self._access
+        if right is Right.ANYONE:
+            return access.anonymous
+        if not access.is_enabled:
+            if self._node.config.security.anonymous_admin:
+                return access.anonymous
+            raise ApiError("the admin API is off: secure the cluster, or set security.anonymous_admin = true on its nodes", 403)
+        credentials = parse_basic(request.authorization)
+        if credentials is None:
+            raise SignInError("this cluster requires a user: name a profile with --profile or LOGGOS_PROFILE, or use Basic auth")
+        principal = await access.sign_in(*credentials, request.client)
+        may_monitor = principal.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+        if not (principal.is_admin or right is Right.USER or (right is Right.MONITOR and may_monitor)):
+            access.record_denial(principal, request.method, request.path, request.client)
+            raise ApiError(f"user {principal.name} may not use {request.path}: it needs {right.value}", 403)
+        return principal
+
+
+def _error(error: Exception, status: int) -> ConsoleResponse:
+    return ConsoleResponse(JSON, msgspec.json.encode({"error": str(error)}) + b"\n", status)

@@ -1,0 +1,69 @@
+"""The routes of a node's HTTP console."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+from urllib.parse import unquote
+
+from loggos.app.build import Node
+from loggos.console import zookeeper_commands
+from loggos.console.health import TEXT, service_health
+from loggos.console.http_server import ConsoleRequest, ConsoleResponse, Page
+from loggos.console.overview import render_overview
+
+WHY: Final = "/why/"
+OPENMETRICS: Final = "application/openmetrics-text"
+
+
+def console_pages(node: Node) -> dict[str, Page]:
+    """Return the request handlers of a node's HTTP console, by URL path."""
+
+    def metrics(request: ConsoleRequest) -> ConsoleResponse:
+        """Return OpenMetrics, or Prometheus's older text format if the client accepts only that."""
+        from prometheus_client import ProcessCollector  # imported late, to keep the node's start fast
+
+        process = ProcessCollector(registry=None)  # memory, CPU time and descriptors; empty without /proc
+        render = node.member.metrics.render
+        if "text/plain" in request.accept and OPENMETRICS not in request.accept:
+            return ConsoleResponse("text/plain; version=0.0.4; charset=utf-8", render(process, as_text=True))
+        return ConsoleResponse(f"{OPENMETRICS}; version=1.0.0; charset=utf-8", render(process))
+
+    def overview(_: ConsoleRequest) -> ConsoleResponse:
+        return ConsoleResponse("text/html; charset=utf-8", render_overview(node.status(), node.is_serving).encode())
+
+    def health(_: ConsoleRequest) -> ConsoleResponse:
+        """Answer the readiness probe. The status code carries the result, because load balancers ignore the body."""
+        if node.is_serving:
+            return ConsoleResponse(TEXT, b"serving\n")
+        return ConsoleResponse(TEXT, b"not serving\n", 503)
+
+    def live(_: ConsoleRequest) -> ConsoleResponse:
+        """Answer the liveness probe. It succeeds without a leader too, because a restart would only delay the election."""
+        return ConsoleResponse(TEXT, b"alive\n")
+
+    def why(request: ConsoleRequest) -> ConsoleResponse:
+        """Explain the state of a consumer group or partition: /why/group/NAME or /why/topic/NAME/PARTITION."""
+        words = [unquote(word) for word in request.path.removeprefix(WHY).split("/")]
+        lines = [line for service in node.services for line in service.explain(words)]
+        return ConsoleResponse("application/json", json.dumps({"why": lines}).encode(), 200 if lines else 404)
+
+    commands = partial(zookeeper_commands.command, node)
+    return {
+        "/": overview,
+        "/metrics": metrics,
+        "/status": _json(node.status),
+        "/digest": _json(node.scrub),
+        "/health": health,
+        **{f"/health/{name}": lambda _: service_health(node.status(), node.is_serving) for name in node.config.services},
+        "/live": live,
+        WHY: why,
+        zookeeper_commands.COMMANDS_PATH: commands,
+        zookeeper_commands.COMMANDS_PATH.rstrip("/"): lambda _: zookeeper_commands.listing(),
+    }
+
+
+def _json(read: Callable[[], dict[str, Any]]) -> Page:
+    return lambda _: ConsoleResponse("application/json", json.dumps(read()).encode())

@@ -1,0 +1,186 @@
+"""The WebHDFS operations that transfer data: CREATE, APPEND, OPEN and GETFILECHECKSUM.
+
+In Hadoop each takes two requests, the first to the NameNode and the second to a DataNode. Here the first request redirects to the
+same node, under the host name that the client used. The parameter `namenoderpcaddress` identifies the second request, as at a
+DataNode. `data=true` skips the first request, as in HttpFS. Because the host and port stay the same, clients send their
+Basic credentials again. A delegation token is passed on in the URL.
+
+The second request repeats every check, so the first may use stale local state. It catches up with the leader only before it
+returns an error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import lru_cache, partial
+from typing import Final
+from urllib.parse import quote
+
+from loggos.base.interfaces import Buffer
+from loggos.files.blocks import extents
+from loggos.files.commands import CreateOptions
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_PARSE_CACHE_SIZE
+from loggos.files.namespace import checks
+from loggos.files.namespace.records import File
+from loggos.files.uploads import Upload
+from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SECOND_STEP, SHORT_MAX, Operations, WebHdfsCall, json, parameters
+from loggos.files.webhdfs.checksum import CHUNK_BYTES, FileChecksum
+from loggos.files.webhdfs.http import HttpResponse
+from loggos.files.webhdfs.write_operations import replication
+
+_CREATE_FLAGS: Final = (
+    "CREATE", "OVERWRITE", "APPEND", "SYNC_BLOCK", "LAZY_PERSIST", "NEW_BLOCK", "NO_LOCAL_WRITE", "SHOULD_REPLICATE",
+    "IGNORE_CLIENT_LOCALITY", "NO_LOCAL_RACK",
+)  # fmt: skip
+_PASSED_ON: Final[dict[str, dict[str, str | None]]] = {  # the parameters that a redirect keeps, in order, with their defaults
+    "CREATE": {
+        "blocksize": None, "buffersize": None, "createflag": "", "createparent": "true", "lock": None, "locktoken": None,
+        "overwrite": "false", "permission": None, "replication": None, "unmaskedpermission": None,
+    },
+    "APPEND": {"buffersize": None, "lock": None, "locktoken": None},
+    "OPEN": {"buffersize": None, "length": None, "offset": "0"},
+    "GETFILECHECKSUM": {},
+}  # fmt: skip
+
+
+@lru_cache(HTTP_PARSE_CACHE_SIZE)
+def _second_query(query: str, op: str, host: str, is_signed_in: bool) -> str:
+    given = parameters(query)
+    identity = ("delegation",) if is_signed_in else ("doas", "user.name")
+    defaults = {**dict.fromkeys(identity), SECOND_STEP: host, **_PASSED_ON[op]}
+    values = [(name, given.get(name, default)) for name, default in defaults.items()]
+    return f"op={op}" + "".join([f"&{name}={quote(value, safe=':')}" for name, value in values if value is not None])
+
+
+def _quoted(path: str) -> str:
+    """Quote a path for a redirect URL.
+
+    "CREATE" is escaped too, because older fsspec derives the APPEND URL by replacing every occurrence of that word.
+    """
+    return quote(path, safe="/+&=").replace("CREATE", "%43REATE")
+
+
+async def _in_two_steps(
+    check: Callable[[WebHdfsCall], None], second: Callable[[WebHdfsCall], Awaitable[HttpResponse]], call: WebHdfsCall
+) -> HttpResponse:
+    if SECOND_STEP in call.params or call.flag("data") or not (call.files.context.section.redirects or call.flag("noredirect")):
+        return await second(call)
+    try:
+        check(call)
+    except FilesError:
+        await call.files.read_barrier()
+        check(call)
+    host = call.request.headers["host"]
+    scheme = "https" if call.is_encrypted or call.request.headers.get("x-forwarded-proto") == "https" else "http"
+    is_signed_in = call.session is not None and call.session.caller is not None
+    location = f"{scheme}://{host}{PREFIX}{_quoted(call.path)}?{_second_query(call.query, call.op, host, is_signed_in)}"
+    return json({"Location": location}) if call.flag("noredirect") else HttpResponse(307, headers=f"Location: {location}\r\n")
+
+
+# --- first requests -------------------------------------------------------------------------------------------------------------
+
+
+def _check_create(call: WebHdfsCall) -> None:
+    """Check that the parameters of a CREATE can be parsed, before redirecting it. The redirected request checks the rest."""
+    call.number("blocksize", 0, 1)
+    call.number("replication", 0, 1, SHORT_MAX)
+    call.mode("permission", 0)
+    call.flag("overwrite")
+
+
+def _check_exists(call: WebHdfsCall) -> None:
+    start = call.number("offset", 0)
+    _ = call.number("length", 0)
+    if (node := call.lookup()) is None:
+        raise FilesError(ErrorKind.NOT_FOUND, f"File {call.path} not found.")
+    if call.op == "OPEN" and isinstance(node, File):
+        checks.check_access(call.by, node, call.path, checks.READ)
+        if start and start >= node.length:
+            raise _offset_out_of_range(call, start, node)
+
+
+def _offset_out_of_range(call: WebHdfsCall, start: int, file: File) -> FilesError:
+    return FilesError(ErrorKind.IO, f"Offset={start} out of the range [0, {file.length}); OPEN, path={call.path}")
+
+
+# --- second requests ------------------------------------------------------------------------------------------------------------
+
+
+def _block_size(call: WebHdfsCall) -> int:
+    size = call.number("blocksize", call.files.context.section.block_bytes, 1)
+    if size < min(BLOCK_BYTES_MIN, call.files.SIZES.packet):
+        least = f"dfs.namenode.fs-limits.min-block-size={BLOCK_BYTES_MIN}"
+        raise FilesError(ErrorKind.IO, f"Specified block size {size} is less than configured minimum value {least}")
+    if size % CHUNK_BYTES:
+        raise FilesError(
+            ErrorKind.HADOOP_ARGUMENT,
+            f"Invalid values: dfs.bytes-per-checksum (={CHUNK_BYTES}) must divide block size (={size}).",
+        )
+    return size
+
+
+async def create(call: WebHdfsCall) -> HttpResponse:
+    """CREATE: store the request's body as a file."""
+    flags = call.words("createflag", _CREATE_FLAGS)
+    if "APPEND" in flags:
+        raise FilesError(ErrorKind.UNSUPPORTED, "createflag=APPEND is not supported: use op=APPEND")
+    overwrite = call.flag("overwrite") or "OVERWRITE" in flags
+    parents = call.flag("createparent", True)
+    mode = call.mode("permission", 0o644)
+    unmasked = call.mode("unmaskedpermission", None)
+    creation = CreateOptions(mode, replication(call), _block_size(call), overwrite, parents, unmasked)
+    await Upload(call.files, call.by, call.path, creation).run(call.request)
+    scheme = "swebhdfs" if call.is_encrypted else "webhdfs"
+    return HttpResponse(201, headers=f"Location: {scheme}://{call.request.headers['host']}{_quoted(call.path)}\r\n")
+
+
+async def append(call: WebHdfsCall) -> HttpResponse:
+    """APPEND: append the request's body to a file."""
+    await Upload(call.files, call.by, call.path, None).run(call.request)
+    return EMPTY
+
+
+async def _readable(call: WebHdfsCall) -> File:
+    file = checks.require_file(await call.require_inode(), call.path)
+    checks.check_access(call.by, file, call.path, checks.READ)
+    return file
+
+
+async def open_file(call: WebHdfsCall) -> HttpResponse:
+    """OPEN: stream a byte range of a file.
+
+    The first packet is read before the response starts, so that a failure to read it gets an error response.
+    """
+    start = call.number("offset", 0)
+    length = call.number("length", LONG_MAX)
+    file = await _readable(call)
+    if start > file.length:
+        raise _offset_out_of_range(call, start, file)
+    end = min(start + length, file.length)
+    if extents.count(file.extents) == 1 and start < end:
+        block, offset, _ = call.files.locate(file.extents)[0]
+        if whole := call.files.reader.read_cached(block, offset + start, offset + end):
+            return HttpResponse(200, whole)
+    packets = call.files.read(call.path, file, start, end)
+    first: list[Buffer] = [*await anext(packets, [])]
+    return HttpResponse(200, first, rest=packets, size=end - start)
+
+
+async def checksum(call: WebHdfsCall) -> HttpResponse:
+    """GETFILECHECKSUM: read the whole file and return Hadoop's checksum of it."""
+    file = await _readable(call)
+    total = FileChecksum(file.block_size)
+    async for packet in call.files.read(call.path, file, 0, file.length):
+        total.add(b"".join(packet))
+        await asyncio.sleep(0)
+    return json({"FileChecksum": total.to_json()})
+
+
+OPERATIONS: Operations = {
+    ("PUT", "CREATE"): partial(_in_two_steps, _check_create, create),
+    ("POST", "APPEND"): partial(_in_two_steps, _check_exists, append),
+    ("GET", "OPEN"): partial(_in_two_steps, _check_exists, open_file),
+    ("GET", "GETFILECHECKSUM"): partial(_in_two_steps, _check_exists, checksum),
+}

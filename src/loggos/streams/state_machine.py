@@ -1,0 +1,78 @@
+"""The streams state machine, which combines the tables and commands of topics, groups, transactions and quotas.
+
+They share one state machine so that they change atomically. Deleting a topic hides its offsets and removes it from transactions
+in the same log entry, and an offset is committed only if both its group and its transaction allow it
+(docs/decisions/0014-one-machine-for-streams.md).
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from loggos.base.events import (
+    Event,
+    LockBound,
+    LockReleased,
+    NodeDataAbandoned,
+    NodeRemoved,
+    RegistrationDraining,
+    RegistrationFenced,
+    RegistrationLive,
+)
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import Command, CommandHandler, TableStateMachine
+from loggos.streams.groups.commands import Groups
+from loggos.streams.quotas.commands import Quotas
+from loggos.streams.topics.changes import TopicChanges
+from loggos.streams.topics.commands import DropTopic, Topics
+from loggos.streams.topics.node_removal import drop_node
+from loggos.streams.transactions.commands import Transactions
+
+STREAMS = 3  # the id of the state machine
+LEVEL = 4
+
+
+class StreamsMachine(TableStateMachine):
+    """The replicated state machine that holds the Kafka metadata: brokers, topics, groups, transactions and quotas."""
+
+    ID = STREAMS
+    LEVEL = LEVEL
+    CONSUMES = (
+        RegistrationLive,
+        RegistrationDraining,
+        RegistrationFenced,
+        LockBound,
+        LockReleased,
+        NodeRemoved,
+        NodeDataAbandoned,
+    )
+
+    GROUPS: ClassVar[type[Groups]] = Groups
+
+    def __init__(self) -> None:
+        self.topics = Topics()
+        self.groups = self.GROUPS(self.topics)
+        topics = (self.topics.brokers, self.topics.topics, self.topics.partitions, self.topics.counters)
+        self.transactions = Transactions(self.topics, self.groups)
+        rules: dict[type[Command], CommandHandler] = {**self.topics.rules, **TopicChanges(self.topics).rules, **self.groups.rules}
+        rules.update(self.transactions.rules)
+        rules[DropTopic] = self._drop_topic
+        self.quotas = Quotas()
+        rules.update(self.quotas.rules)
+        tables = (*topics, *self.groups.tables, *self.transactions.tables, self.quotas.quotas, self.topics.broker_settings)
+        super().__init__(tables, rules)
+
+    def _drop_topic(self, command: DropTopic, index: Index, stamps: Stamps) -> int:
+        dropped = self.topics.rules[DropTopic](command, index, stamps)
+        self.transactions.topic_dropped(command.id, stamps)
+        return dropped
+
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        """Apply an event of another state machine about a broker's registration, a removed node or a lock.
+
+        Return whether it changed the state.
+        """
+        if isinstance(event, NodeRemoved | NodeDataAbandoned):
+            drop_node(self.topics, event.node, accepts_loss=isinstance(event, NodeDataAbandoned))
+            return True
+        return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)

@@ -1,0 +1,74 @@
+"""Drops the replicas of a node that has left the cluster. It is part of the streams state machine, and does no I/O.
+
+A partition remembers its replication factor, so the rebalancer (rebalancing.py) replaces the replicas. A partition of which the
+node had the last in-sync replica stays offline, as it does while that node is down, unless the operator has accepted the loss
+(safety rule 42).
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from loggos.streams.topics.commands import Topics
+from loggos.streams.topics.records import PartitionRow, Replica
+
+
+def is_last_copy(topics: Topics, partition: PartitionRow, node: int) -> bool:
+    """Return whether no node other than `node` can have all acknowledged records of the partition, while `node` may."""
+    others = [replica for replica in partition.isr if replica.node != node]
+    return node in partition.in_sync and not any(may_have_data(topics, replica) for replica in others)
+
+
+def may_have_data(topics: Topics, replica: Replica) -> bool:
+    """Return False if the broker of an ISR member has come back with another data directory, and otherwise True."""
+    broker = topics.brokers.get(replica.node)
+    return broker is None or broker.directory == replica.directory
+
+
+def drop_node(topics: Topics, node: int, *, accepts_loss: bool) -> None:
+    """Remove the broker settings and the partition replicas of a node that has left the cluster.
+
+    A partition of which it had the last in-sync replica stays assigned to it, unless `accepts_loss` is true.
+    """
+    if node in topics.broker_settings:
+        topics.broker_settings.drop(node)
+    for partition in [each for each in topics.partitions if node in each.replicas]:
+        if not is_last_copy(topics, partition, node):
+            changed = _without(partition, node)
+            topics.partitions.put(topics.elect(changed) or changed)
+        elif accepts_loss and len(topics.brokers):
+            topics.partitions.put(_restarted(topics, _without(partition, node)))
+
+
+def _without(partition: PartitionRow, node: int) -> PartitionRow:
+    """Return the partition without its replica on `node`. It keeps its replication factor, so the replica is replaced later."""
+    replicas = tuple([each for each in partition.replicas if each != node])
+    isr = tuple([replica for replica in partition.isr if replica.node != node])
+    adding = tuple([each for each in partition.adding if each != node])
+    removing = tuple([each for each in partition.removing if each != node])
+    if node not in partition.removing:
+        removing = removing[1:]  # a replica that was about to leave takes the node's place
+    if len(adding) == len(replicas):  # there is no earlier assignment to return to
+        adding = ()
+    changed = replace(
+        partition,
+        replicas=replicas,
+        isr=isr,
+        adding=adding,
+        removing=removing,
+        epoch=partition.epoch + 1,
+        reported_ends=tuple([each for each in partition.reported_ends if each.node != node]),
+        stalls=tuple([each for each in partition.stalls if each.node != node]),
+    )
+    if partition.leader == node:
+        changed = replace(changed, leader=0, leader_broker_epoch=0)
+    return changed.with_factor(partition.replication_factor)
+
+
+def _restarted(topics: Topics, partition: PartitionRow) -> PartitionRow:
+    """Return a partition that has lost its last in-sync replica, led by a live stale replica, or else by an empty one."""
+    live = [node for node in partition.replicas if node in topics.brokers]
+    leader = live[0] if live else min(topics.brokers.keys(), key=lambda node: (topics.led_by.count(node), node))
+    replicas = tuple(dict.fromkeys((leader, *partition.assigned)))
+    changed = replace(partition, replicas=replicas, adding=(), removing=())
+    return topics.with_leader(changed, leader, []).with_factor(partition.replication_factor)
