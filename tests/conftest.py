@@ -7,6 +7,7 @@ draws more of them.
 from __future__ import annotations
 
 import gc
+import os
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from tests.skip_ledger import Row, Skip, parse, unexpected
 
 LEDGER = Path(__file__).with_name("skips.txt")
 
+os.environ.pop("LOGGOS_PROFILE", None)  # the developer's own profile would make every client use TLS
 gc.set_threshold(20_000)  # with Python 3.11's default of 700, a test process spends much of its time in the collector
 
 for name, examples in (("default", 50), ("full", 1000)):

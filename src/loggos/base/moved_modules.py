@@ -17,6 +17,7 @@ MOVED_MODULES = {
     "loggos.app.mirror": "loggos.client.mirror",
     "loggos.balance.guards.budget": "loggos.balance.guards.retry_budget",
     "loggos.balance.pool.blame": "loggos.balance.pool.error_attribution",
+    "loggos.balance.pool.calls": "loggos.balance.pool.retries",
     "loggos.balance.pool.checks": "loggos.balance.pool.health_checks",
     "loggos.balance.pool.members": "loggos.balance.pool.discovery",
     "loggos.check": "loggos.sim.checkers",

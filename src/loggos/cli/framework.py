@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 
+from loggos.base.errors import ConfigError
+
 if TYPE_CHECKING:
     from loggos.security.profile import Profile
 
@@ -53,7 +55,10 @@ def current_profile() -> Profile | None:
 
 def cluster_or_profile(cluster: str) -> str:
     """Return the given ZooKeeper addresses, or those of the profile if there is one and the default address was given."""
-    profile = current_profile() if cluster == DEFAULT_CLUSTER else None
+    try:
+        profile = current_profile() if cluster == DEFAULT_CLUSTER else None
+    except ConfigError:
+        return cluster  # the error is reported if the command goes so far as to use the profile
     return ",".join(profile.cluster) if profile is not None and profile.cluster else cluster
 
 

@@ -112,7 +112,11 @@ class Replica:
         self.stopped = False
         self._group_commit = GroupCommit(engine, self.outbox, env.clock, env.loop, self.schedule)
         self.writes_stopped = ""  # why writes are rejected after the replicas have diverged, or ""
-        self._handlers: dict[FrameType, Callable[[NodeId, Incarnation, bytes], None]] = {
+        self._handlers = self._frame_handlers()
+
+    def _frame_handlers(self) -> dict[FrameType, Callable[[NodeId, Incarnation, bytes], None]]:
+        """Return the function that handles each type of frame from another node."""
+        return {
             FrameType.MESSAGE: self._on_message,
             FrameType.FORWARD: self._on_forward,
             FrameType.REFUSED: self._on_refused,

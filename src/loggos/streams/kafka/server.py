@@ -29,6 +29,7 @@ from loggos.streams.kafka import (
     fetch,
     group_admin,
     metadata,
+    offset_commit_fetch,
     partition_admin,
     produce,
     quotas,
